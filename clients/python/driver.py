@@ -18,6 +18,17 @@ from typing import Any
 
 import quorate
 
+CANCELLABLE = (
+    "create",
+    "propose",
+    "get",
+    "wait",
+    "create_and_wait",
+    "propose_and_wait",
+    "poll",
+    "next",
+)
+
 _output = threading.Lock()
 
 
@@ -60,13 +71,18 @@ class Driver:
     def begin(self, call: str, a: dict[str, Any]) -> Any:
         client = self.client
         machine = a.get("machine")
+        if call != "connect" and (a.get("timeout_ms") or a.get("actor")):
+            client = client.with_options(timeout=seconds(a.get("timeout_ms")), actor=a.get("actor"))
+        goal = {"states": a.get("states") or (), "wait": seconds(a.get("wait_ms"))}
         match call:
             case "connect":
+                limit = a.get("max_queued_calls")
                 self.client = self.client_type(
                     a["endpoints"],
                     timeout=seconds(a.get("timeout_ms")),
                     certs=a.get("certs"),
                     token=a.get("token"),
+                    **({} if limit is None else {"max_queued_calls": limit}),
                 )
                 self.watch = None
             case "apply":
@@ -76,6 +92,16 @@ class Driver:
             case "propose":
                 options = {name: a.get(name) for name in ("data", "revision", "key")}
                 return client.propose(machine, a["id"], a["event"], **options)
+            case "create_and_wait":
+                options = {name: a.get(name) for name in ("id", "context", "key")}
+                return client.create_and_wait(machine, **options, **goal)
+            case "propose_and_wait":
+                options = {name: a.get(name) for name in ("data", "revision", "key")}
+                return client.propose_and_wait(machine, a["id"], a["event"], **options, **goal)
+            case "wait":
+                return client.wait(machine, a["id"], **goal)
+            case "get_many":
+                return client.get_many(machine, a["ids"])
             case "propose_all":
                 return client.propose_all(a["lines"], check=False)
             case "get":
@@ -281,7 +307,7 @@ class SyncDriver(Driver):
             write(ref=a["ref"], result=None)
         elif a["call"] in ("connect", "stop", "resume"):
             self.respond(a, lambda: self.call(a))
-        elif a["call"] in ("create", "propose", "poll", "next") and not self.main_call:
+        elif a["call"] in CANCELLABLE and not self.main_call:
             self.main_call = a
             self.main_calls.put(a)
         else:

@@ -20,7 +20,7 @@ OPENAPI = ROOT / "../../crates/server/openapi.json"
 #: The schemas whose states and context get the types of a `Machine`.
 GENERIC = "Instance|InstanceSummary|WaitOutcome_(reached|ended|incident)|Event_(?!defined).*"
 #: The modules of `_blocking` that are derived from `_asyncio`.
-BLOCKING = ("base", "batch", "client", "generated", "operations", "pager", "watch")
+BLOCKING = ("base", "batch", "client", "generated", "operations", "pager", "waits", "watch")
 #: The names that differ there, besides those that unasync knows.
 BLOCKING_NAMES = {
     "AsyncBase": "Base",

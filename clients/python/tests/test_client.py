@@ -53,6 +53,8 @@ def test_settings_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> 
         ({"endpoints": "example.com", "token": "secret"}, "unencrypted"),
         ({"token": "a secret"}, "visible ASCII"),
         ({"certs": "missing"}, "cannot load"),
+        ({"endpoints": "a b"}, "invalid endpoint"),
+        ({"max_queued_calls": 0}, "positive"),
         ({"timeout": 0}, "positive"),
         ({"actor": "a\nb"}, "invalid actor"),
     ],
@@ -163,11 +165,11 @@ def test_the_trace_context_of_the_calling_thread_is_passed_on() -> None:
 def test_many_tasks_share_a_few_connections(server: Server, queue: str) -> None:
     async def main() -> None:
         async with AsyncClient(server.endpoints, timeout=TIMEOUT) as client:
-            calls = asyncio.gather(*(client.create(queue) for _ in range(200)))
+            calls = asyncio.gather(*(client.count(queue) for _ in range(200)))
             while not calls.done():
-                assert len(client._transport.pool._busy) <= 64
+                assert len(client._transport.pool.receivers) <= 64
                 await asyncio.wait([calls], timeout=0.005)
-            assert len({created["id"] for created in await calls}) == 200
+            assert [count["total"] for count in await calls] == [0] * 200
 
     asyncio.run(main())
 
@@ -262,6 +264,57 @@ def test_a_connection_is_reused_until_the_node_closes_it() -> None:
         assert client.remove_member(9)["id"] == 1
 
 
+@pytest.mark.parametrize(
+    ("response", "error"),
+    [
+        (b"HTTP/1.1 103 X\r\n\r\n" + http_response(200, b'{"id":1}'), None),
+        (b'HTTP/1.0 200 X\r\n\r\n{"id":1}', None),
+        (http_response(200, b'{"id":1}') + http_response(200, b'{"id":2}'), None),
+        (http_response(200, b'{"id":1} ')[:-1], "closed before the end"),
+        (b'HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n8\r\n{"id":1}\r\n', "closed before"),
+        (b"HTTP/1.1 200 X\r\nA: " + b"a" * 70_000, "too large"),
+        (b"SSH-2.0\r\n", "invalid HTTP"),
+    ],
+    ids=["informational", "no length", "two", "cut", "cut chunks", "endless head", "not HTTP"],
+)
+def test_only_a_whole_response_is_accepted(response: bytes, error: str | None) -> None:
+    def serve(connection: socket.socket) -> None:
+        connection.recv(4096)
+        connection.sendall(response)
+
+    async def with_asyncio() -> Any:
+        async with AsyncClient(address) as client:
+            return await client.remove_member(9)
+
+    with raw_node(serve) as address, Client(address) as client:
+        calls: list[Callable[[], Any]] = [
+            lambda: client.remove_member(9),
+            lambda: asyncio.run(with_asyncio()),
+        ]
+        for call in calls:
+            if error:
+                with pytest.raises(quorate.UnavailableError, match=error):
+                    call()
+            else:
+                assert call()["id"] == 1
+
+
+def test_a_stream_that_exceeds_the_buffer_arrives_whole(tmp_path: Path) -> None:
+    body = bytes(range(256)) * (32 << 10)
+
+    def serve(connection: socket.socket) -> None:
+        connection.recv(4096)
+        connection.sendall(http_response(200, body))
+
+    async def main() -> None:
+        async with AsyncClient(address) as client:
+            await client.backup(tmp_path / "backup")
+
+    with raw_node(serve) as address:
+        asyncio.run(main())
+    assert (tmp_path / "backup").read_bytes() == body
+
+
 def test_a_refusal_is_read_even_if_the_request_could_not_be_sent_in_full() -> None:
     def serve(connection: socket.socket) -> None:
         connection.recv(1)
@@ -283,16 +336,18 @@ def test_many_threads_share_a_client(client: Client, queue: str) -> None:
 
 NO_THREADS = """
 import sys, threading, quorate
+del threading.Thread.start
 client = quorate.Client(sys.argv[1])
 queue = sys.argv[2]
 watch = client.watch(queue)
-client.create(queue, "a")
-print(next(watch)["id"], threading.active_count())
+client.create_and_wait(queue, "a", wait=0.05)
+client.propose_and_wait(queue, "a", "start", states=["Running"])
+print(next(watch)["id"])
 """
 
 
-def test_calls_and_watches_start_no_thread(server: Server, queue: str) -> None:
-    assert output("-c", NO_THREADS, server.endpoints, queue) == "a 1\n"
+def test_calls_watches_and_lone_waits_start_no_thread(server: Server, queue: str) -> None:
+    assert output("-c", NO_THREADS, server.endpoints, queue) == "a\n"
 
 
 AFTER_MAIN = """

@@ -55,7 +55,8 @@ def test_every_operation_has_a_method_that_the_server_understands(
         if "x-method" not in operation
         and not any(re.fullmatch(f"{method} {re.sub('{.*?}', '[^/]+', path)}", s) for s in sent)
     }
-    assert unused == CONSOLE
+    # Even a single wait uses the operation for many.
+    assert unused == CONSOLE | {"wait"}
 
 
 def use_instances(client: Client) -> None:
@@ -71,6 +72,7 @@ def use_instances(client: Client) -> None:
     assert [record["revision"] for record in client.history("q", "a", from_revision=3)] == [3]
     assert [history["id"] for history in client.list_histories("q", state="Done")] == ["a"]
     assert client.with_options(consistency="stale").get("q", "a")["final"]
+    assert client.get_many("q", ["missing", "a"]) == [None, client.get("q", "a")]
     assert list(client.children("q", "a")) == []
     with pytest.raises(quorate.ConflictError):
         client.abandon("q", "a")

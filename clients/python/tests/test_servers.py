@@ -1,6 +1,7 @@
 """The blocking client under application servers, which fork, start threads and patch sockets."""
 
 import contextlib
+import json
 import os
 import signal
 import socket
@@ -9,12 +10,12 @@ import sys
 import uuid
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-import httpx
 import pytest
-from support import ROOT, TIMEOUT, wait_until
+from support import ROOT, TIMEOUT, output, wait_until
 
 from quorate.testing import Server
 
@@ -77,9 +78,11 @@ def test_a_django_site_uses_the_client_and_its_database(tls_server: Server, name
         client.propose_all({"machine": "lifecycle", "id": id} for id in (first, second))
 
         def meet(me: str, other: str) -> Any:
-            url = f"http://127.0.0.1:{port}/meet/{me}/{other}"
-            response = httpx.get(url, timeout=TIMEOUT, trust_env=False, verify=False)
-            return response.raise_for_status().json()
+            with contextlib.closing(HTTPConnection("127.0.0.1", port, TIMEOUT)) as site:
+                site.request("GET", f"/meet/{me}/{other}")
+                response = site.getresponse()
+                assert response.status == 200
+                return json.load(response)
 
         with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
             port = listener.getsockname()[1]
@@ -102,3 +105,25 @@ def test_the_processes_of_a_celery_worker_use_the_client(server: Server, queue: 
     with server.client() as client, running(command, server, MACHINE=queue) as celery:
         wait_until(lambda: celery.poll() is not None or client.count(queue)["total"] == 4)
         assert celery.poll() is None
+
+
+GREENLETS = """
+from gevent import monkey
+monkey.patch_all()
+import gevent, resource, sys, quorate
+
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+client = quorate.Client(sys.argv[1], timeout=120)
+queue = sys.argv[2]
+client.create(queue, "a")
+waits = [gevent.spawn(client.wait, queue, "a", states=["Running"]) for _ in range(10_000)]
+# The first one has been reading a response itself.
+gevent.spawn(client.wait, queue, "a", wait=0).get()
+waits.pop(0).kill()
+client.propose(queue, "a", "start")
+print({wait.get()["outcome"] for wait in waits})
+"""
+
+
+def test_ten_thousand_greenlets_wait_on_a_few_connections(server: Server, queue: str) -> None:
+    assert output("-c", GREENLETS, server.endpoints, queue) == "{'reached'}\n"

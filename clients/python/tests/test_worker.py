@@ -227,7 +227,7 @@ def test_a_task_whose_lease_ran_out_during_a_pause_does_not_start(
 
     def pause_once(self: Transport, request: Request, call: Call) -> Any:
         attempt = send(self, request, call)
-        if pauses and b'"expires_in_ms"' in attempt.body:
+        if pauses and b'"expires_in_ms"' in attempt.response.body:
             attempt.started -= pauses.pop()
         return attempt
 

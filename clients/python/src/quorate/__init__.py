@@ -30,6 +30,7 @@ from ._errors import (
     WorkerError,
 )
 from ._machine import Machine
+from ._results import WriteAndWaitOutcome
 from ._task import PermanentError, Release, Task, TaskError, TaskInput, TaskType
 from ._worker.worker import AsyncWorker, Worker
 
@@ -60,5 +61,6 @@ __all__ = [
     "Watch",
     "Worker",
     "WorkerError",
+    "WriteAndWaitOutcome",
     "types",
 ]

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from . import types
+from ._results import Written
 
 
 class QuorateError(Exception):
@@ -15,6 +16,8 @@ class QuorateError(Exception):
         hint: What to do about it. It may be empty.
         applied: Whether any attempt of the call took effect: "no", "unknown" or "yes".
         body: All fields of the server's response.
+        write: If only the wait of `create_and_wait` or `propose_and_wait` has failed, the outcome
+            of the write. Otherwise `None`.
     """
 
     def __init__(self, body: Mapping[str, Any]) -> None:
@@ -24,6 +27,7 @@ class QuorateError(Exception):
         self.detail: str = body.get("detail", "")
         self.hint: str = body.get("hint", "")
         self.applied: types.WasApplied = body.get("applied", "no")
+        self.write: Written | None = body.get("write")
 
     def __str__(self) -> str:
         return f"{self.code}: {self.detail}" + (f" ({self.hint})" if self.hint else "")
@@ -192,6 +196,15 @@ def problem(code: str, detail: str, hint: str = "", applied: str = "no") -> Quor
 
 def no_response(detail: str, applied: str = "no") -> QuorateError:
     return problem("no_response", detail, applied=applied)
+
+
+def queue_full(what: str) -> QuorateError:
+    detail = f"the client has too many {what} in its queue"
+    return problem("overloaded", detail, "make fewer at once, or raise `max_queued_calls`")
+
+
+def client_closed() -> RuntimeError:
+    return RuntimeError("the client is closed")
 
 
 def after_unknown(error: QuorateError) -> QuorateError:

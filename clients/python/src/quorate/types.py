@@ -2829,6 +2829,27 @@ class Timer(TypedDict):
     """
 
 
+class TraceContext(TypedDict):
+    """
+    The trace of one call in a request that carries several. The fields have the values of the headers
+    with the same names (W3C Trace Context and W3C Baggage). As with headers, invalid values and unknown
+    names are ignored.
+    """
+
+    baggage: NotRequired[str | None]
+    """
+    Key-value pairs that are added to the spans of a sampled call.
+    """
+    traceparent: NotRequired[str | None]
+    """
+    The id of the trace, the caller's span, and whether the trace is sampled.
+    """
+    tracestate: NotRequired[str | None]
+    """
+    The data of tracing vendors.
+    """
+
+
 class TransactionOutcomeRejected(TypedDict):
     allowed: NotRequired[list[str] | None]
     """
@@ -5410,6 +5431,35 @@ class Index(TypedDict):
     """
 
 
+class InstanceRead(TypedDict):
+    """
+    An instance to read.
+    """
+
+    id: str
+    """
+    The instance id.
+    """
+    machine: str
+    """
+    The machine name.
+    """
+    trace: NotRequired[TraceContext | None]
+
+
+InstanceWait = TypedDict(
+    "InstanceWait",
+    {
+        "from": NotRequired[str | None],
+        "id": str,
+        "ignore_incidents": NotRequired[bool],
+        "machine": str,
+        "states": NotRequired[list[str]],
+        "trace": NotRequired[TraceContext | None],
+    },
+)
+
+
 class Invocation(TypedDict):
     """
     One run of an `invoke`.
@@ -5965,6 +6015,15 @@ class Mutation(TypedDict):
     `complete` it completes a task; otherwise it creates an instance.
     """
 
+    actor: NotRequired[str | None]
+    """
+    Batches only: the user behind this line. It replaces the `Quorate-Actor` header.
+    """
+    age_ms: NotRequired[int | None]
+    """
+    Batches only: on a retry, the milliseconds since the first attempt of this line. It replaces
+    the `Quorate-Age-Ms` header.
+    """
     complete: NotRequired[CompleteTask | None]
     context: NotRequired[Mapping[str, Any]]
     """
@@ -5986,7 +6045,8 @@ class Mutation(TypedDict):
     expect: NotRequired[Expect | None]
     id: NotRequired[str]
     """
-    The instance id. Required, except with `complete`.
+    The instance id. Required, except with `complete`, and for a creation in a batch that has a
+    `key` or a `request`: the server then derives the id from that.
     """
     imported: NotRequired[bool]
     """
@@ -6018,6 +6078,7 @@ class Mutation(TypedDict):
     """
     The requested target state.
     """
+    trace: NotRequired[TraceContext | None]
 
 
 class NodeConfig(TypedDict):
@@ -6337,6 +6398,17 @@ class ProposalResponseRejected(TypedDict):
     version: NotRequired[int | None]
     """
     The definition version that was used.
+    """
+
+
+class Reads(TypedDict):
+    """
+    The body of `POST /v1/reads`.
+    """
+
+    reads: list[InstanceRead]
+    """
+    At most 1,000 instances, of any machines. An invalid item fails by itself.
     """
 
 
@@ -6928,6 +7000,17 @@ class WaitingWork(TypedDict):
     """
 
 
+class Waits(TypedDict):
+    """
+    The body of `POST /v1/waits`.
+    """
+
+    waits: list[InstanceWait]
+    """
+    At most 1,000 waits, which are independent. An invalid one fails by itself.
+    """
+
+
 class WebhookList(TypedDict):
     """
     The response to `GET /v1/webhooks`.
@@ -7488,6 +7571,31 @@ through the cluster.
 """
 
 
+class ReadResult(TypedDict):
+    """
+    The result of one read. Exactly one field is set.
+    """
+
+    error: NotRequired[Problem | None]
+    instance: NotRequired[Instance | None]
+    unprocessed: NotRequired[bool]
+    """
+    The instances before this one have filled the response, so send this read again. The first read
+    of a request is always processed.
+    """
+
+
+class ReadResults(TypedDict):
+    """
+    The response to `POST /v1/reads`.
+    """
+
+    results: list[ReadResult]
+    """
+    One result for each read, in order. All show the cluster at the same moment.
+    """
+
+
 class RecentEvents(TypedDict):
     """
     The response to `GET /v1/events`: the newest events that match a filter.
@@ -7585,6 +7693,25 @@ WaitOutcome: TypeAlias = (
 """
 How the wait for an instance has ended.
 """
+
+
+class WaitUpdate(TypedDict):
+    """
+    One line of the response to `POST /v1/waits`. With an `index`, it is the last line about that wait.
+    Without one, it is about all waits that have no such line yet.
+    """
+
+    complete: NotRequired[bool]
+    """
+    Set on the last line, unless that is an error: the time is up, or all waits have ended.
+    """
+    error: NotRequired[Problem | None]
+    index: NotRequired[int | None]
+    """
+    The index of a wait in the request, from 0.
+    """
+    position: NotRequired[Position | None]
+    result: NotRequired[WaitOutcome | None]
 
 
 class WaitingList(TypedDict):

@@ -17,6 +17,7 @@ from .._transport.tls import Certificates
 from .._worker.settings import ErrorHook, Settings
 from .._worker.worker import AsyncWorker
 from .operations import AsyncOperations
+from .sharing import Sharing
 from .transport import Transport
 from .watch import AsyncWatch
 
@@ -39,6 +40,8 @@ class AsyncClient(AsyncOperations):
             and the files are reloaded when they change. Defaults to QUORATE_CERTS.
         timeout: The most seconds for a call, including retries. Defaults to QUORATE_TIMEOUT, or 30.
         actor: The user or service behind the writes, for the history.
+        max_queued_calls: The most waits in progress, and the most writes or reads of an
+            `AsyncClient` that wait for a request. A further one fails with the code "overloaded".
 
     Raises:
         ValueError: A setting is invalid.
@@ -52,11 +55,15 @@ class AsyncClient(AsyncOperations):
         certs: str | os.PathLike[str] | None = None,
         timeout: float | None = None,
         actor: str | None = None,
+        max_queued_calls: int = 65_536,
     ) -> None:
+        if max_queued_calls < 1:
+            raise ValueError("`max_queued_calls` must be positive")
         certs = os.environ.get("QUORATE_CERTS") if certs is None else certs
         urls = parse_endpoints(endpoints, tls=bool(certs))
         certificates = Certificates(Path(certs)) if certs else None
         self._transport = Transport(urls, certificates, parse_token(token, urls))
+        self._sharing = Sharing(self._transport, max_queued_calls)
         self._timeout = parse_timeout(timeout)
         self._headers = actor_header(actor)
         self._consistency = None
@@ -158,7 +165,7 @@ class AsyncClient(AsyncOperations):
 
     async def aclose(self) -> None:
         """Closes all connections. Calls in progress and later ones raise `RuntimeError`."""
-        await self._transport.pool.close()
+        await self._sharing.close()
 
     async def __aenter__(self) -> Self:
         return self

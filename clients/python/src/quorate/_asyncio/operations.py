@@ -1,12 +1,10 @@
 """The operations that need more than a generated method."""
 
 import builtins
-import math
 import os
 import tempfile
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from pathlib import Path
-from time import monotonic
 from typing import Any, Literal, cast
 
 from .. import types
@@ -22,8 +20,10 @@ from .._machine import (
     StateT,
     name_of,
 )
+from .._results import Proposed, WriteAndWaitOutcome, Written
 from .._transport.batch import Line
 from .._transport.request import (
+    JSON_HEADERS,
     Request,
     decode,
     duration,
@@ -34,24 +34,18 @@ from .._transport.request import (
     random_id,
 )
 from .._transport.retry import Call
-from .base import JSON_HEADERS, PAGE_SIZE
-from .batch import send_lines
+from .._transport.sharing import Read, Write, read_item
+from .._transport.waits import Wait
+from .base import PAGE_SIZE
+from .batch import send_lines, send_reads
 from .generated import AsyncGenerated
 from .pager import Pager
 from .runtime import run_blocking, sleep
 
 #: The seconds before a transaction that completes a task is sent again.
 _COMPLETION_PAUSE = 0.5
-#: The seconds of the first and of the longest poll. Polls grow, so that waiting costs little.
-_FIRST_POLL = 0.8
-_MAX_POLL = 20.0
 #: A node writes its state to disk before it sends the first byte of a backup.
 _BACKUP_WAIT = 600.0
-
-Proposed = (
-    types.ProposalResponseCommitted | types.ProposalResponseIgnored | types.ProposalResponseDeferred
-)
-
 _MAX_INPUT_CHANGES = 10
 
 
@@ -96,7 +90,12 @@ class AsyncOperations(AsyncGenerated):
             imported=imported or None,
             original_time_ms=original_time_ms,
         )
-        result = await self._write("POST", _machine(machine, "instances"), body, key)
+        if id == "":
+            # In a shared request, the server would take this for a missing id, and not refuse it.
+            result = await self._write("POST", _machine(machine, "instances"), body, key)
+        else:
+            write = Write(name_of(machine), None, body, key_or_random(key), self._headers)
+            result = await self._sharing.send(write, self._timeout)
         return cast(types.OutcomeCreated, result)
 
     async def propose(
@@ -152,9 +151,117 @@ class AsyncOperations(AsyncGenerated):
             imported=imported or None,
             original_time_ms=original_time_ms,
         )
-        route = _machine(machine, "instances", id, "proposals")
-        result = await self._write("POST", route, body, key, explain=explain or None)
+        # A line cannot force or explain, and one without an event or a target is a creation.
+        if force is not None or explain or (event is None and to is None):
+            route = _machine(machine, "instances", id, "proposals")
+            result = await self._write("POST", route, body, key, explain=explain or None)
+        else:
+            write = Write(name_of(machine), str(id), body, key_or_random(key), self._headers)
+            result = await self._sharing.send(write, self._timeout)
         return cast(Proposed, result)
+
+    async def create_and_wait(
+        self,
+        machine: str | Machine[StateT, Any, Any, InputT, ContextT],
+        id: str | None = None,
+        context: NoInfer[InputT] | None = None,
+        *,
+        states: NoInfer[Sequence[StateT]] = (),
+        wait: float | None = None,
+        ignore_incidents: bool = False,
+        key: str | None = None,
+        state: str | None = None,
+        imported: bool = False,
+        original_time_ms: int | None = None,
+    ) -> WriteAndWaitOutcome[StateT, ContextT, types.OutcomeCreated]:
+        """Creates an instance, and waits until it is in one of `states`, or in a final state.
+
+        The arguments are those of `create` and `wait`. The wait begins with the write, so it misses
+        no state, and a call with the same `key` attaches to the same instance.
+
+        Returns:
+            The outcome of `wait`. Its field `write` has that of `create`, with the `id`.
+
+        Raises:
+            QuorateError: As for `create`. If only the wait fails, `applied` is "yes", and `write`
+                is the outcome of the write.
+        """
+        goal = _goal(states, ignore_incidents)
+        write = await self.create(
+            machine,
+            id,
+            context,
+            key=key,
+            state=state,
+            imported=imported,
+            original_time_ms=original_time_ms,
+        )
+        result = await self._wait_after(write, machine, write["id"], goal, wait)
+        return cast("WriteAndWaitOutcome[StateT, ContextT, types.OutcomeCreated]", result)
+
+    async def propose_and_wait(
+        self,
+        machine: str | Machine[StateT, EventT, PayloadT, InputT, ContextT],
+        id: str,
+        event: NoInfer[EventT] | None = None,
+        data: NoInfer[PayloadT] | None = None,
+        *,
+        states: NoInfer[Sequence[StateT]] = (),
+        wait: float | None = None,
+        ignore_incidents: bool = False,
+        to: NoInfer[StateT] | None = None,
+        revision: int | None = None,
+        state: NoInfer[StateT] | None = None,
+        etag: str | None = None,
+        create: bool = False,
+        context: NoInfer[InputT] | None = None,
+        key: str | None = None,
+        force: str | None = None,
+        imported: bool = False,
+        original_time_ms: int | None = None,
+        explain: bool = False,
+    ) -> WriteAndWaitOutcome[StateT, ContextT, Proposed]:
+        """Proposes an event, and waits until the instance is in one of `states`, or a final state.
+
+        The arguments are those of `propose` and `wait`. The wait begins with the write, so it
+        misses no state, and a call with the same `key` attaches to the same write.
+
+        Returns:
+            The outcome of `wait`. Its field `write` has that of `propose`.
+
+        Raises:
+            QuorateError: As for `propose`. If only the wait fails, `applied` is "yes", and `write`
+                is the outcome of the write.
+        """
+        goal = _goal(states, ignore_incidents)
+        write = await self.propose(
+            machine,
+            id,
+            event,
+            data,
+            to=to,
+            revision=revision,
+            state=state,
+            etag=etag,
+            create=create,
+            context=context,
+            key=key,
+            force=force,
+            imported=imported,
+            original_time_ms=original_time_ms,
+            explain=explain,
+        )
+        result = await self._wait_after(write, machine, id, goal, wait)
+        return cast("WriteAndWaitOutcome[StateT, ContextT, Proposed]", result)
+
+    async def _wait_after(
+        self, write: Written, machine: AnyMachine, id: str, goal: bytes, limit: float | None
+    ) -> Any:
+        wait = Wait(name_of(machine), id, goal, write["etag"], limit, self._timeout)
+        try:
+            return {**await self._sharing.wait(wait), "write": write}
+        except QuorateError as error:
+            raise type(error)({**error.body, "applied": "yes", "write": write}) from None
 
     async def propose_signed(self, text: bytes, signature: bytes) -> Proposed:
         """Sends a signed proposal: its JSON text, and the Ed25519 signature of these bytes.
@@ -258,8 +365,25 @@ class AsyncOperations(AsyncGenerated):
         self, machine: str | Machine[StateT, Any, Any, Any, ContextT], id: str
     ) -> types.Instance[StateT, ContextT]:
         """Reads an instance. Raises `NotFoundError` if there is none."""
-        result = await self._read(_machine(machine, "instances", id))
+        read = Read(name_of(machine), id, self._consistency)
+        result = await self._sharing.send(read, self._timeout)
         return cast("types.Instance[StateT, ContextT]", result)
+
+    async def get_many(
+        self, machine: str | Machine[StateT, Any, Any, Any, ContextT], ids: Iterable[str]
+    ) -> builtins.list[types.Instance[StateT, ContextT] | None]:
+        """Reads instances, and returns them in the order of `ids`, with `None` for a missing one.
+
+        A request reads up to 1,000 of them, and the timeout applies to each request. The result of
+        several requests is not a snapshot.
+
+        Raises:
+            NotFoundError: The machine does not exist.
+        """
+        if isinstance(ids, str):
+            raise TypeError("ids must be a list, even if there is only one")
+        items = [read_item(name_of(machine), str(id), {}) for id in ids]
+        return await send_reads(self._transport, items, self._consistency, self._timeout)
 
     def list(
         self,
@@ -386,31 +510,20 @@ class AsyncOperations(AsyncGenerated):
             states: The states. By default, any final state.
             wait: The most seconds to wait. By default there is no limit.
             position: A position in the feed, or a UTC time, from which earlier changes count too.
+                With the `etag` of a write, that change counts, and all later ones.
             ignore_incidents: Whether to keep waiting although there is an incident.
 
         Returns:
             The outcome "reached"; "ended" for another final state; "deleted"; "timed_out"; or
             "incident", with the `incidents` of the instance and its descendants.
+
+        Raises:
+            NotFoundError: The instance does not exist.
+            UnavailableError: No node has served the wait for the client's timeout.
         """
-        names = states if isinstance(states, str) else ",".join(cast("Sequence[str]", states))
-        route = _machine(machine, "instances", id, "wait")
-        until = monotonic() + (math.inf if wait is None else wait)
-        # The first request only fetches a position: until then, a retry could miss a change.
-        poll = 0.001
-        longest = _FIRST_POLL
-        while True:
-            query = {
-                "state": names or None,
-                "wait": duration(poll),
-                "from": position,
-                "ignore_incidents": ignore_incidents or None,
-            }
-            result = await self._json(Request("GET", route, query, wait=poll))
-            poll = min(until - monotonic(), longest)
-            longest = min(2 * longest, _MAX_POLL)
-            if result["outcome"] != "timed_out" or poll < 0.001:
-                return cast("types.WaitOutcome[StateT, ContextT]", result)
-            position = result["position"]
+        goal = _goal(states, ignore_incidents)
+        waiting = Wait(name_of(machine), id, goal, position, wait, self._timeout)
+        return cast("types.WaitOutcome[StateT, ContextT]", await self._sharing.wait(waiting))
 
     async def bulk(self, machine: AnyMachine, operation: types.Bulk) -> types.BulkOutcomeProcessed:
         """Proposes an event to, or deletes, all matching instances. Returns the sum of all steps.
@@ -835,7 +948,7 @@ class AsyncOperations(AsyncGenerated):
                 except QuorateError as error:
                     raise call.error(request, error) from error
                 finally:
-                    await attempt.close()
+                    attempt.close()
                 output.flush()
                 await run_blocking(os.fsync, descriptor)
                 size = output.tell()
@@ -871,6 +984,12 @@ def _add_migration_step(
         "failed": total["failed"] + step["failed"],
         "rows": list(rows.values()),
     }
+
+
+def _goal(states: Any, ignore_incidents: bool) -> bytes:
+    """Encodes what a wait is for."""
+    names = [states] if isinstance(states, str) else list(states)
+    return encode(present(states=names or None, ignore_incidents=ignore_incidents or None))
 
 
 def _named(line: Mapping[str, Any]) -> Mapping[str, Any]:

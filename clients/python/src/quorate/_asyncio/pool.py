@@ -2,111 +2,144 @@
 
 import asyncio
 import ssl
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Sequence
+from time import monotonic
+from typing import Protocol, cast
 
-import httpx
+from .._errors import client_closed
+from .._transport.http import CHUNK_BYTES, MAX_IDLE, MAX_IDLE_TIME
+from .._transport.settings import Endpoint
+from .._transport.tls import Certificates, context_for
 
-from .._transport.request import Request
-from .._transport.tls import Certificates, default_context
-
-#: What a broken connection raises. httpx does not wrap TLS errors after the handshake.
-NETWORK_ERRORS = (httpx.RequestError, OSError)
-#: Seconds for which an idle connection is reused. This is less than the idle timeout of a node.
-_LIMITS = httpx.Limits(keepalive_expiry=20)
-#: The most short calls in progress, and the most idle connections to a node.
-MAX_CALLS = 64
+#: The most short calls in progress, besides those that share requests.
+_MAX_CALLS = 64
+#: The seconds after which the next address of a host is tried as well (RFC 8305).
+_HAPPY_EYEBALLS_DELAY = 0.25
 
 
-class Connection:
-    """An httpx transport that carries one request at a time.
+class Receiver(Protocol):
+    """The user of a connection."""
 
-    For each request, the pool of httpcore 1.0 does work that is quadratic in its connections. A
-    transport for each connection avoids that, and can be closed by itself.
-    """
+    def on_data(self, data: bytes | memoryview) -> None:
+        """Gets the next bytes, or none at the end. They are valid only during the call."""
 
-    def __init__(self, index: int, url: httpx.URL, tls: ssl.SSLContext) -> None:
+    def on_error(self, error: Exception) -> None:
+        """The connection is broken."""
+
+
+class Connection(asyncio.BufferedProtocol):
+    """Carries one request at a time."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, index: int, tls: ssl.SSLContext | None) -> None:
         self.index = index
-        self.url = url
         self.tls = tls
-        self._transport = httpx.AsyncHTTPTransport(verify=tls, limits=_LIMITS)
+        self.receiver: Receiver | None = None
+        self.last_used = monotonic()
+        self._has_ended = False
+        self._buffer = memoryview(bytearray(CHUNK_BYTES))
 
-    async def send(
-        self, request: Request, headers: Mapping[str, str], idle_timeout: float
-    ) -> httpx.Response:
-        """Returns the response once its head has arrived."""
-        extensions: dict[str, Any] = {
-            "target": request.target(),
-            "timeout": dict.fromkeys(("connect", "read", "write"), idle_timeout),
-        }
-        if self.url.scheme == "https":
-            extensions["trace"] = self._on_trace
-        return await self._transport.handle_async_request(
-            httpx.Request(
-                request.method,
-                self.url,
-                headers=headers,
-                content=request.body,
-                extensions=extensions,
-            )
-        )
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
 
-    async def _on_trace(self, event: str, info: Mapping[str, Any]) -> None:
-        # httpcore 1.0.9 leaves the socket open if its task is cancelled during the TLS handshake.
-        if event == "connection.connect_tcp.complete":
-            self._socket = info["return_value"]
-        elif event == "connection.start_tls.failed":
-            await self._socket.aclose()
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
 
-    async def close(self) -> None:
-        await self._transport.aclose()
+    def buffer_updated(self, nbytes: int) -> None:
+        if self.receiver:
+            self.receiver.on_data(self._buffer[:nbytes])
+        else:
+            self.close()
+
+    def eof_received(self) -> None:
+        self.connection_lost(None)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._has_ended = True
+        if self.receiver and error:
+            self.receiver.on_error(error)
+        elif self.receiver:
+            self.receiver.on_data(b"")
+
+    def is_reusable(self, tls: ssl.SSLContext | None) -> bool:
+        if self._has_ended or self.transport.is_closing():
+            return False
+        return self.tls is tls and monotonic() - self.last_used < MAX_IDLE_TIME
+
+    def close(self) -> None:
+        # An orderly close would wait for a node that may be paused.
+        self.transport.abort()
 
 
 class Pool:
     """The connections of a client."""
 
-    def __init__(self, endpoints: Sequence[httpx.URL], certificates: Certificates | None) -> None:
+    def __init__(self, endpoints: Sequence[Endpoint], certificates: Certificates | None) -> None:
         self.endpoints = endpoints
         self._certificates = certificates
-        self.closed = False
+        self._closed = False
         self._reset(None)
 
     def _reset(self, loop: asyncio.AbstractEventLoop | None) -> None:
         self._loop = loop
         self._idle: list[list[Connection]] = [[] for _ in self.endpoints]
-        self._busy: set[Connection] = set()
-        self.calls = asyncio.Semaphore(MAX_CALLS)
+        #: Those who have a connection, or are opening one.
+        self.receivers: set[Receiver] = set()
+        self.calls = asyncio.Semaphore(_MAX_CALLS)
 
-    def bind(self) -> None:
+    def bind(self) -> asyncio.AbstractEventLoop:
         """Forgets the connections of another event loop, such as that of the parent of a fork."""
         if (loop := asyncio.get_running_loop()) is not self._loop:
             self._reset(loop)
+        return loop
 
     def check_open(self) -> None:
-        if self.closed:
-            raise RuntimeError("the client is closed")
+        if self._closed:
+            raise client_closed()
 
-    async def acquire(self, index: int) -> Connection:
-        self.check_open()
-        url = self.endpoints[index]
+    def take_idle(self, index: int) -> Connection | None:
+        tls = context_for(self.endpoints[index], self._certificates)
         idle = self._idle[index]
-        tls = self._certificates.context() if self._certificates else default_context(url.scheme)
-        while idle and idle[-1].tls is not tls:
-            await idle.pop().close()
-        connection = idle.pop() if idle else Connection(index, url, tls)
-        self._busy.add(connection)
+        while idle:
+            connection = idle.pop()
+            if connection.is_reusable(tls):
+                return connection
+            connection.close()
+        return None
+
+    async def connect(self, index: int) -> Connection:
+        endpoint = self.endpoints[index]
+        tls = context_for(endpoint, self._certificates)
+        _, connection = await asyncio.get_running_loop().create_connection(
+            lambda: Connection(index, tls),
+            endpoint.host,
+            endpoint.port,
+            ssl=tls,
+            happy_eyeballs_delay=_HAPPY_EYEBALLS_DELAY,
+        )
+        if not connection.is_reusable(tls):
+            connection.close()
+            raise ConnectionError("the connection was closed at once")
         return connection
 
-    async def release(self, connection: Connection, *, reuse: bool) -> None:
-        self._busy.discard(connection)
+    def release(self, connection: Connection, *, reuse: bool) -> None:
+        connection.receiver = None
         idle = self._idle[connection.index]
-        if reuse and not self.closed and len(idle) < MAX_CALLS:
+        # A node may respond before it has read the whole request.
+        if reuse and len(idle) < MAX_IDLE and not connection.transport.get_write_buffer_size():
+            connection.last_used = monotonic()
             idle.append(connection)
         else:
-            await connection.close()
+            connection.close()
 
     async def close(self) -> None:
         self.bind()
-        self.closed = True
-        for connection in [*self._busy, *(one for idle in self._idle for one in idle)]:
-            await self.release(connection, reuse=False)
+        self._closed = True
+        for receiver in tuple(self.receivers):
+            receiver.on_error(ConnectionAbortedError("the connection is closed"))
+        for idle in self._idle:
+            while idle:
+                idle.pop().close()
+        # asyncio closes the sockets in the next turn.
+        await asyncio.sleep(0)

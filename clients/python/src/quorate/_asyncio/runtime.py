@@ -1,8 +1,9 @@
 """Waiting with asyncio. `_blocking/runtime.py` has the same names for threads."""
 
 import asyncio
-from collections.abc import Awaitable, Collection
-from typing import Any, TypeAlias, TypeVar
+from collections.abc import Awaitable
+from time import monotonic
+from typing import TypeAlias, TypeVar
 
 _T = TypeVar("_T")
 
@@ -13,11 +14,21 @@ sleep = asyncio.sleep
 run_blocking = asyncio.to_thread
 
 
-async def cancel(tasks: Collection[asyncio.Future[Any]]) -> None:
-    """Cancels tasks, and waits until they have ended."""
-    pending = {task for task in tasks if not task.done()}
-    while pending:
-        # Repeated, because a cancellation is lost if it coincides with one within httpx.
-        for task in pending:
-            task.cancel()
-        _, pending = await asyncio.wait(pending, timeout=0.5)
+class Signal:
+    """Wakes one task, which then checks its condition. `asyncio.wait_for` would cost a task."""
+
+    _future: asyncio.Future[None] | None = None
+
+    def notify(self) -> None:
+        if self._future and not self._future.done():
+            self._future.set_result(None)
+
+    async def wait(self, deadline: float) -> None:
+        """Returns after `notify`, or at this time of `monotonic`."""
+        loop = asyncio.get_running_loop()
+        self._future = loop.create_future()
+        timer = loop.call_later(deadline - monotonic(), self.notify)
+        try:
+            await self._future
+        finally:
+            timer.cancel()

@@ -2,68 +2,114 @@
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from time import monotonic
 
-import httpx
-
 from .._errors import no_response
+from .._transport.http import CHUNK_BYTES
 from .._transport.request import Request
 from .._transport.retry import FAILOVER_AFTER, IDLE_TIMEOUT, BaseAttempt, BaseTransport, Call
+from .._transport.settings import Endpoint
 from .._transport.tls import Certificates
-from .pool import NETWORK_ERRORS, Connection, Pool
-from .runtime import cancel
+from .pool import Connection, Pool
+from .runtime import Signal
+
+#: The unread bytes of a streamed response at which the node has to wait for the reader.
+_MAX_UNREAD_BYTES = 4 * CHUNK_BYTES
 
 
 class Attempt(BaseAttempt):
-    """One request to one endpoint."""
+    """One request to one endpoint. Its connection drives it, so it needs a task only to connect."""
 
-    _chunks: AsyncIterator[bytes]
-
-    def __init__(self, pool: Pool, index: int, request: Request) -> None:
+    def __init__(self, pool: Pool, index: int, request: Request, signal: Signal) -> None:
         super().__init__(index, pool.endpoints[index], request)
         self._pool = pool
+        self._signal = signal
         self._connection: Connection | None = None
-        #: When a part of a successful response was last received.
-        self.last_progress = -math.inf
+        self._connecting: asyncio.Task[None] | None = None
+        self._is_paused = False
+        #: Since when the node should have sent something.
+        self.silent_since = self.started + request.expected_silence()
 
-    async def run(self, headers: dict[str, str]) -> None:
-        self._connection = await self._pool.acquire(self.index)
-        idle_timeout = IDLE_TIMEOUT + self.request.expected_silence()
+    def start(self, message: bytes) -> None:
+        self._pool.receivers.add(self)
+        if connection := self._pool.take_idle(self.index):
+            self._write(connection, message)
+        else:
+            self._connecting = asyncio.create_task(self._connect(message))
+
+    async def _connect(self, message: bytes) -> None:
         try:
-            response = await self._connection.send(self.request, headers, idle_timeout)
-            self.status = response.status_code
-            self.headers = response.headers
-            self._chunks = response.aiter_bytes()
-            if self.request.response == "stream" and self.status == 200:
-                return
-            async for chunk in self._chunks:
-                self.body += chunk
-                if self.status < 300:
-                    self.last_progress = monotonic()
-        except NETWORK_ERRORS as error:
-            self.error = error
-            self._is_unsent = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
-        await self.close(reuse=self.error is None)
+            self._write(await self._pool.connect(self.index), message)
+        except Exception as error:
+            self._connecting = None
+            self.on_error(error)
 
-    async def read(self) -> bytes:
-        """The next part of a streamed response, or nothing at its end. The caller must `close`."""
+    def _write(self, connection: Connection, message: bytes) -> None:
+        self._is_unsent = False
+        self._connection = connection
+        connection.receiver = self
+        connection.transport.write(message)
+
+    def on_data(self, data: bytes | memoryview) -> None:
         try:
-            return await anext(self._chunks, b"")
-        except NETWORK_ERRORS as error:
-            raise self._broken(error) from error
+            self.response.feed(data)
+        except ConnectionError as error:
+            self.on_error(error)
+            return
+        if self.response.is_complete:
+            self._release()
+        elif self._is_streaming():
+            self._set_paused(len(self.response.body) >= _MAX_UNREAD_BYTES)
+            self._signal.notify()
+        elif 0 < self.response.status < 300:
+            self.silent_since = max(self.silent_since, monotonic())
 
-    async def close(self, *, reuse: bool = False) -> None:
+    def on_error(self, error: Exception) -> None:
+        self.error = self.error or error
+        self._release()
+
+    def _set_paused(self, is_paused: bool) -> None:
+        if self._connection and is_paused != self._is_paused:
+            self._is_paused = is_paused
+            if is_paused:
+                self._connection.transport.pause_reading()
+            else:
+                self._connection.transport.resume_reading()
+
+    def _release(self) -> None:
+        self._pool.receivers.discard(self)
+        if self._connecting:
+            self._connecting.cancel()
         connection, self._connection = self._connection, None
         if connection:
-            await self._pool.release(connection, reuse=reuse)
+            self._pool.release(connection, reuse=self.response.keeps_alive and not self._is_paused)
+        self._signal.notify()
+
+    async def read(self, timeout: float | None = None) -> bytes:
+        """The next part of a streamed response, or nothing at its end. The caller must `close`."""
+        deadline = monotonic() + (timeout or IDLE_TIMEOUT + self.request.expected_silence())
+        while not self.response.body and not self.response.is_complete:
+            if self.error:
+                raise self._broken(self.error) from self.error
+            if monotonic() >= deadline:
+                raise self._broken(TimeoutError("timed out"))
+            await self._signal.wait(deadline)
+        chunk = self.response.take_body()
+        self._set_paused(False)
+        return chunk
+
+    def close(self) -> None:
+        """Ends the attempt, even while another task reads its response."""
+        if not self.response.is_complete:
+            self.on_error(ConnectionAbortedError("the connection is closed"))
 
 
 class Transport(BaseTransport):
     """Sends requests to a cluster."""
 
     def __init__(
-        self, endpoints: Sequence[httpx.URL], certificates: Certificates | None, token: str | None
+        self, endpoints: Sequence[Endpoint], certificates: Certificates | None, token: str | None
     ) -> None:
         super().__init__(endpoints, certificates, token)
         self.pool = Pool(endpoints, certificates)
@@ -88,52 +134,66 @@ class Transport(BaseTransport):
             calls.release()
 
     async def _send(self, request: Request, call: Call) -> Attempt:
-        # The next attempt starts at once after a failure, after a backoff if all endpoints have
-        # failed, and beside the open attempts if they are silent for too long.
-        headers = self._headers(request)
+        while not (attempt := await self.send_until_backoff(request, call)):
+            if call.is_too_late(max(call.not_before, monotonic())):
+                raise call.timeout_error(request)
+            await asyncio.sleep(call.not_before - monotonic())
+        call.check(attempt)
+        return attempt
+
+    async def send_until_backoff(self, request: Request, call: Call) -> Attempt | None:
+        """Returns the final attempt, or `None` if the call must back off or its time is up.
+
+        The next attempt starts at once after a failure, and beside the open attempts if they are
+        silent for too long.
+        """
         max_in_flight = len(self.endpoints) if request.idempotent else 1
-        in_flight: dict[asyncio.Task[None], Attempt] = {}
-        due = 0.0
+        in_flight: list[Attempt] = []
+        call.in_flight = in_flight
+        signal = Signal()
+        # Whether the next attempt need not wait for the open ones to fall silent.
+        is_due = True
         try:
-            while (now := monotonic()) < call.deadline:
-                hedges = (attempt.last_progress + FAILOVER_AFTER for attempt in in_flight.values())
-                due = max(due, call.not_before, *hedges)
-                if now >= due:
-                    if call.is_too_late(now) or len(in_flight) == max_in_flight:
-                        due = math.inf
-                    elif (index := self._choose(call)) is None:
-                        due = now + call.end_round(attempt.index for attempt in in_flight.values())
-                    else:
-                        attempt = Attempt(self.pool, index, request)
-                        run = attempt.run(headers | call.age_header())
-                        in_flight[asyncio.create_task(run)] = attempt
-                        due = now + FAILOVER_AFTER + request.expected_silence()
-                if not in_flight:
-                    if due >= call.deadline:
-                        break
-                    await asyncio.sleep(due - now)
-                    continue
-                pause = min(due, call.deadline, now + IDLE_TIMEOUT) - now
-                await asyncio.wait(in_flight, timeout=pause, return_when=asyncio.FIRST_COMPLETED)
-                task = next((task for task in in_flight if task.done()), None)
-                if task is None:
-                    continue
-                task.result()
-                overtaken = list(in_flight.values())[: list(in_flight).index(task)]
-                attempt = in_flight.pop(task)
-                if not self._is_final(call, attempt):
-                    due = 0.0
-                    continue
-                call.unknown |= bool(in_flight)
-                for slow in overtaken:
-                    self._avoid(slow)
-                call.check(attempt)
-                return attempt
-            call.unknown |= bool(in_flight)
-            for attempt in in_flight.values():
-                self._avoid(attempt)
-            raise call.timeout_error(request)
+            while True:
+                self.pool.check_open()
+                now = monotonic()
+                for attempt in tuple(in_flight):
+                    if not attempt.has_result():
+                        if now < attempt.silent_since + IDLE_TIMEOUT:
+                            continue
+                        attempt.on_error(TimeoutError("timed out"))
+                    overtaken = in_flight[: in_flight.index(attempt)]
+                    in_flight.remove(attempt)
+                    if self._is_final(call, attempt):
+                        for slow in overtaken:
+                            self._avoid(slow)
+                        return attempt
+                    is_due = True
+
+                due = call.not_before
+                wake = call.deadline
+                for attempt in in_flight:
+                    wake = min(wake, attempt.silent_since + IDLE_TIMEOUT)
+                    if not is_due or attempt.response.status:
+                        due = max(due, attempt.silent_since + FAILOVER_AFTER)
+                if call.is_too_late(now) or len(in_flight) == max_in_flight:
+                    due = math.inf
+
+                if now < due:
+                    if not in_flight or now >= call.deadline:
+                        return None
+                    await signal.wait(min(due, wake))
+                elif (index := self._choose(call)) is None:
+                    call.not_before = now + call.end_round()
+                else:
+                    sent, message = self._prepare(index, request, call)
+                    in_flight.append(Attempt(self.pool, index, sent, signal))
+                    in_flight[-1].start(message)
+                    is_due = False
         finally:
-            await cancel(in_flight)
-            for attempt in in_flight.values():
-                await attempt.close()
+            while in_flight:
+                attempt = in_flight.pop()
+                attempt.close()
+                call.mark_unknown(attempt.started)
+                if monotonic() >= call.deadline:
+                    self._avoid(attempt)

@@ -43,7 +43,6 @@ class _Stream:
         return name, decode(data)
 
     async def _line(self) -> bytes:
-        # Not `aiter_lines`, which also splits at U+2028 within a JSON string.
         while not self._lines:
             chunk = await self.attempt.read()
             if not chunk:
@@ -99,10 +98,10 @@ class AsyncWatch(Generic[StateT, ContextT]):
         self._stream = _Stream(await self._transport.send(request, call))
         return self._stream
 
-    async def _disconnect(self) -> None:
+    def _disconnect(self) -> None:
         stream, self._stream = self._stream, None
         if stream:
-            await stream.attempt.close()
+            stream.attempt.close()
 
     async def _next(self, *, until_position: bool = False) -> Any:
         outage: Call | None = None
@@ -121,14 +120,14 @@ class AsyncWatch(Generic[StateT, ContextT]):
                     if name == b"message" or until_position:
                         return data
             except BaseException as error:
-                await self._disconnect()
+                self._disconnect()
                 if not isinstance(error, QuorateError) or error.code in _FINAL:
                     raise
                 outage = outage or Call(self._timeout)
                 self._transport.on_failure(outage, stream.attempt, error)
                 # The watches of a node that stops should not all reconnect at once.
                 await sleep(random.uniform(0, 0.1))
-        await self._disconnect()
+        self._disconnect()
         raise StopAsyncIteration
 
     def __aiter__(self) -> Self:
@@ -144,7 +143,7 @@ class AsyncWatch(Generic[StateT, ContextT]):
     async def aclose(self) -> None:
         """Closes the connection, and ends the iteration, even if it is waiting for a change."""
         self._closed = True
-        await self._disconnect()
+        self._disconnect()
 
     async def __aenter__(self) -> Self:
         return self

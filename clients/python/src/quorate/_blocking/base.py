@@ -4,19 +4,20 @@
 from collections.abc import Mapping
 from typing import Any
 
-from .._transport.request import Request, encode, key_or_random
+from .._transport.request import JSON_HEADERS, Request, encode, key_or_random
 from .._transport.retry import Call
 from .pager import Pager
+from .sharing import Sharing
 from .transport import Transport
 
 PAGE_SIZE = 1000
-JSON_HEADERS = {"Content-Type": "application/json"}
 
 
 class Base:
     """Sends requests with the options of a client."""
 
     _transport: Transport
+    _sharing: Sharing
     _timeout: float
     _headers: dict[str, str]
     _consistency: str | None
@@ -24,10 +25,10 @@ class Base:
     def _json(self, request: Request) -> Any:
         call = Call(self._timeout + request.wait)
         attempt = self._transport.send(request, call)
-        return call.parse(request, attempt.body)
+        return call.parse(attempt)
 
     def _text(self, request: Request) -> str:
-        return (self._transport.send(request, Call(self._timeout))).body.decode()
+        return (self._transport.send(request, Call(self._timeout))).response.body.decode()
 
     def _read(self, route: str, **query: Any) -> Any:
         return self._call("GET", route, query={**query, "consistency": self._consistency})

@@ -18,6 +18,7 @@ from .._transport.tls import Certificates
 from .._worker.settings import ErrorHook, Settings
 from .._worker.worker import Worker
 from .operations import Operations
+from .sharing import Sharing
 from .transport import Transport
 from .watch import Watch
 
@@ -40,6 +41,8 @@ class Client(Operations):
             and the files are reloaded when they change. Defaults to QUORATE_CERTS.
         timeout: The most seconds for a call, including retries. Defaults to QUORATE_TIMEOUT, or 30.
         actor: The user or service behind the writes, for the history.
+        max_queued_calls: The most waits in progress, and the most writes or reads of an
+            `AsyncClient` that wait for a request. A further one fails with the code "overloaded".
 
     Raises:
         ValueError: A setting is invalid.
@@ -53,11 +56,15 @@ class Client(Operations):
         certs: str | os.PathLike[str] | None = None,
         timeout: float | None = None,
         actor: str | None = None,
+        max_queued_calls: int = 65_536,
     ) -> None:
+        if max_queued_calls < 1:
+            raise ValueError("`max_queued_calls` must be positive")
         certs = os.environ.get("QUORATE_CERTS") if certs is None else certs
         urls = parse_endpoints(endpoints, tls=bool(certs))
         certificates = Certificates(Path(certs)) if certs else None
         self._transport = Transport(urls, certificates, parse_token(token, urls))
+        self._sharing = Sharing(self._transport, max_queued_calls)
         self._timeout = parse_timeout(timeout)
         self._headers = actor_header(actor)
         self._consistency = None
@@ -157,7 +164,7 @@ class Client(Operations):
 
     def close(self) -> None:
         """Closes all connections. Calls in progress and later ones raise `RuntimeError`."""
-        self._transport.pool.close()
+        self._sharing.close()
 
     def __enter__(self) -> Self:
         return self

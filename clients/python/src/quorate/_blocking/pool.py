@@ -1,32 +1,21 @@
-"""Blocking connections to the nodes.
-
-They use `http.client` rather than httpx, because they need the socket: to give each read only the
-time that is left of the call, and to interrupt a read from another thread.
-"""
+"""Blocking connections to the nodes."""
 
 import contextlib
-import http.client
 import os
 import socket
 import ssl
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from time import monotonic
-from typing import TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
-import httpx
+from .._errors import client_closed
+from .._transport.http import CHUNK_BYTES, MAX_IDLE, MAX_IDLE_TIME
+from .._transport.settings import Endpoint
+from .._transport.tls import Certificates, context_for
 
-from .._transport.request import Request
-from .._transport.tls import Certificates, default_context
-
-#: What a broken connection raises.
-NETWORK_ERRORS = (OSError, http.client.HTTPException)
-#: Seconds for which an idle connection is reused. This is less than the idle timeout of a node.
-_MAX_IDLE_TIME = 20.0
-#: The most idle connections to a node.
-_MAX_IDLE = 64
-_CHUNK_BYTES = 64 << 10
+_T = TypeVar("_T")
 
 #: Returns the seconds that the next operation on a socket may take, or raises `TimeoutError`.
 Timeout: TypeAlias = Callable[[], float]
@@ -35,16 +24,11 @@ Timeout: TypeAlias = Callable[[], float]
 class Connection:
     """Carries one request at a time. Any thread may close it."""
 
-    def __init__(self, index: int, url: httpx.URL, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, index: int, endpoint: Endpoint, tls: ssl.SSLContext | None) -> None:
         self.index = index
         self._tls = tls
-        self._host = url.raw_host.decode()
-        # httpx leaves out the default port of the scheme.
-        self._port = url.port or (443 if tls else 80)
-        self._http = http.client.HTTPConnection(self._host, self._port)
-        self._http.auto_open = False
+        self._endpoint = endpoint
         self._socket: socket.socket | None = None
-        self._response: http.client.HTTPResponse | None = None
         # `os.register_at_fork` would miss the forks of servers that are written in C, like uWSGI.
         self._pid = os.getpid()
         self._last_used = monotonic()
@@ -53,59 +37,40 @@ class Connection:
 
     def connect(self, timeout: Timeout) -> None:
         """Opens the connection, unless it is open."""
-        if self._socket:
-            return
-        with self._using():
-            self._socket = self._http.sock = _connect(self._host, self._port, timeout)
-            if self._tls:
-                self._socket.settimeout(timeout())
-                secure = self._tls.wrap_socket(self._socket, server_hostname=self._host)
-                self._socket = self._http.sock = secure
+        if not self._socket:
+            self._use(self._open, timeout)
 
-    def send(
-        self, request: Request, headers: Mapping[str, str], timeout: Timeout
-    ) -> http.client.HTTPResponse:
-        """Returns the response once its head has arrived."""
-        assert self._socket
-        if request.body:
-            headers = {**headers, "Content-Length": str(len(request.body))}
-        with self._using():
-            # A node may refuse a request, and close the connection, before it has read all of it.
-            with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
-                self._socket.settimeout(timeout())
-                self._http.request(request.method, request.target().decode(), headers=headers)
-                for start in range(0, len(request.body), _CHUNK_BYTES):
-                    self._socket.settimeout(timeout())
-                    self._socket.sendall(request.body[start : start + _CHUNK_BYTES])
+    def _open(self, timeout: Timeout) -> None:
+        self._socket = _connect(self._endpoint.host, self._endpoint.port, timeout)
+        if self._tls:
             self._socket.settimeout(timeout())
-            self._response = self._http.getresponse()
-            return self._response
+            self._socket = self._tls.wrap_socket(self._socket, server_hostname=self._endpoint.host)
 
-    def read(self, timeout: Timeout) -> bytes:
-        """Returns the next part of the response, or nothing at its end."""
+    def send(self, message: bytes, timeout: Timeout) -> None:
         assert self._socket
-        assert self._response
-        with self._using():
-            if self._response.isclosed() or self._response.length == 0:
-                self._response.close()
-                return b""
-            self._socket.settimeout(timeout())
-            chunk = self._response.read1(_CHUNK_BYTES)
-            # `read1` does not report a body that is shorter than its `Content-Length`.
-            if not chunk and self._response.length:
-                raise ConnectionError("the connection was closed within the response")
-            return chunk
+        # A node may refuse a request, and close the connection, before it has read all of it.
+        with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
+            for start in range(0, len(message), CHUNK_BYTES):
+                self._use(self._socket.sendall, message[start : start + CHUNK_BYTES], timeout())
+
+    def receive(self, seconds: float) -> bytes:
+        """Returns the next bytes, or nothing if the node has closed the connection."""
+        assert self._socket
+        data = self._use(self._socket.recv, CHUNK_BYTES, seconds)
+        if not data and self._closed:
+            raise ConnectionAbortedError("the connection is closed")
+        return data
 
     def is_reusable(self, tls: ssl.SSLContext | None) -> bool:
         """Whether this idle connection can carry a request of this process with these settings."""
-        if self._pid != os.getpid() or self._tls is not tls or self._http.sock is None:
+        if self._pid != os.getpid() or self._tls is not tls or self._socket is None:
             return False
-        if monotonic() - self._last_used > _MAX_IDLE_TIME:
+        if monotonic() - self._last_used > MAX_IDLE_TIME:
             return False
         # There is something to read only if the node has closed the connection.
         try:
-            self._http.sock.settimeout(0)
-            self._http.sock.recv(1)
+            self._socket.settimeout(0)
+            self._socket.recv(1)
         except OSError as error:
             return isinstance(error, BlockingIOError | ssl.SSLWantReadError)
         return False
@@ -121,19 +86,21 @@ class Connection:
         # If another thread has the lock, it closes the connection when its operation has failed.
         if self._in_use.acquire(blocking=False):
             try:
-                if self._response:
-                    self._response.close()
-                self._http.close()
+                if self._socket:
+                    self._socket.close()
             finally:
                 self._in_use.release()
 
-    @contextlib.contextmanager
-    def _using(self) -> Iterator[None]:
+    def _use(self, operation: Callable[[Any], _T], argument: object, seconds: float = 0) -> _T:
+        """Runs an operation on the socket, during which no other thread frees its descriptor."""
         try:
             with self._in_use:
                 if self._closed:
                     raise ConnectionAbortedError("the connection is closed")
-                yield
+                # Setting a timeout is a system call.
+                if self._socket and self._socket.gettimeout() != seconds:
+                    self._socket.settimeout(seconds)
+                return operation(argument)
         finally:
             self._last_used = monotonic()
             if self._closed:
@@ -161,7 +128,7 @@ class Pool:
     signal handler could find held.
     """
 
-    def __init__(self, endpoints: Sequence[httpx.URL], certificates: Certificates | None) -> None:
+    def __init__(self, endpoints: Sequence[Endpoint], certificates: Certificates | None) -> None:
         self.endpoints = endpoints
         self._certificates = certificates
         self._idle: list[deque[Connection]] = [deque() for _ in endpoints]
@@ -171,18 +138,16 @@ class Pool:
 
     def check_open(self) -> None:
         if self._closed:
-            raise RuntimeError("the client is closed")
+            raise client_closed()
 
     def acquire(self, index: int) -> Connection:
-        url = self.endpoints[index]
-        tls = None
-        if url.scheme == "https":
-            tls = self._certificates.context() if self._certificates else default_context("https")
+        endpoint = self.endpoints[index]
+        tls = context_for(endpoint, self._certificates)
         while connection := self._pop_idle(index):
             if connection.is_reusable(tls):
                 return connection
             self.release(connection, reuse=False)
-        connection = Connection(index, url, tls)
+        connection = Connection(index, endpoint, tls)
         self._all.add(connection)
         # This check comes last, so that a concurrent `close` cannot miss the connection.
         self.check_open()
@@ -196,7 +161,7 @@ class Pool:
 
     def release(self, connection: Connection, *, reuse: bool) -> None:
         idle = self._idle[connection.index]
-        if reuse and len(idle) < _MAX_IDLE:
+        if reuse and len(idle) < MAX_IDLE:
             idle.append(connection)
         else:
             self._all.discard(connection)

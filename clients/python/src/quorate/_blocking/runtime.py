@@ -26,3 +26,18 @@ def run_blocking(function: Callable[..., _T], *args: object) -> _T:
 
 def Lock() -> "threading.Lock":  # noqa: N802
     return threading.Lock()
+
+
+class Signal:
+    """Wakes one thread, which then checks its condition."""
+
+    def __init__(self) -> None:
+        self._event = threading.Event()
+
+    def notify(self) -> None:
+        self._event.set()
+
+    def wait(self, deadline: float) -> None:
+        """Returns after `notify`, or at this time of `monotonic`."""
+        self._event.wait(min(deadline - time.monotonic(), threading.TIMEOUT_MAX))
+        self._event.clear()

@@ -3,13 +3,12 @@
 from collections.abc import Sequence
 from time import monotonic
 
-import httpx
-
 from .._transport.request import Request
 from .._transport.retry import FAILOVER_AFTER, IDLE_TIMEOUT, BaseAttempt, BaseTransport, Call
+from .._transport.settings import Endpoint
 from .._transport.tls import Certificates
-from .pool import NETWORK_ERRORS, Pool
-from .runtime import sleep
+from .pool import Pool
+from .runtime import Lock, sleep
 
 #: The seconds of silence after which the first, the second and any later silent attempt of a call
 #: is given up. They grow, so that a frozen node costs little, but a slow request still completes.
@@ -23,8 +22,10 @@ class Attempt(BaseAttempt):
         super().__init__(index, pool.endpoints[index], request)
         self._pool = pool
         self._connection = pool.acquire(index)
+        #: Taken for good by the thread that gives the connection back.
+        self._released = Lock()
 
-    def run(self, headers: dict[str, str], idle_timeout: float, deadline: float) -> None:
+    def run(self, message: bytes, idle_timeout: float, deadline: float) -> None:
         def timeout() -> float:
             left = deadline - monotonic()
             if left <= 0:
@@ -32,59 +33,58 @@ class Attempt(BaseAttempt):
             return min(left, idle_timeout + self.request.expected_silence())
 
         try:
-            self._is_unsent = True
             self._connection.connect(timeout)
             self._is_unsent = False
-            response = self._connection.send(self.request, headers, timeout)
-            self.status = response.status
-            self.headers = httpx.Headers(response.getheaders(), encoding="latin-1")
-            if self.request.response == "stream" and self.status == 200:
-                return
-            while chunk := self._connection.read(timeout):
-                self.body += chunk
-        except NETWORK_ERRORS as error:
+            self._connection.send(message, timeout)
+            while not self.has_result():
+                self.response.feed(self._connection.receive(timeout()))
+        except OSError as error:
             self.error = error
         except BaseException:
             self.close()
             raise
-        reuse = self.error is None and self.request.response != "stream"
-        self._pool.release(self._connection, reuse=reuse)
+        if self.error or self.response.is_complete:
+            self.close()
 
-    def read(self) -> bytes:
+    def read(self, timeout: float | None = None) -> bytes:
         """The next part of a streamed response, or nothing at its end. The caller must `close`."""
+        timeout = timeout or IDLE_TIMEOUT + self.request.expected_silence()
         try:
-            return self._connection.read(lambda: IDLE_TIMEOUT + self.request.expected_silence())
-        except NETWORK_ERRORS as error:
+            while not self.response.body and not self.response.is_complete:
+                self.response.feed(self._connection.receive(timeout))
+        except OSError as error:
             raise self._broken(error) from error
+        return self.response.take_body()
 
     def close(self) -> None:
-        """Ends a streamed response, even while another thread reads it."""
-        self._pool.release(self._connection, reuse=False)
+        """Ends the attempt, even while another thread reads its response."""
+        if self._released.acquire(blocking=False):
+            self._pool.release(self._connection, reuse=self.response.keeps_alive)
 
 
 class Transport(BaseTransport):
     """Sends requests to a cluster."""
 
     def __init__(
-        self, endpoints: Sequence[httpx.URL], certificates: Certificates | None, token: str | None
+        self, endpoints: Sequence[Endpoint], certificates: Certificates | None, token: str | None
     ) -> None:
         super().__init__(endpoints, certificates, token)
         self.pool = Pool(endpoints, certificates)
 
     def send(self, request: Request, call: Call) -> Attempt:
         """Sends a request until a node gives a final response, and returns a successful one."""
-        headers = self._headers(request)
         while True:
             self.pool.check_open()
             start = max(monotonic(), call.not_before)
             while (index := self._choose(call)) is None:
-                start = max(start, monotonic() + call.end_round(in_flight=()))
+                start = max(start, monotonic() + call.end_round())
             if call.is_too_late(start):
                 raise call.timeout_error(request)
             sleep(start - monotonic())
             idle_timeout = self._idle_timeout(request, call)
-            attempt = Attempt(self.pool, index, request)
-            attempt.run(headers | call.age_header(), idle_timeout, call.deadline)
+            sent, message = self._prepare(index, request, call)
+            attempt = Attempt(self.pool, index, sent)
+            attempt.run(message, idle_timeout, call.deadline)
             if isinstance(attempt.error, TimeoutError):
                 call.silent_attempts += 1
             if self._is_final(call, attempt):

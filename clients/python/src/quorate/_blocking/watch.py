@@ -44,7 +44,6 @@ class _Stream:
         return name, decode(data)
 
     def _line(self) -> bytes:
-        # Not `aiter_lines`, which also splits at U+2028 within a JSON string.
         while not self._lines:
             chunk = self.attempt.read()
             if not chunk:

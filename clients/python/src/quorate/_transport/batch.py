@@ -1,15 +1,42 @@
 """Batches: splitting them, checking a response, and choosing the lines to retry."""
 
-from collections.abc import Iterator, Mapping, Sequence
+import math
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from time import monotonic
 from typing import Any
 
 from .._errors import QuorateError, after_unknown, error_of, is_temporary, no_response, problem
-from .request import decode, encode, random_id
-from .retry import BaseAttempt
+from .request import Request, decode_all, encode, random_id
+from .retry import BaseAttempt, Call
 
-_MAX_LINES = 1000
+NDJSON_HEADERS = {"Content-Type": "application/x-ndjson"}
+#: The most lines, reads, waits, tasks, reports or renewals in one request.
+MAX_BATCH = 1000
 #: This size passes the default limit of nginx, and uploads in time on a slow link.
-_MAX_BYTES = 256 << 10
+MAX_REQUEST_BYTES = 256 << 10
+#: Room for what is added to an item: a separator, and an age.
+_ITEM_OVERHEAD = 24
+
+
+def batch_size(items: Iterable[bytes], max_bytes: int = MAX_REQUEST_BYTES) -> int:
+    """How many of the items fit into one request. The first always does."""
+    count = 0
+    size = 0
+    for item in items:
+        size += len(item) + _ITEM_OVERHEAD
+        if count == MAX_BATCH or (count and size > max_bytes):
+            break
+        count += 1
+    return count
+
+
+def with_age(line: bytes, since: float) -> bytes:
+    """Ends a line, and adds its age unless `since` is infinity."""
+    if since == math.inf:
+        return line + b"\n"
+    # Only lines with the same age can share a log entry, so it is rounded up to seconds.
+    return b'%b,"age_ms":%d}\n' % (line[:-1], math.ceil(monotonic() - since) * 1000)
 
 
 class Line:
@@ -18,21 +45,34 @@ class Line:
     def __init__(self, fields: Mapping[str, Any]) -> None:
         if fields.get("key") is None and fields.get("request") is None:
             fields = {**fields, "key": random_id()}
-        self.json = encode(fields) + b"\n"
+        #: The start of the first attempt that may have been applied.
+        self.unknown_since = math.inf
+        if "age_ms" in fields:
+            fields = dict(fields)
+            if age_ms := fields.pop("age_ms"):
+                self.unknown_since = monotonic() - age_ms / 1000
+        self.json = encode(fields)
         self.instance = (str(fields.get("machine")), str(fields.get("id")))
-        self.first_sent: float | None = None
         self.pending = True
-        self.unknown = False
         self.has_response = False
         self.last: Mapping[str, Any] | None = None
 
-    def record(self, result: Mapping[str, Any]) -> None:
-        self.unknown |= result.get("applied") == "unknown"
+    @property
+    def unknown(self) -> bool:
+        return self.unknown_since < math.inf
+
+    def mark_unknown(self, started: float) -> None:
+        self.unknown_since = min(self.unknown_since, started)
+
+    def record(self, result: Mapping[str, Any], attempt: BaseAttempt) -> None:
+        if result.get("applied") == "unknown":
+            self.mark_unknown(attempt.started)
         self.last = result
         self.pending = self.failed_temporarily()
 
     def give_up(self, error: QuorateError) -> None:
-        self.unknown |= error.applied != "no"
+        if error.applied != "no":
+            self.mark_unknown(monotonic())
         if self.last is None or not is_temporary(error.body):
             self.last = error.body
 
@@ -50,19 +90,28 @@ class Line:
         return {"outcome": "error", **result}
 
 
-def split(lines: Sequence[Line]) -> Iterator[list[Line]]:
+class BatchCall(Call):
+    """The attempts for some lines. Each has those that are pending, with their present ages."""
+
+    def __init__(self, lines: Sequence[Line], timeout: float) -> None:
+        super().__init__(timeout)
+        self._lines = lines
+
+    def pending(self) -> list[Line]:
+        return [line for line in self._lines if line.pending]
+
+    def prepare(self, request: Request) -> Request:
+        start = self.age_start()
+        lines = [with_age(line.json, min(line.unknown_since, start)) for line in self.pending()]
+        return replace(request, body=b"".join(lines))
+
+
+def split(lines: Sequence[Line]) -> Iterator[Sequence[Line]]:
     """Groups consecutive lines into requests. A line above the size limit is sent by itself."""
-    part: list[Line] = []
-    size = 0
-    for line in lines:
-        if part and (len(part) == _MAX_LINES or size + len(line.json) > _MAX_BYTES):
-            yield part
-            part = []
-            size = 0
-        part.append(line)
-        size += len(line.json)
-    if part:
-        yield part
+    start = 0
+    while count := batch_size(line.json for line in lines[start : start + MAX_BATCH]):
+        yield lines[start : start + count]
+        start += count
 
 
 def parse_results(
@@ -74,21 +123,22 @@ def parse_results(
     belong to its line.
     """
     results: list[dict[str, Any]] = []
-    end = no_response(f"truncated response: {attempt.error or 'no end line'}", "unknown").body
     # The text after the last line break is truncated.
-    for text in attempt.body.split(b"\n")[:-1]:
-        value = decode(text)
+    texts = attempt.response.body.split(b"\n")[:-1]
+    for text, value in zip(texts, decode_all(texts), strict=True):
         is_result = "outcome" in value or "code" in value
         if is_result and value.pop("line", None) == len(results) + 1 <= sent:
             results.append(value)
         elif value.get("responses") == len(results) and (
             len(results) == sent or value.get("error")
         ):
-            end = value.get("error") or {}
+            end: Mapping[str, Any] = value.get("error") or {}
             break
         else:
             detail = f"unexpected line after {len(results)} of {sent}: {bytes(text[:200])!r}"
             raise problem("invalid_response", detail, applied="unknown")
+    else:
+        end = no_response(f"truncated response: {attempt.error or 'no end line'}", "unknown").body
     return results, end if len(results) < sent else {}
 
 

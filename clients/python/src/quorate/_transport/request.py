@@ -1,19 +1,26 @@
 """Requests, and the JSON in them."""
 
+import importlib
 import json
 import math
+import os
 import re
-import uuid
-from collections.abc import Mapping
+import sys
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache
+from types import ModuleType
 from typing import Any, Literal
 from urllib.parse import quote, urlencode
 
 #: The upload rate that is assumed when a large request seems silent.
 _SLOW_LINK_BYTES_PER_SECOND = 256 << 10
+_NEEDS_NO_QUOTING = re.compile(r"[\w-]+", re.ASCII)
+
+JSON_HEADERS = {"Content-Type": "application/json"}
 
 
-@dataclass
+@dataclass(eq=False)
 class Request:
     """One HTTP request, which may be sent to several nodes."""
 
@@ -30,23 +37,41 @@ class Request:
     is_read: bool = False
     #: A "batch" response is of use even if it is cut short. The caller reads a "stream" itself.
     response: Literal["whole", "batch", "stream"] = "whole"
+    #: The headers of its trace context, if that is not the current one.
+    trace: Mapping[str, str] | None = None
 
     def expected_silence(self) -> float:
         """The seconds that may pass before even a healthy node begins its response."""
         return self.wait + len(self.body) / _SLOW_LINK_BYTES_PER_SECOND
 
-    def target(self) -> bytes:
+    def target(self) -> str:
         query = {
             name: str(value).lower() if isinstance(value, bool) else value
-            for name, value in present(**self.query).items()
+            for name, value in self.query.items()
+            if value is not None
         }
-        return (f"{self.path}?{urlencode(query)}" if query else self.path).encode()
+        return f"{self.path}?{urlencode(query)}" if query else self.path
+
+
+def trace_context() -> dict[str, str]:
+    """The W3C trace context of the caller, if the application uses OpenTelemetry."""
+    headers: dict[str, str] = {}
+    if "opentelemetry.context" in sys.modules:
+        _propagation().inject(headers)
+    return headers
+
+
+@cache
+def _propagation() -> ModuleType:
+    return importlib.import_module("opentelemetry.propagate")
 
 
 def path(*segments: str | int) -> str:
     """A path below `/v1`."""
     if "" in segments:
         raise ValueError("an id or a name must not be empty")
+    if _NEEDS_NO_QUOTING.fullmatch("".join(map(str, segments))):
+        return "/v1/" + "/".join(map(str, segments))
     # A proxy would resolve the ids "." and "..".
     quoted = (quote(str(segment), safe="") for segment in segments)
     return "/v1/" + "/".join(s.replace(".", "%2E") if s in (".", "..") else s for s in quoted)
@@ -62,7 +87,7 @@ def duration(seconds: float | None) -> str | None:
 
 
 def random_id() -> str:
-    return uuid.uuid4().hex
+    return os.urandom(16).hex()
 
 
 def key_or_random(key: str | None) -> str:
@@ -76,6 +101,10 @@ def key_or_random(key: str | None) -> str:
 def encode(value: object) -> bytes:
     """Raises `TypeError` or `ValueError` if the value cannot be written as JSON."""
     return _ENCODER.encode(value).encode()
+
+
+#: Quotes a string for JSON.
+json_string = json.encoder.encode_basestring
 
 
 def _as_dict(value: object) -> dict[Any, Any]:
@@ -92,7 +121,7 @@ _ENCODER = json.JSONEncoder(
 def parse_object(text: bytes | bytearray) -> dict[str, Any] | None:
     """Parses a JSON object. Anything else gives `None`."""
     try:
-        value = json.loads(text)
+        value = json.loads(text.decode())
     except ValueError:
         return None
     return value if isinstance(value, dict) else None
@@ -101,3 +130,11 @@ def parse_object(text: bytes | bytearray) -> dict[str, Any] | None:
 def decode(text: bytes | bytearray) -> dict[str, Any]:
     """Parses a JSON object. Anything else gives an empty dictionary."""
     return parse_object(text) or {}
+
+
+def decode_all(texts: Sequence[bytes | bytearray]) -> list[dict[str, Any]]:
+    """Like `decode` for each text, but with one run of the parser if all are valid."""
+    values: list[Any] = decode(b'{"all":[%b]}' % b",".join(texts)).get("all", [])
+    if len(values) == len(texts) and set(map(type, values)) == {dict}:
+        return values
+    return [decode(text) for text in texts]

@@ -6,15 +6,14 @@ The transports of the two clients send the requests, and ask these classes what 
 import contextlib
 import math
 import random
-import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from time import monotonic
 from typing import Any
 
-import httpx
-
 from .._errors import QuorateError, after_unknown, error_of, is_temporary, no_response
-from .request import Request, decode, parse_object
+from .http import Response, encode_request
+from .request import Request, decode, parse_object, trace_context
+from .settings import Endpoint
 from .tls import Certificates, is_refused_certificate
 
 #: Seconds of silence after which a request is sent to the next endpoint.
@@ -27,46 +26,68 @@ _AVOID_TIME = 5.0
 _MIN_RETRY_TIME = 0.2
 
 
+def max_backoff(rounds: int) -> float:
+    """The most seconds to wait after this many rounds have failed."""
+    return min(0.5, 0.01 * (1 << min(rounds, 6)))
+
+
 class Call:
     """The state of one call. A round gives each endpoint one attempt; backoff is between rounds."""
 
-    def __init__(self, timeout: float, *, begin: float | None = None) -> None:
-        now = monotonic()
-        self.timeout = timeout
-        self.deadline = now + timeout
-        #: When the idempotency key was first sent.
-        self.begin = now if begin is None else begin
-        #: Whether an attempt may have been applied.
-        self.unknown = False
-        self.failure: QuorateError | None = None
-        self.tried: set[int] = set()
-        self.rounds = 0
-        #: The number of attempts that the blocking client has given up because they were silent.
-        self.silent_attempts = 0
-        #: The end of a `Retry-After`.
-        self.not_before = 0.0
+    #: The start of the first attempt that has ended and may have been applied.
+    unknown_since = math.inf
+    in_flight: Sequence["BaseAttempt"] = ()
+    #: The last temporary error.
+    failure: QuorateError | None = None
+    #: The HTTP status of the last attempt that has ended, or 0.
+    last_status = 0
+    rounds = 0
+    #: The number of attempts that the blocking client has given up because they were silent.
+    silent_attempts = 0
+    #: The end of a `Retry-After` or of a backoff.
+    not_before = 0.0
 
-    def end_round(self, in_flight: Iterable[int]) -> float:
+    def __init__(self, timeout: float) -> None:
+        self.timeout = timeout
+        self.deadline = monotonic() + timeout
+        self.tried: set[int] = set()
+
+    def prepare(self, request: Request) -> Request:
+        """What the next attempt sends. A subclass overrides this if that changes over time."""
+        return request
+
+    def mark_unknown(self, started: float) -> None:
+        """Records that an attempt with this start may have been applied."""
+        if started < self.unknown_since:
+            self.unknown_since = started
+
+    def age_start(self) -> float:
+        """The start of the first attempt that may have been applied, or infinity.
+
+        Refused attempts do not count, because the cluster has no key of theirs to forget.
+        """
+        if self.in_flight:
+            return min(self.unknown_since, self.in_flight[0].started)
+        return self.unknown_since
+
+    def end_round(self) -> float:
         """Returns the backoff in seconds."""
         # A round does not wait for open attempts: otherwise a paused node would block all retries.
-        self.tried = set(in_flight)
+        self.tried = {attempt.index for attempt in self.in_flight}
         self.rounds += 1
-        return random.uniform(0, min(0.5, 0.01 * 2 ** min(self.rounds, 6)))
+        return random.uniform(0, max_backoff(self.rounds))
 
     def is_too_late(self, start: float) -> bool:
         """Whether an attempt should not start at this time."""
         return self.deadline - start <= (_MIN_RETRY_TIME if self.failure else 0)
 
-    def age_header(self) -> dict[str, str]:
-        return {"Quorate-Age-Ms": str(math.ceil((monotonic() - self.begin) * 1000))}
-
-    def parse(self, request: Request, body: bytearray) -> Any:
+    def parse(self, attempt: "BaseAttempt") -> Any:
         """Returns the JSON object of a successful response, or raises if it is a rejection."""
-        value = parse_object(body)
+        value = parse_object(attempt.response.body)
         if value is None:
-            self.unknown = True
+            self.mark_unknown(attempt.started)
         if value is None or value.get("outcome") == "rejected":
-            raise self.error(request, error_of(value or {}))
+            raise self.error(attempt.request, error_of(value or {}))
         return value
 
     def check(self, attempt: "BaseAttempt") -> None:
@@ -75,52 +96,62 @@ class Call:
         if failure:
             raise self.error(attempt.request, failure)
 
+    def last_failure(self) -> QuorateError:
+        return self.failure or no_response(f"no node responded within {self.timeout:g} s")
+
     def timeout_error(self, request: Request) -> QuorateError:
-        silent = no_response(f"no node responded within {self.timeout:g} s")
-        return self.error(request, self.failure or silent)
+        return self.error(request, self.last_failure())
 
     def error(self, request: Request, last: QuorateError) -> QuorateError:
         """The error of the whole call, given that of its last attempt."""
         if request.method == "GET" or request.is_read:
             return type(last)({**last.body, "applied": "no"})
-        return after_unknown(last) if self.unknown else last
+        return after_unknown(last) if self.unknown_since < math.inf else last
 
 
 class BaseAttempt:
     """One request to one endpoint, and what has been received of its response."""
 
-    def __init__(self, index: int, url: httpx.URL, request: Request) -> None:
+    def __init__(self, index: int, endpoint: Endpoint, request: Request) -> None:
         self.index = index
-        self._url = url
+        self._endpoint = endpoint
         self.request = request
         self.started = monotonic()
-        self.status = 0
-        self.headers = httpx.Headers()
-        self.body = bytearray()
+        self.response = Response()
         self.error: Exception | None = None
-        #: Whether `error` occurred before there was a connection.
-        self._is_unsent = False
+        #: Whether there has been no connection yet.
+        self._is_unsent = True
+
+    def _is_streaming(self) -> bool:
+        return self.request.response == "stream" and self.response.status == 200
+
+    def has_result(self) -> bool:
+        """Whether it has ended, or has begun a response that the caller reads itself."""
+        return self.response.is_complete or self.error is not None or self._is_streaming()
 
     def _broken(self, error: Exception) -> QuorateError:
-        unsent = self._is_unsent or (not self.status and is_refused_certificate(error))
+        unsent = self._is_unsent or (not self.response.status and is_refused_certificate(error))
         reason = str(error) or type(error).__name__
-        return no_response(f"no response from {self._url}: {reason}", "no" if unsent else "unknown")
+        return no_response(
+            f"no response from {self._endpoint}: {reason}", "no" if unsent else "unknown"
+        )
 
     def failure(self) -> tuple[QuorateError | None, bool]:
         """Returns the error of this attempt, if any, and whether to make another attempt."""
-        if self.request.response == "batch" and self.status == 200:
+        status = self.response.status
+        if self.request.response != "whole" and status == 200:
             return None, False
         if self.error:
             failure = self._broken(self.error)
             may_pass = True
-        elif self.status < 300:
+        elif status < 300:
             return None, False
         else:
-            failure = error_of(decode(self.body))
+            failure = error_of(decode(self.response.body))
             if failure.code == "no_response":
-                detail = f"status {self.status} from {self._url}, which is not a Quorate node"
+                detail = f"status {status} from {self._endpoint}, which is not a Quorate node"
                 failure = no_response(detail, "unknown")
-            may_pass = (self.status == 429 or self.status >= 500) and is_temporary(failure.body)
+            may_pass = (status == 429 or status >= 500) and is_temporary(failure.body)
         return failure, may_pass and (self.request.idempotent or failure.applied == "no")
 
 
@@ -131,7 +162,7 @@ class BaseTransport:
     """
 
     def __init__(
-        self, endpoints: Sequence[httpx.URL], certificates: Certificates | None, token: str | None
+        self, endpoints: Sequence[Endpoint], certificates: Certificates | None, token: str | None
     ) -> None:
         self.endpoints = endpoints
         self.certificates = certificates
@@ -141,21 +172,34 @@ class BaseTransport:
         #: For each endpoint, the time until which it is the last choice.
         self._avoided_until = [0.0] * len(endpoints)
 
-    def _headers(self, request: Request) -> dict[str, str]:
-        return {**self._authorization, **request.headers, **_trace_context()}
+    def _prepare(self, index: int, request: Request, call: Call) -> tuple[Request, bytes]:
+        """Returns the request of the next attempt, and its encoding."""
+        request = call.prepare(request)
+        trace = trace_context() if request.trace is None else request.trace
+        headers = {**self._authorization, **request.headers, **trace}
+        # The lines of a batch have their own ages.
+        if (start := call.age_start()) < math.inf and request.response != "batch":
+            headers["Quorate-Age-Ms"] = str(math.ceil((monotonic() - start) * 1000))
+        return request, encode_request(self.endpoints[index], request, headers)
 
     def _choose(self, call: Call) -> int | None:
         """The next endpoint of this round, if any. Endpoints that failed recently come last."""
         count = len(self.endpoints)
         first = self._first
-        order = ((first + step) % count for step in range(count))
-        left = [index for index in order if index not in call.tried]
-        if not left:
-            return None
         now = monotonic()
-        index = min(left, key=lambda index: now < self._avoided_until[index])
-        call.tried.add(index)
-        return index
+        choice = None
+        for step in range(count):
+            index = (first + step) % count
+            if index in call.tried:
+                continue
+            if now >= self._avoided_until[index]:
+                choice = index
+                break
+            if choice is None:
+                choice = index
+        if choice is not None:
+            call.tried.add(choice)
+        return choice
 
     def _avoid(self, attempt: BaseAttempt) -> None:
         self._avoided_until[attempt.index] = monotonic() + _AVOID_TIME
@@ -163,9 +207,9 @@ class BaseTransport:
     def on_failure(self, call: Call, attempt: BaseAttempt, failure: QuorateError) -> None:
         """Records a temporary failure, so that the next attempt goes elsewhere or waits."""
         call.failure = failure
-        if attempt.status == 429:
+        if attempt.response.status == 429:
             with contextlib.suppress(ValueError, OverflowError):
-                call.not_before = monotonic() + int(attempt.headers.get("Retry-After", "0"))
+                call.not_before = monotonic() + int(attempt.response.headers.get(b"retry-after", 0))
         if failure.code == "overloaded":
             # Back off: the other nodes would forward the call to the same leader.
             call.tried.update(range(len(self.endpoints)))
@@ -175,8 +219,11 @@ class BaseTransport:
     def _is_final(self, call: Call, attempt: BaseAttempt) -> bool:
         """Records the end of an attempt. Returns whether it also ends the call."""
         failure, retry = attempt.failure()
+        call.last_status = attempt.response.status
+        # Even from a proxy, 413 means that no node has got the request.
+        if failure and failure.applied == "unknown" and call.last_status != 413:
+            call.mark_unknown(attempt.started)
         if failure and retry:
-            call.unknown |= failure.applied == "unknown"
             self.on_failure(call, attempt, failure)
             return False
         if attempt.error:
@@ -184,16 +231,6 @@ class BaseTransport:
         else:
             self._avoided_until[attempt.index] = 0.0
         # Look for the leader: a follower costs one more hop.
-        is_follower = attempt.headers.get("Quorate-Is-Leader") == "false"
+        is_follower = attempt.response.headers.get(b"quorate-is-leader") == b"false"
         self._first = (attempt.index + is_follower) % len(self.endpoints)
         return True
-
-
-def _trace_context() -> dict[str, str]:
-    """The W3C trace context of the caller, if the application uses OpenTelemetry."""
-    headers: dict[str, str] = {}
-    if "opentelemetry.context" in sys.modules:
-        from opentelemetry.propagate import inject
-
-        inject(headers)
-    return headers

@@ -4,17 +4,35 @@ import ipaddress
 import os
 import re
 from collections.abc import Sequence
+from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-import httpx
-
+#: The most bytes of the calls in one queue.
+MAX_QUEUED_BYTES = 64 << 20
 _DEFAULT_PORT = 7480
 _DEFAULT_TIMEOUT = 30.0
 _SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _DURATION = r"(\d+(?:\.\d+)?) ?(ms|s|m|h|d) ?"
 
 
-def parse_endpoints(endpoints: str | Sequence[str] | None, *, tls: bool) -> list[httpx.URL]:
+@dataclass(frozen=True)
+class Endpoint:
+    """The address of a node."""
+
+    scheme: str
+    #: A name in ASCII, or an IP address without brackets.
+    host: str
+    port: int
+
+    @property
+    def authority(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    def __str__(self) -> str:
+        return f"{self.scheme}://{self.authority}"
+
+
+def parse_endpoints(endpoints: str | Sequence[str] | None, *, tls: bool) -> list[Endpoint]:
     if endpoints is None:
         endpoints = os.environ.get("QUORATE_ENDPOINTS") or "127.0.0.1"
     texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
@@ -27,19 +45,20 @@ def parse_endpoints(endpoints: str | Sequence[str] | None, *, tls: bool) -> list
     return urls
 
 
-def _endpoint(text: str, tls: bool) -> httpx.URL:
+def _endpoint(text: str, tls: bool) -> Endpoint:
     invalid = f"invalid endpoint {text!r}: expected [http:// or https://]HOST[:PORT]"
     try:
         url = urlsplit(text if "://" in text else f"{'https' if tls else 'http'}://{text}")
         has_more = url.path.strip("/") or url.query or url.fragment
-        if url.scheme in ("http", "https") and url.hostname and not has_more:
-            return httpx.URL(scheme=url.scheme, host=url.hostname, port=url.port or _DEFAULT_PORT)
-    except (ValueError, httpx.InvalidURL) as error:
+        host = (url.hostname or "").encode("idna").decode()
+        if url.scheme in ("http", "https") and re.fullmatch(r"[\w.:%-]+", host) and not has_more:
+            return Endpoint(url.scheme, host, url.port or _DEFAULT_PORT)
+    except ValueError as error:
         raise ValueError(invalid) from error
     raise ValueError(invalid)
 
 
-def parse_token(token: str | None, endpoints: Sequence[httpx.URL]) -> str | None:
+def parse_token(token: str | None, endpoints: Sequence[Endpoint]) -> str | None:
     token = (os.environ.get("QUORATE_TOKEN", "") if token is None else token).strip()
     if not token:
         return None

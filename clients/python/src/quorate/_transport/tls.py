@@ -10,7 +10,7 @@ import ssl
 from functools import cache
 from pathlib import Path
 
-import httpx
+from .settings import Endpoint
 
 _log = logging.getLogger("quorate")
 
@@ -61,21 +61,19 @@ def _version(file: Path) -> tuple[int, int, int] | None:
     return status.st_ino, status.st_size, status.st_ctime_ns
 
 
-def default_context(scheme: str) -> ssl.SSLContext:
-    """Trusts the public authorities. Loading them is slow, so plain HTTP gets an empty context."""
-    return _default_context(scheme, os.getpid())
+def context_for(endpoint: Endpoint, certificates: Certificates | None) -> ssl.SSLContext | None:
+    """The context for a connection. Without `certificates`, it trusts what the system does."""
+    if endpoint.scheme == "http":
+        return None
+    return certificates.context() if certificates else _default_context(os.getpid())
 
 
 @cache
-def _default_context(scheme: str, pid: int) -> ssl.SSLContext:
-    if scheme == "https":
-        return httpx.create_ssl_context()
-    return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+def _default_context(pid: int) -> ssl.SSLContext:
+    return ssl.create_default_context()
 
 
-def is_refused_certificate(error: BaseException | None) -> bool:
+def is_refused_certificate(error: Exception) -> bool:
     """Whether the node ended the handshake. In TLS 1.3, a client learns that when it reads."""
-    while error and not isinstance(error, ssl.SSLError):
-        error = error.__cause__ or error.__context__
     alert = (getattr(error, "reason", None) or "").partition("_ALERT_")[2]
     return "CERTIFICATE" in alert or alert in ("UNKNOWN_CA", "DECRYPT_ERROR")

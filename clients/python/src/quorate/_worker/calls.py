@@ -1,5 +1,6 @@
 """The requests of a worker. Each blocks its thread until the cluster has answered."""
 
+import math
 import random
 import threading
 import time
@@ -16,9 +17,6 @@ from .problems import warn
 from .report import Report, of_invalid_output
 from .settings import Settings
 
-#: The most tasks, reports or renewals in one request.
-MAX_BATCH = 1000
-_MAX_BATCH_BYTES = 256 << 10
 #: The seconds that a long poll waits. They are few, because a paused node looks like one that has
 #: no task.
 _POLL_WAIT = 1.0
@@ -40,18 +38,6 @@ class Response:
     time: float
     #: When the request was first sent. The response is certainly no older.
     sent: float
-
-
-def batch_size(items: Iterable[bytes]) -> int:
-    """How many of the items fit into one request. The first always does."""
-    count = 0
-    size = 0
-    for item in items:
-        size += len(item)
-        if count == MAX_BATCH or (count and size > _MAX_BATCH_BYTES):
-            break
-        count += 1
-    return count
 
 
 class Calls:
@@ -174,14 +160,16 @@ class Calls:
         while True:
             if begin is None:
                 begin = monotonic()
+                unknown_since = math.inf
                 request.headers["Idempotency-Key"] = random_id()
-            call = Call(self._settings.call_timeout + wait, begin=begin)
+            call = Call(self._settings.call_timeout + wait)
+            call.mark_unknown(unknown_since)
             try:
                 attempt = transport.send(request, call)
                 # If this process was paused, the response has waited in the socket, and its leases
                 # are older than they seem. A healthy node has responded by the time `latest`.
                 latest = attempt.started + request.expected_silence() + FAILOVER_AFTER
-                return Response(call.parse(request, attempt.body), min(monotonic(), latest), begin)
+                return Response(call.parse(attempt), min(monotonic(), latest), begin)
             except RuntimeError:
                 if transport is self._transport:
                     raise
@@ -200,6 +188,8 @@ class Calls:
                 if is_expired or error.body.get("outcome") == "rejected":
                     begin = None
                 warn(self._settings, self._machine, error)
+            finally:
+                unknown_since = call.unknown_since
             # After an outage, the worker has only the length of a lease to get through.
             time.sleep(random.uniform(0.25, 0.5))
 

@@ -9,7 +9,8 @@ from time import monotonic
 
 from .._errors import QuorateError, WorkerError
 from .._task import PermanentError, Release, TaskError
-from .calls import MAX_BATCH, Calls, Response, batch_size
+from .._transport.batch import MAX_BATCH, batch_size
+from .calls import Calls, Response
 from .execution import Execution, Handler
 from .problems import warn
 from .report import Report, of_exception, of_output

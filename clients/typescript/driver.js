@@ -100,17 +100,38 @@ function replaceFeed(changes, controller) {
   feed = changes && { changes, controller };
 }
 
+const callOptions = ({ timeout_ms: timeoutMs, actor }, signal) => ({ timeoutMs, actor, signal });
+const waitOptions = ({ states, wait_ms: waitMs }) => ({ states, waitMs });
+
+function createOptions({ id, context, key, ...rest }, signal) {
+  return { id, context, key, ...callOptions(rest, signal) };
+}
+
+function proposeOptions({ data, revision, key, ...rest }, signal) {
+  return { data, expect: { revision }, key, ...callOptions(rest, signal) };
+}
+
 const calls = {
-  connect({ endpoints, timeout_ms: timeoutMs, certs, token }) {
-    client = new Client({ endpoints, timeoutMs, certs, token });
+  connect({ endpoints, timeout_ms: timeoutMs, max_queued_calls: maxQueuedCalls, certs, token }) {
+    client = new Client({ endpoints, timeoutMs, maxQueuedCalls, certs, token });
     replaceFeed();
   },
   apply: ({ machine, definition }) => client.apply(machine, definition),
-  create: ({ machine, ...rest }, { signal }) => client.create(machine, { ...rest, signal }),
-  propose: ({ machine, id, event, revision, ...rest }, { signal }) =>
-    client.propose(machine, id, event, { ...rest, expect: { revision }, signal }),
+  create: ({ machine, ...rest }, { signal }) => client.create(machine, createOptions(rest, signal)),
+  create_and_wait: ({ machine, ...rest }, { signal }) =>
+    client.createAndWait(machine, { ...createOptions(rest, signal), ...waitOptions(rest) }),
+  propose: ({ machine, id, event, ...rest }, { signal }) =>
+    client.propose(machine, id, event, proposeOptions(rest, signal)),
+  propose_and_wait: ({ machine, id, event, ...rest }, { signal }) =>
+    client.proposeAndWait(machine, id, event, {
+      ...proposeOptions(rest, signal),
+      ...waitOptions(rest),
+    }),
   propose_all: ({ lines }) => client.proposeAll(lines, { throwOnFailure: false }),
-  get: ({ machine, id }) => client.get(machine, id),
+  get: ({ machine, id, ...rest }, { signal }) => client.get(machine, id, callOptions(rest, signal)),
+  get_many: ({ machine, ids }, { signal }) => client.getMany(machine, ids, { signal }),
+  wait: ({ machine, id, ...rest }, { signal }) =>
+    client.wait(machine, id, { ...waitOptions(rest), signal }),
   list: ({ machine, state }) => collect(client.list(machine, { state })),
   count: async ({ machine }) => (await client.count(machine)).states,
   poll: async ({ machine, wait_ms: waitMs, ...rest }, { signal }) =>

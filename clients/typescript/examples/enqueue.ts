@@ -7,6 +7,5 @@ import { jobs } from "./jobs.js";
 const client = new Client();
 await client.apply(jobs, await readFile("jobs.toml", "utf8"));
 
-const { id } = await client.create(jobs, { context: { payload: "hello" } });
-const job = await client.wait(jobs, id);
+const job = await client.createAndWait(jobs, { context: { payload: "hello" } });
 if (job.outcome === "reached") console.log(job.state);

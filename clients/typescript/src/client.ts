@@ -8,7 +8,10 @@ import { Principals } from "./operations/principals.js";
 import { Tasks } from "./operations/tasks.js";
 import { type Watch, watch } from "./operations/watch.js";
 import { Webhooks } from "./operations/webhooks.js";
-import { Api, keyed, path, query, split } from "./transport/api.js";
+import { Reads } from "./sharing/reads.js";
+import { Waits } from "./sharing/waits.js";
+import { Writes } from "./sharing/writes.js";
+import { Api, checkName, keyed, path, split } from "./transport/api.js";
 import { Endpoints } from "./transport/endpoints.js";
 import { type Fetch, fetchHttp, type Http } from "./transport/http.js";
 import { Transport } from "./transport/transport.js";
@@ -46,8 +49,6 @@ import { checkDuration, type Reviver, randomId, refuseUnknown, sleep } from "./u
 import { Dispatcher } from "./worker/dispatcher.js";
 import { Worker, type WorkerOptions } from "./worker/worker.js";
 
-/** The longest request of `wait`. Short ones notice a dead node quickly. */
-const WAIT_POLL_MS = 800;
 /** A transaction that completes a task is sent again after these rejections, and this pause. */
 const COMPLETION_RETRY_CODES = ["instance_busy", "machine_suspended"];
 const COMPLETION_PAUSE_MS = 500;
@@ -71,6 +72,12 @@ export interface ClientOptions {
   timeoutMs?: number | undefined;
   /** The user or service behind this client's writes, for histories, in ASCII. */
   actor?: string | undefined;
+  /**
+   * The most calls that may wait for a request; 65,536 by default, and never more than 64 MiB. One
+   * more fails at once with the code `overloaded`. Writes, the reads of each consistency, and open
+   * waits are counted separately.
+   */
+  maxQueuedCalls?: number | undefined;
   /** Sends all requests with this function, for example to use a proxy. */
   fetch?: Fetch | undefined;
   /**
@@ -84,11 +91,15 @@ export interface ClientOptions {
 interface Runtime {
   /** The default name of a worker. */
   hostname: string;
+  /** The most requests that each of the two long lanes of waits may keep open. */
+  maxLongWaitRequests: number;
   http(certs: string | undefined): Http;
 }
 
 const WEB: Runtime = {
   hostname: "web",
+  // A browser has six HTTP/1.1 connections to a host, and other calls need some of them.
+  maxLongWaitRequests: 1,
   http(certs) {
     if (certs !== undefined) throw new TypeError("the option `certs` needs Node");
     return fetchHttp((url, init) => globalThis.fetch(url, init));
@@ -130,11 +141,17 @@ export interface WaitOptions<T extends MachineTypes = MachineTypes> extends Call
   states?: readonly StateName<T>[] | undefined;
   /** How long to wait, in milliseconds. There is no limit by default. */
   waitMs?: number | undefined;
-  /** A position or a UTC time from which earlier changes count too. */
+  /** Makes earlier changes count too: from a position, a UTC time, or the `etag` of a write. */
   from?: string | undefined;
   /** Keeps waiting although the instance or one of its descendants has an incident. */
   ignore_incidents?: boolean | undefined;
 }
+
+/** What `createAndWait` and `proposeAndWait` add to the options of their write. */
+export type AndWaitOptions<T extends MachineTypes = MachineTypes> = Pick<
+  WaitOptions<T>,
+  "states" | "waitMs" | "ignore_incidents"
+>;
 
 /** The options of `watch`. `signal` also ends the watch. */
 export interface WatchOptions<T extends MachineTypes = MachineTypes> extends CallOptions {
@@ -180,6 +197,9 @@ export type BulkResult = Schemas["BulkCounts"] & { rejections: Schemas["BulkReje
  * Calls fail over between nodes until they succeed or time out. Writes have an idempotency key, so
  * they are applied at most once. Errors and rejections throw a `QuorateError`.
  *
+ * Concurrent creations, proposals, reads of instances and waits share requests. They have no order
+ * among each other, and each has its own result.
+ *
  * @example
  * const client = new Client({ endpoints: "127.0.0.1:7480" });
  * const { id } = await client.create("lifecycle");
@@ -194,13 +214,29 @@ export class Client {
   readonly principals: Principals;
   readonly webhooks: Webhooks;
   readonly #api: Api;
+  readonly #writes: Writes;
+  readonly #reads: Reads;
+  readonly #waits: Waits;
   readonly #hostname: string;
 
   /** Throws `TypeError` if a setting is invalid. It does not connect yet. */
   constructor(options: ClientOptions = {}, runtime: Runtime = WEB) {
     if (typeof options !== "object") throw new TypeError("expected options, such as { endpoints }");
-    const { endpoints, token, certs, timeoutMs = 30_000, actor, fetch, reviver, ...rest } = options;
+    const {
+      endpoints,
+      token,
+      certs,
+      timeoutMs = 30_000,
+      maxQueuedCalls = 65_536,
+      actor,
+      fetch,
+      reviver,
+      ...rest
+    } = options;
     refuseUnknown(rest);
+    if (!Number.isInteger(maxQueuedCalls) || maxQueuedCalls < 1) {
+      throw new TypeError(`maxQueuedCalls must be a positive integer, not ${maxQueuedCalls}`);
+    }
     const http = runtime.http(certs);
     if (token !== undefined && !/^[!-~]+$/.test(token)) {
       throw new TypeError("invalid token: must be printable ASCII without spaces");
@@ -215,6 +251,9 @@ export class Client {
       reviver,
     });
     this.#api = new Api(transport);
+    this.#writes = new Writes(this.#api, maxQueuedCalls);
+    this.#reads = new Reads(this.#api, maxQueuedCalls);
+    this.#waits = new Waits(transport, maxQueuedCalls, runtime.maxLongWaitRequests);
     this.#hostname = runtime.hostname;
     this.machines = new Machines(this.#api);
     this.tasks = new Tasks(this.#api);
@@ -266,10 +305,30 @@ export class Client {
     ...options: OptionsParameter<WriteOptions & CreationFields<NoInfer<T>>>
   ): Promise<Created<T>>;
   async create(machine: MachineRef, options: WriteOptions & { id?: string | undefined } = {}) {
-    const url = path`/v1/machines/${machine}/instances`;
-    // A repeated call must have the same body, so the server chooses the id of such a call.
-    const id = options.id ?? (isRepeatable(options) ? undefined : randomId());
-    return this.#api.write<Created>("POST", url, options, { id });
+    return (await this.#writes.create(machine, options)) as Created;
+  }
+
+  /**
+   * Creates an instance, and waits as `wait` does, without missing a state that it passes. Returns
+   * the outcome of the wait, with that of the creation as `write`. Another call with the same `key`
+   * waits for the same instance.
+   *
+   * Throws as `create` does. An error of the wait has `applied: "yes"`, and `write`.
+   *
+   * @example
+   * const job = await client.createAndWait("jobs", { context: { payload: "hello" } });
+   * if (job.outcome === "reached") console.log(job.write.id, job.state);
+   */
+  createAndWait<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    ...options: OptionsParameter<
+      WriteOptions & CreationFields<NoInfer<T>> & AndWaitOptions<NoInfer<T>>
+    >
+  ): Promise<WaitOutcome<T> & { write: Created<T> }>;
+  async createAndWait(machine: MachineRef, options: WriteOptions & AndWaitOptions = {}) {
+    const { forWrite, forWait } = splitWait(options);
+    const write = await this.create(machine, forWrite);
+    return this.#waitAfter(write, machine, write.id, forWait);
   }
 
   /**
@@ -285,7 +344,33 @@ export class Client {
     ...options: OptionsParameter<NoInfer<ProposeOptions<T> & Field<"data", T["events"][E]>>>
   ): Promise<Proposed<T>>;
   async propose(machine: MachineRef, id: string, event: string, options: ProposeOptions = {}) {
-    return this.#propose(machine, id, { event }, options);
+    return (await this.#writes.propose(machine, id, "event", event, options)) as Proposed;
+  }
+
+  /**
+   * Proposes an event, and waits as `wait` does, from the state to which the event has led. Returns
+   * the outcome of the wait, with that of the proposal as `write`. Another call with the same `key`
+   * waits from the same change.
+   *
+   * Throws as `propose` does. An error of the wait has `applied: "yes"`, and `write`.
+   */
+  proposeAndWait<T extends MachineTypes = MachineTypes, E extends EventName<T> = EventName<T>>(
+    machine: MachineRef<T>,
+    id: string,
+    event: E,
+    ...options: OptionsParameter<
+      NoInfer<ProposeOptions<T> & AndWaitOptions<T> & Field<"data", T["events"][E]>>
+    >
+  ): Promise<WaitOutcome<T> & { write: Proposed<T> }>;
+  async proposeAndWait(
+    machine: MachineRef,
+    id: string,
+    event: string,
+    options: ProposeOptions & AndWaitOptions = {},
+  ) {
+    const { forWrite, forWait } = splitWait(options);
+    const write = await this.propose(machine, id, event, forWrite);
+    return this.#waitAfter(write, machine, id, forWait);
   }
 
   /**
@@ -298,7 +383,7 @@ export class Client {
     to: NoInfer<StateName<T>>,
     options: NoInfer<ProposeOptions<T>> & { data?: JsonObject; force?: string } = {},
   ): Promise<Proposed<T>> {
-    return this.#propose(machine, id, { to }, options as ProposeOptions) as Promise<Proposed<T>>;
+    return (await this.#writes.propose(machine, id, "to", to, options)) as Proposed<T>;
   }
 
   /**
@@ -323,7 +408,7 @@ export class Client {
   }
 
   /**
-   * Sends any number of creations and proposals, which is much faster than one call for each.
+   * Sends any number of creations and proposals, in as few requests as possible.
    * Lines for the same instance are applied in order. Returns one result per line.
    *
    * Throws `BatchError`, which has all results, if a line is rejected or fails. Throws another
@@ -428,7 +513,20 @@ export class Client {
     id: string,
     options: ReadOptions = {},
   ): Promise<Instance<T>> {
-    return this.#api.get<Instance<T>>(path`/v1/machines/${machine}/instances/${id}`, options);
+    return (await this.#reads.get(machine, id, options)) as Instance<T>;
+  }
+
+  /**
+   * Reads any number of instances. Returns them in the order of `ids`, with `undefined` for each
+   * that does not exist, and throws any other error. The timeout applies to each request of up to
+   * 1,000 instances, and the list is not a snapshot.
+   */
+  async getMany<T extends MachineTypes = MachineTypes>(
+    machine: MachineRef<T>,
+    ids: Iterable<string>,
+    options: ReadOptions = {},
+  ): Promise<(Instance<T> | undefined)[]> {
+    return (await this.#reads.getMany(machine, ids, options)) as (Instance<T> | undefined)[];
   }
 
   /** Yields the matching instances, and fetches pages as needed. The list is not a snapshot. */
@@ -514,32 +612,25 @@ export class Client {
   /**
    * Waits until an instance is in one of some states, and returns its context at that moment. The
    * wait ends early, with the outcome `incident`, if the instance or a descendant has an incident.
+   * It goes on across node failures, and throws if no node has served it for the timeout.
    */
   async wait<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
     id: string,
     options: NoInfer<WaitOptions<T>> = {},
   ): Promise<WaitOutcome<T>> {
-    const { states, waitMs = Number.POSITIVE_INFINITY, ...rest } = options;
-    const until = performance.now() + checkDuration("waitMs", waitMs);
-    const url = path`/v1/machines/${machine}/instances/${id}/wait`;
-    const { transport } = this.#api;
-    const { call, fields } = split(rest);
-    // The first request only fetches a position: until then, a retry could miss a change.
-    let ms = 1;
-    let from = options.from;
-    for (;;) {
-      const state = states?.join(",") || undefined;
-      const outcome = await transport.json<Schemas["WaitOutcome"]>(transport.begin(call, ms), {
-        method: "GET",
-        path: url + query({ ...fields, state, from, wait: `${ms}ms` }),
-        waitMs: ms,
-      });
-      const left = Math.ceil(until - performance.now());
-      if (outcome.outcome !== "timed_out" || left <= 0) return outcome as WaitOutcome<T>;
-      ms = Math.min(left, WAIT_POLL_MS);
-      from = outcome.position;
-    }
+    const { call, fields } = split(options);
+    const { states, waitMs = Number.POSITIVE_INFINITY, from, ignore_incidents, ...rest } = fields;
+    refuseUnknown(rest);
+    const goal = {
+      machine: checkName(machine),
+      id: checkName(id),
+      states,
+      ignore_incidents,
+      from,
+      waitMs: checkDuration("waitMs", waitMs),
+    };
+    return (await this.#waits.wait(goal, this.#api.transport.caller(call))) as WaitOutcome<T>;
   }
 
   /**
@@ -634,15 +725,32 @@ export class Client {
     return this.#api.get<Schemas["ListPage"]>(url, rest, { limit: pageSize });
   }
 
-  #propose(machine: MachineRef, id: string, action: object, options: ProposeOptions) {
-    if (typeof options !== "object") throw new TypeError("the options must be an object");
-    const { explain, ...rest } = options;
-    const url = path`/v1/machines/${machine}/instances/${id}/proposals` + query({ explain });
-    return this.#api.write<Proposed>("POST", url, rest, action);
+  async #waitAfter<W extends Created | Proposed>(
+    write: W,
+    machine: MachineRef,
+    id: string,
+    options: WaitOptions,
+  ) {
+    try {
+      return { ...(await this.wait(machine, id, { ...options, from: write.etag })), write };
+    } catch (error) {
+      const isOwn = error instanceof QuorateError && error !== options.signal?.reason;
+      throw isOwn ? Object.assign(error, { applied: "yes", write }) : error;
+    }
   }
 
   #listPages(machine: MachineRef, { pageSize = 1000, ...rest }: ListOptions) {
     const options = { ...rest, limit: pageSize };
     return this.#api.pages<Schemas["ListPage"]>(path`/v1/machines/${machine}/instances`, options);
   }
+}
+
+/** Separates the options of a write from those of its wait, which must be checked before it. */
+function splitWait<O extends WriteOptions & AndWaitOptions>(options: O) {
+  const { call } = split(options);
+  const { states, waitMs, ignore_incidents, ...forWrite } = options;
+  if (waitMs !== undefined) checkDuration("waitMs", waitMs);
+  if (states !== undefined && !Array.isArray(states))
+    throw new TypeError("states must be an array");
+  return { forWrite, forWait: { ...call, states, waitMs, ignore_incidents } };
 }

@@ -1,4 +1,4 @@
-import type { ErrorCode, LineError, LineResult, Schemas } from "./types.js";
+import type { Created, ErrorCode, LineError, LineResult, Proposed, Schemas } from "./types.js";
 
 /** The fields of an error. */
 export interface ErrorFields {
@@ -22,6 +22,8 @@ export class QuorateError extends Error {
   readonly applied: Schemas["WasApplied"];
   /** The server's response, if the state machine has rejected a write. */
   readonly rejection: Schemas["Rejected"] | undefined;
+  /** The outcome of the write, if `createAndWait` or `proposeAndWait` has failed after it. */
+  declare readonly write?: Created | Proposed;
 
   constructor({ code, detail, hint = "", applied, rejection }: ErrorFields) {
     super(`${code}: ${detail}${hint && ` (${hint})`}`);
@@ -200,6 +202,19 @@ export function afterUnknown(error: QuorateError): QuorateError {
 
 export function noResponse(detail: string, applied: "no" | "unknown"): QuorateError {
   return toError({ code: "no_response", detail, applied });
+}
+
+export function noResponseWithin(timeoutMs: number): QuorateError {
+  return noResponse(`no node responded within ${Math.round(timeoutMs)} ms`, "no");
+}
+
+export function queueIsFull(calls: number, bytes: number): QuorateError {
+  return toError({
+    code: "overloaded",
+    detail: `the client already has ${calls} waiting calls, with ${bytes} bytes`,
+    hint: "make fewer calls at a time, or raise `maxQueuedCalls`",
+    applied: "no",
+  });
 }
 
 export function invalidResponse(detail: string): QuorateError {

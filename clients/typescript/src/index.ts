@@ -1,6 +1,7 @@
 // The entry point for browsers, and for any runtime with `fetch`. Node's is node/index.ts.
 
 export {
+  type AndWaitOptions,
   type BatchOptions,
   type BulkOptions,
   type BulkResult,

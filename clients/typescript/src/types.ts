@@ -137,7 +137,10 @@ export interface WriteOptions extends CallOptions {
   key?: string | undefined;
   /** Instead of `key`, a request number in a session: `SESSION:SEQUENCE[:ACKNOWLEDGED]`. */
   request?: string | undefined;
-  /** If you repeat a call with the same `key`, the milliseconds since it was first made. */
+  /**
+   * If you repeat a call with the same `key`, the milliseconds since the first call that may have
+   * been applied.
+   */
   ageMs?: number | undefined;
   /** The user or service behind the write, for the history. Overrides the client's `actor`. */
   actor?: string | undefined;

@@ -74,8 +74,13 @@ export function afterMicrotasks(): Promise<void> {
   return new Promise((resolve) => (globalThis.process?.nextTick ?? defer)(resolve));
 }
 
-/** Returns a function that schedules one run of `task` in the next turn of the event loop. */
-export function coalesced(task: () => void): () => void {
+/** Calls `callback` before any I/O or timer. Browsers delay even a timer of 0 ms. */
+export function atEndOfTurn(callback: () => void): void {
+  (globalThis.process?.nextTick ?? queueMicrotask)(callback);
+}
+
+/** Returns a function that schedules one run of `task`, by default in the next turn of the loop. */
+export function coalesced(task: () => void, schedule = defer): () => void {
   let scheduled = false;
   const run = () => {
     scheduled = false;
@@ -84,7 +89,7 @@ export function coalesced(task: () => void): () => void {
   return () => {
     if (scheduled) return;
     scheduled = true;
-    defer(run);
+    schedule(run);
   };
 }
 

@@ -103,6 +103,7 @@ test("bad input is refused and changes nothing", async () => {
     { endpoints: "10.0.0.1", token: "secret" },
     { token: "two words" },
     { timeoutMs: Number.NaN },
+    { maxQueuedCalls: 0 },
     { certs: ROOT },
     { timeout: 1 } as object,
   ]) {
@@ -127,9 +128,10 @@ test("a creation with a key and no id is replayed, or refused before it is sent"
   const machine = "lifecycle";
   const first = await client.create(machine, { key: "again" });
   assert.equal((await client.create(machine, { key: "again" })).id, first.id);
+  assert.deepEqual(await client.proposeAll([{ machine, key: "again" }]), [first]);
   const { client: spied, requests } = spy();
   await assert.rejects(spied.transact([{ machine }], { key: "steps" }), /needs an `id`/);
-  await assert.rejects(spied.proposeAll([{ machine }, { machine, key: "line" }]), /needs an `id`/);
+  await assert.rejects(spied.proposeAll([{ machine }, { machine, id: "" }]), /empty id/);
   assert.equal(requests.length, 0);
 });
 

@@ -24,14 +24,16 @@ const inProject = { cwd: project, env: { ...process.env, QUORATE_ENDPOINTS: endp
 const readme = await readFile(`${ROOT}README.md`, "utf8");
 const examples = [...readme.matchAll(/```ts\n(.*?)```\n\n```text\n(.*?)```/gs)];
 
-/** Unpacks the package, and links the types of Node. */
+/** Unpacks the package, and links its dependencies and the types of Node. */
 async function install() {
   await run("npm", ["pack", "--ignore-scripts", "--pack-destination", project], { cwd: ROOT });
-  const { version } = JSON.parse(await readFile(`${ROOT}package.json`, "utf8"));
+  const { version, dependencies } = JSON.parse(await readFile(`${ROOT}package.json`, "utf8"));
   await mkdir(installed, { recursive: true });
   const archive = join(project, `quorate-${version}.tgz`);
   await run("tar", ["-xzf", archive, "--strip-components=1", "-C", installed]);
-  await symlink(`${ROOT}node_modules/@types`, join(project, "node_modules/@types"));
+  for (const name of ["@types", ...Object.keys(dependencies)]) {
+    await symlink(`${ROOT}node_modules/${name}`, join(project, "node_modules", name));
+  }
   await writeFile(join(project, "package.json"), '{ "type": "module" }');
   await cp(`${ROOT}examples`, project, { recursive: true });
 }
@@ -92,15 +94,20 @@ const PAGE = `<script type="module">
   const report = (body) => fetch("/result", { method: "POST", body });
   try {
     const { Client } = await import("/dist/index.js");
-    const client = new Client();
+    const urls = [];
+    const client = new Client({ fetch: (url, init) => urls.push(url) && fetch(url, init) });
     const { id } = await client.create("jobs", { context: { payload: "browser" } });
     const changes = await client.watch({ machine: "jobs", id, state: "Done" });
+    // However many waits there are, they must leave connections for other calls.
+    const waits = Array.from({ length: 2001 }, () => client.wait("jobs", id));
+    await null;
+    const longRequests = urls.filter((url) => url.endsWith("waits?wait=5000ms")).length;
     const worker = client.worker("jobs").task("process", () => {});
     const running = worker.run();
     const { value } = await changes.next();
-    await Promise.all([worker.stop(), running]);
-    const error = await client.get("jobs", "none").catch((error) => error);
-    report(value.context.payload + " " + error.name);
+    await Promise.all([worker.stop(), running, ...waits]);
+    const error = await new Client().get("jobs", "none").catch((error) => error);
+    report([value.context.payload, error.name, longRequests].join(" "));
   } catch (error) {
     report(error.stack);
   }
@@ -135,5 +142,5 @@ test("the client runs in Chromium", async (t) => {
   const result = await Promise.race([once(site, "result"), exited]);
   if (browser.pid && browser.exitCode === null) process.kill(-browser.pid, "SIGKILL");
   await exited;
-  assert.deepEqual(result, ["browser NotFoundError"]);
+  assert.deepEqual(result, ["browser NotFoundError 1"]);
 });

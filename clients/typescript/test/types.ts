@@ -111,3 +111,11 @@ worker.task("charge", async () => {});
 await client.transact([{ machine: order, complete: { lease: "l", output: { id: "1" } } }]);
 // @ts-expect-error: a wrong output
 await client.transact([{ machine: order, complete: { lease: "l", output: { id: 1 } } }]);
+
+(await client.getMany(jobs, ["1"]))[0]?.context.payload satisfies string | undefined;
+(await client.createAndWait(jobs, { context, states: ["Done"] })).write.id satisfies string;
+await client.proposeAndWait(order, "1", "pay", { data: { amount: 1 }, waitMs: 1 });
+// @ts-expect-error: the context is required
+await client.createAndWait(jobs);
+// @ts-expect-error: there is no such state
+await client.proposeAndWait(jobs, "1", "cancel", { states: ["Waiting"] });

@@ -14,13 +14,17 @@ function npm(directory, ...args) {
   if (status !== 0) process.exit(1);
 }
 
-const install = (directory) => npm(directory, "ci", "--include=dev", "--no-audit", "--no-fund");
+function installIfOutdated(directory) {
+  const installed = modified(join(directory, "node_modules/.package-lock.json"));
+  if (modified(join(directory, "package-lock.json")) <= installed) return;
+  npm(directory, "ci", "--include=dev", "--no-audit", "--no-fund");
+}
 
 const built = modified(join(CLIENT, "dist/index.js"));
 const sources = readdirSync(join(CLIENT, "src"), { recursive: true });
 if (sources.some((name) => modified(join(CLIENT, "src", name)) > built)) {
   console.log("Building the Quorate client...");
-  if (!modified(join(CLIENT, "node_modules/.package-lock.json"))) install(CLIENT);
+  installIfOutdated(CLIENT);
   npm(CLIENT, "run", "--silent", "build");
 }
-if (modified("package-lock.json") > modified("node_modules/.package-lock.json")) install(".");
+installIfOutdated(".");

@@ -15,6 +15,7 @@ export class Client extends PortableClient {
   constructor(options: ClientOptions = {}) {
     super(typeof options === "object" ? withEnvironment(options) : options, {
       hostname: hostname(),
+      maxLongWaitRequests: Number.POSITIVE_INFINITY,
       http: (certs) => (certs ? httpWithCertificates(certs) : sharedHttp),
     });
   }

@@ -10,18 +10,41 @@ import {
   QuorateError,
   toError,
 } from "../errors.js";
-import type { Attempt } from "../transport/attempt.js";
-import type { Call, Transport } from "../transport/transport.js";
+import type { Attempt, Request } from "../transport/attempt.js";
+import { type Call, NEVER, type Transport } from "../transport/transport.js";
 import type { LineError, LineResult, MachineRef, Schemas, WriteOptions } from "../types.js";
 import { nameOf } from "../types.js";
-import { byteLength, parseObject, randomId, toJson } from "../util.js";
+import { byteLength, parseObject, type Reviver, randomId, toJson } from "../util.js";
 
 const MAX_BATCH_LEN = 1000;
 /**
  * A node reads a batch in full before it responds. This size passes nginx's default limit, and
  * uploads in time on a slow link.
  */
-const MAX_BATCH_BYTES = 256 << 10;
+export const MAX_BATCH_BYTES = 256 << 10;
+/** Room for what `toLine` adds. */
+const LINE_OVERHEAD_BYTES = 24;
+
+/** The request of a batch, without its body. */
+export const BATCH: Request<never> = {
+  method: "POST",
+  path: "/v1/proposals",
+  contentType: "application/x-ndjson",
+  response: "batch",
+};
+
+/** Makes a line of a mutation, with the age that it has if it counts from `since`. */
+export function toLine(json: string, since: number): string {
+  if (since === NEVER) return `${json}\n`;
+  // Only lines of the same age can share a log entry.
+  const ageMs = Math.ceil((performance.now() - since) / 1000) * 1000;
+  return `${json.slice(0, -1)},"age_ms":${ageMs}}\n`;
+}
+
+/** The most bytes that the line of a mutation can have. */
+export function lineBytes(json: string): number {
+  return byteLength(json) + LINE_OVERHEAD_BYTES;
+}
 
 /** A line or a step as the caller has given it. */
 export type AnyStep = { machine: MachineRef; id?: string; [field: string]: unknown };
@@ -50,25 +73,31 @@ class BatchLine {
   pending = true;
   /** Whether an attempt may have been applied. */
   unknown = false;
+  /** The start of the first attempt whose response has left the outcome of this line unknown. */
+  since = NEVER;
   hasResponse = false;
   /** The latest outcome or error. */
   result: LineResult | undefined;
 
   constructor(mutation: Schemas["Mutation"]) {
     this.mutation = mutation;
-    this.json = `${toJson(mutation)}\n`;
-    this.bytes = byteLength(this.json);
+    this.json = toJson(mutation);
+    this.bytes = lineBytes(this.json);
   }
 
   get instance(): string {
-    return `${this.mutation.machine}/${this.mutation.id}`;
+    const { machine, id, key, request } = this.mutation;
+    return id === undefined ? `${machine} ${key ?? request}` : `${machine}/${id}`;
   }
 
-  record(result: LineResult): void {
+  record(result: LineResult, sentAt: number): void {
     // A rejection that is not in the log says nothing about earlier attempts.
     const isInconclusive = this.unknown && result.outcome === "rejected" && result.index == null;
     this.result = isInconclusive ? fieldsOf(toError(result)) : result;
-    this.unknown ||= !result.outcome && result.applied === "unknown";
+    if (!result.outcome && result.applied === "unknown") {
+      this.unknown = true;
+      this.since = Math.min(this.since, sentAt);
+    }
     this.pending = isTransientResult(this.result);
   }
 
@@ -91,7 +120,11 @@ class BatchLine {
 export async function proposeAll(transport: Transport, steps: AnyStep[], options: WriteOptions) {
   const prefix = randomId();
   const lines = steps.map((step, index) => {
-    const mutation = toMutation(step, isRepeatable({ key: step.key, request: step.request }));
+    // The server would take an empty id for an absent one, which it derives from the key.
+    if (step.id === "") throw new TypeError(`the line at index ${index} has an empty id`);
+    const mutation: Schemas["Mutation"] = isRepeatable({ key: step.key, request: step.request })
+      ? { ...step, machine: nameOf(step.machine) }
+      : toMutation(step, false);
     if (mutation.request == null) mutation.key ??= `${prefix}-${index}`;
     return new BatchLine(mutation);
   });
@@ -116,12 +149,12 @@ export async function proposeAll(transport: Transport, steps: AnyStep[], options
 }
 
 /** How many of the first lines fit into one request. A line that is too long is sent by itself. */
-export function fitting(lines: readonly { bytes: number }[]): number {
+export function fitting(lines: readonly { bytes: number }[], maxBytes = MAX_BATCH_BYTES): number {
   let count = 0;
   let bytes = 0;
   for (const line of lines) {
     bytes += line.bytes;
-    if (count === MAX_BATCH_LEN || (count > 0 && bytes > MAX_BATCH_BYTES)) break;
+    if (count === MAX_BATCH_LEN || (count > 0 && bytes > maxBytes)) break;
     count++;
   }
   return count;
@@ -129,21 +162,18 @@ export function fitting(lines: readonly { bytes: number }[]): number {
 
 /** Gets one response to `lines`, and records their results. Returns an error that ends the call. */
 async function exchange(transport: Transport, call: Call, lines: readonly BatchLine[]) {
-  // Each line keeps track of its own commit status.
-  call.unknown = false;
+  const compose = () => {
+    const since = Math.min(call.since, call.unknownSince);
+    const body = lines.map((line) => toLine(line.json, Math.min(line.since, since))).join("");
+    return { items: lines, body };
+  };
   try {
-    const attempt = await transport.send(call, {
-      method: "POST",
-      path: "/v1/proposals",
-      body: lines.map((line) => line.json).join(""),
-      contentType: "application/x-ndjson",
-      response: "batch",
-    });
-    const { results, end } = parse(attempt, lines.length);
+    const attempt = await transport.send(call, { ...BATCH, compose });
+    const { results, end } = parseBatch(attempt, transport.reviver);
     lines.forEach((line, index) => {
       line.unknown ||= call.unknown;
       line.hasResponse ||= index < results.length;
-      line.record(results[index] ?? { ...end });
+      line.record(results[index] ?? { ...end }, attempt.startedAt);
     });
     const isCut = results.length < lines.length;
     if (isCut && !isTransient(end)) return toError(end);
@@ -180,11 +210,15 @@ function keepOrder(lines: readonly BatchLine[]): void {
  * no error if a chunked response with `Connection: close` is cut before its last chunk, although
  * RFC 9112, section 8, calls it incomplete.
  */
-function parse({ text, error }: Attempt, sent: number): { results: LineResult[]; end: LineError } {
+export function parseBatch(
+  { text, error, items }: Attempt,
+  reviver: Reviver | undefined,
+): { results: LineResult[]; end: LineError } {
+  const sent = items.length;
   const results: LineResult[] = [];
   // The text after the last line break is truncated.
   for (const json of text.split("\n").slice(0, -1)) {
-    const { line, ...value } = parseObject(json) ?? {};
+    const { line, ...value } = parseObject(json, reviver) ?? {};
     if (line === results.length + 1 && line <= sent) {
       results.push(value as LineResult);
     } else if (value.responses === results.length && (results.length === sent || value.error)) {

@@ -1,23 +1,39 @@
 // Turns the options of a method into a request. Options that the client does not use itself become
 // parameters or fields, so the server refuses one that is misspelt.
 
-import type { Accepted, CallOptions, MachineRef, WriteOptions } from "../types.js";
+import type { Accepted, CallOptions, JsonObject, MachineRef, WriteOptions } from "../types.js";
 import { nameOf } from "../types.js";
 import { randomId, toJson } from "../util.js";
 import type { Request } from "./attempt.js";
 import type { Transport } from "./transport.js";
 
+const CALL_OPTIONS: ReadonlySet<string> = new Set<keyof WriteOptions>([
+  "signal",
+  "timeoutMs",
+  "traceparent",
+  "baggage",
+  "key",
+  "request",
+  "ageMs",
+  "actor",
+]);
+
+/** Returns a name or an id as text. Throws unless it can be a segment of a path. */
+export function checkName(value: MachineRef | number): string {
+  const text = typeof value === "number" ? String(value) : value && nameOf(value);
+  // A URL with such a segment would name another resource.
+  if (!text || text === "." || text === "..") {
+    throw new TypeError(`invalid name or id: ${JSON.stringify(value)}`);
+  }
+  return text;
+}
+
 /** A template for paths, which encodes each value as one segment. */
 export function path(parts: TemplateStringsArray, ...values: (MachineRef | number)[]): string {
-  const segments = values.map((value) => {
-    const text = typeof value === "number" ? String(value) : value && nameOf(value);
-    // A URL with such a segment would name another resource.
-    if (!text || text === "." || text === "..") {
-      throw new TypeError(`invalid name or id: ${JSON.stringify(value)}`);
-    }
-    return encodeURIComponent(text);
-  });
-  return String.raw(parts, ...segments);
+  return values.reduce<string>(
+    (start, value, index) => start + encodeURIComponent(checkName(value)) + parts[index + 1],
+    parts[0] ?? "",
+  );
 }
 
 /** Returns the query string for the parameters that have a value. */
@@ -34,6 +50,18 @@ export function split<O extends CallOptions>(options: O) {
     options as O & WriteOptions;
   const call = { signal, timeoutMs, traceparent, baggage, key, request, ageMs, actor };
   return { call, fields };
+}
+
+/** Returns the fields of the request among `options`, or nothing if one of them is not `known`. */
+export function pickFields(options: CallOptions, known: ReadonlySet<string>) {
+  if (typeof options !== "object") throw new TypeError("the options must be an object");
+  const fields: JsonObject = {};
+  for (const name of Object.keys(options)) {
+    const value = (options as JsonObject)[name];
+    if (known.has(name)) fields[name] = value;
+    else if (value !== undefined && !CALL_OPTIONS.has(name)) return undefined;
+  }
+  return fields;
 }
 
 /** Adds a random idempotency key, unless the caller has identified the write. */

@@ -6,22 +6,26 @@ import {
   type QuorateError,
   toError,
 } from "../errors.js";
-import { after, parseObject, type Timer } from "../util.js";
+import { after, byteLength, parseObject, type Timer } from "../util.js";
 import type { Endpoint } from "./endpoints.js";
 import type { Exchange, Http, HttpResponse } from "./http.js";
 
 /** The silence after which an attempt fails. A node reports its own timeout after 10 s. */
 export const IDLE_TIMEOUT_MS = 12_000;
+/** The upload rate that is assumed when a large request seems silent: 256 KiB/s. */
+const SLOW_LINK_BYTES_PER_MS = 262;
 
 /** Node's codes for a failure to connect, and for a TLS handshake that either side has refused. */
 const NOT_SENT =
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|UNABLE_TO_VERIFY_LEAF_SIGNATURE)$|CERT|ALERT_(UNKNOWN_CA|HANDSHAKE_FAILURE|DECRYPT_ERROR|PROTOCOL_VERSION)/;
 
-export interface Request {
+export interface Request<Item = unknown> {
   method: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
   /** With the query. */
   path: string;
   body?: string | undefined;
+  /** Instead of `body`: makes one for each attempt, from the items that still need an answer. */
+  compose?: (() => { items: readonly Item[]; body: string }) | undefined;
   contentType?: string | undefined;
   /** The start of a `batch` counts even if the rest is lost. The caller reads a `stream`. */
   response?: "batch" | "stream" | undefined;
@@ -38,10 +42,15 @@ type SystemError = { code?: string; syscall?: string };
 const isOk = ({ status }: HttpResponse) => status >= 200 && status < 300;
 
 /** One request to one endpoint. */
-export class Attempt {
+export class Attempt<Item = unknown> {
   readonly endpoint: Endpoint;
+  readonly startedAt = performance.now();
+  /** What a composed request has carried in this attempt. */
+  readonly items: readonly Item[];
+  /** The time for the upload, and for which the node may hold the request. */
+  readonly expectedSilenceMs: number;
   /** Resolves to this attempt when it has a response or has failed. */
-  readonly ended: Promise<Attempt>;
+  readonly ended: Promise<Attempt<Item>>;
   response: HttpResponse | undefined;
   text = "";
   /** Why the response is missing or cut short. */
@@ -56,14 +65,17 @@ export class Attempt {
   constructor(
     http: Http,
     endpoint: Endpoint,
-    request: Request,
+    request: Request<Item>,
     headers: Record<string, string>,
-    expectedSilenceMs: number,
   ) {
+    const { items, body } = request.compose?.() ?? { items: [], body: request.body };
     this.endpoint = endpoint;
+    this.items = items;
     this.#request = request;
-    this.idleDeadline = performance.now() + IDLE_TIMEOUT_MS + expectedSilenceMs;
-    this.ended = this.#run(http, headers);
+    this.expectedSilenceMs =
+      (request.waitMs ?? 0) + byteLength(body ?? "") / SLOW_LINK_BYTES_PER_MS;
+    this.idleDeadline = this.startedAt + IDLE_TIMEOUT_MS + this.expectedSilenceMs;
+    this.ended = this.#run(http, headers, body);
   }
 
   /** Returns the error of this attempt, if any, and whether another attempt may do better. */
@@ -115,8 +127,8 @@ export class Attempt {
     return after(ms, () => this.cancel(new Error(`no data for ${Math.round(ms)} ms`)));
   }
 
-  async #run(http: Http, headers: Record<string, string>) {
-    const { method, path, body } = this.#request;
+  async #run(http: Http, headers: Record<string, string>, body: string | undefined) {
+    const { method, path } = this.#request;
     try {
       this.#exchange = http({ method, origin: this.endpoint.origin, path, headers, body });
       const response = await this.#exchange.response;

@@ -15,10 +15,11 @@ const SETTER = {
   },
 };
 
-/** Returns the headers that carry the active context; none if OpenTelemetry is not set up. */
-export function traceHeaders(): Carrier {
-  const headers: Carrier = {};
+/** Returns the headers that carry the active context, if there is one. */
+export function traceHeaders(): Carrier | undefined {
   const api = (globalThis as { [API]?: OpenTelemetry })[API];
-  if (api?.context) api.propagation?.inject(api.context.active(), headers, SETTER);
-  return headers;
+  if (!api?.context || !api.propagation) return undefined;
+  const headers: Carrier = {};
+  api.propagation.inject(api.context.active(), headers, SETTER);
+  return Object.keys(headers).length > 0 ? headers : undefined;
 }

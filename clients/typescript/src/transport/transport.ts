@@ -3,12 +3,12 @@
 import {
   afterUnknown,
   invalidResponse,
-  noResponse,
+  noResponseWithin,
   type QuorateError,
   toError,
 } from "../errors.js";
-import type { Accepted, Schemas, WriteOptions } from "../types.js";
-import { byteLength, checkDuration, parseObject, type Reviver, race } from "../util.js";
+import type { Accepted, JsonObject, Schemas, WriteOptions } from "../types.js";
+import { checkDuration, parseObject, type Reviver, race, sleep } from "../util.js";
 import { Attempt, type Request } from "./attempt.js";
 import type { Endpoint, Endpoints } from "./endpoints.js";
 import type { Http } from "./http.js";
@@ -16,41 +16,104 @@ import { traceHeaders } from "./trace.js";
 
 /** The silence after which a request is also sent to the next endpoint. */
 const HEDGE_AFTER_MS = 1000;
-/** The upload rate that is assumed when a large request seems silent: 256 KiB/s. */
-const SLOW_LINK_BYTES_PER_MS = 262;
 /** A retry this close to the deadline would only make the outcome unknown. */
-const MIN_RETRY_MS = 200;
+export const MIN_RETRY_MS = 200;
+/** The time of something that has not happened. It is later than any other. */
+export const NEVER = Number.POSITIVE_INFINITY;
 
-/** The state of one call. A round gives each endpoint one attempt; a backoff follows each round. */
-export class Call {
+/** The pause after a number of failed rounds, with full jitter. */
+export function backoffMs(rounds: number): number {
+  return Math.random() * Math.min(500, 10 * 2 ** rounds);
+}
+
+/** The options of a call, checked and with their defaults. */
+export interface Caller {
   readonly signal: AbortSignal | undefined;
+  readonly timeoutMs: number;
+  /** When the caller first made a write that it now repeats, or `NEVER`. */
+  readonly since: number;
+  key: string | undefined;
+  readonly request: string | undefined;
+  readonly actor: string | undefined;
+  /** The headers of the trace context. */
+  readonly trace: Record<string, string> | undefined;
+}
+
+/**
+ * The state of one call. A round gives each endpoint one attempt; a backoff follows each round.
+ * Times are on the clock of `performance.now`.
+ */
+export class Call {
   readonly headers: Record<string, string>;
   readonly timeoutMs: number;
-  readonly deadline: number;
-  /** When the write was first sent. */
-  readonly since: number;
-  /** Whether an attempt may have been applied. */
-  unknown = false;
+  /** The attempts that have not ended, oldest first. */
+  readonly open: Attempt[] = [];
+  signal: AbortSignal | undefined;
+  deadline: number;
+  /** When the write may first have been applied before this call, or `NEVER`. */
+  since: number;
+  /** The attempt that has ended last. */
+  lastAttempt: Attempt | undefined;
   /** The last error. */
   failure: QuorateError | undefined;
   tried = new Set<Endpoint>();
   rounds = 0;
-  /** The end of a pause that an overloaded node has asked for. */
+  /** The end of a backoff, or of a pause that an overloaded node has asked for. */
   notBefore = 0;
+  isAbandoned = false;
+  #unknownSince = NEVER;
 
-  constructor(options: WriteOptions, timeoutMs: number, headers: Record<string, string>) {
-    const now = performance.now();
-    this.signal = options.signal;
-    this.headers = headers;
-    this.timeoutMs = timeoutMs;
-    this.deadline = now + timeoutMs;
-    this.since = now - checkDuration("ageMs", options.ageMs ?? 0);
+  /** A request that several callers share has none of their headers, and no deadline. */
+  constructor(caller?: Caller, waitMs = 0) {
+    this.headers = { ...caller?.trace };
+    if (caller?.key !== undefined) this.headers["idempotency-key"] = caller.key;
+    if (caller?.request !== undefined) this.headers["quorate-request"] = caller.request;
+    if (caller?.actor !== undefined) this.headers["quorate-actor"] = caller.actor;
+    this.signal = caller?.signal;
+    this.timeoutMs = (caller?.timeoutMs ?? Number.POSITIVE_INFINITY) + waitMs;
+    this.deadline = performance.now() + this.timeoutMs;
+    this.since = caller?.since ?? NEVER;
+  }
+
+  /**
+   * The start of the first attempt that may have been applied, or `NEVER`. The age of a write counts
+   * from here: the cluster cannot have forgotten the key of an attempt that it has refused.
+   */
+  get unknownSince(): number {
+    return Math.min(this.#unknownSince, this.open[0]?.startedAt ?? NEVER);
+  }
+
+  /** Whether an attempt may have been applied. */
+  get unknown(): boolean {
+    return this.unknownSince !== NEVER;
+  }
+
+  /** Whether a node or a proxy has refused the last attempt for its size. */
+  get wasTooLarge(): boolean {
+    return this.lastAttempt?.response?.status === 413;
+  }
+
+  markUnknown(attempt: Attempt): void {
+    this.#unknownSince = Math.min(this.#unknownSince, attempt.startedAt);
+  }
+
+  cancelAttempts(): void {
+    for (const attempt of this.open.splice(0)) {
+      this.markUnknown(attempt);
+      attempt.cancel();
+    }
+  }
+
+  /** Ends a round whose result nobody needs. This is much cheaper than giving each a signal. */
+  abandon(): void {
+    this.isAbandoned = true;
+    this.cancelAttempts();
   }
 
   /** Returns the backoff. A round does not wait for open attempts, which a paused node may hold. */
-  endRound(open: Attempt[]): number {
-    this.tried = new Set(open.map((attempt) => attempt.endpoint));
-    return Math.random() * Math.min(500, 10 * 2 ** ++this.rounds);
+  endRound(): number {
+    this.tried = new Set(this.open.map((attempt) => attempt.endpoint));
+    return backoffMs(++this.rounds);
   }
 
   /** The error of the whole call, given that of its last attempt. */
@@ -85,48 +148,63 @@ export class Transport {
     return this.#options.reviver;
   }
 
+  /** Checks the options of a call, and captures the active trace context. */
+  caller(options: WriteOptions): Caller {
+    const { actor = this.#options.actor } = options;
+    const traceparent = checkHeader("traceparent", options.traceparent);
+    const baggage = checkHeader("baggage", options.baggage);
+    const trace = traceparent === undefined ? traceHeaders() : { traceparent };
+    const ageMs = checkDuration("ageMs", options.ageMs ?? 0);
+    return {
+      signal: options.signal,
+      timeoutMs: checkDuration("timeoutMs", options.timeoutMs ?? this.timeoutMs),
+      since: ageMs > 0 ? performance.now() - ageMs : NEVER,
+      key: checkHeader("key", options.key),
+      request: checkHeader("request", options.request),
+      actor: checkHeader("actor", actor),
+      trace: baggage === undefined ? trace : { ...trace, baggage },
+    };
+  }
+
   /** Starts a call, whose timeout is extended by `waitMs`. */
   begin(options: WriteOptions, waitMs = 0): Call {
-    const { key, request, traceparent, baggage, actor = this.#options.actor } = options;
-    const headers = traceparent === undefined ? traceHeaders() : {};
-    const set = (name: string, value: string | undefined) => {
-      if (value === undefined) return;
-      // Checked here, because a browser's `fetch` throws the same error for a network failure.
-      if (/[^ -~]/.test(value)) throw new TypeError(`${name} must be printable ASCII`);
-      headers[name] = value;
-    };
-    set("idempotency-key", key);
-    set("quorate-request", request);
-    set("quorate-actor", actor);
-    set("traceparent", traceparent);
-    set("baggage", baggage);
-    if (this.#options.token) headers.authorization = `Bearer ${this.#options.token}`;
-    const timeoutMs = checkDuration("timeoutMs", options.timeoutMs ?? this.timeoutMs);
-    return new Call(options, timeoutMs + waitMs, headers);
+    return new Call(this.caller(options), waitMs);
   }
 
   /** Sends a request and parses its response. Throws a rejection. */
   async json<R>(call: Call, request: Request): Promise<Accepted<R>> {
-    const { text } = await this.send(call, request);
-    const value = parseObject(text, this.reviver);
-    if (!value) throw call.error(request, invalidResponse(`not JSON: ${text.slice(0, 200)}`));
+    const value = this.parse(call, request, await this.send(call, request));
     if (value.outcome !== "rejected") return value as Accepted<R>;
     const error = toError(value as Schemas["Rejected"]);
     // A rejection that is not in the log says nothing about earlier attempts.
     throw value.index == null ? call.error(request, error) : error;
   }
 
+  /** Throws unless the response is a JSON object. */
+  parse(call: Call, request: Request, { text }: Attempt): JsonObject {
+    const value = parseObject(text, this.reviver);
+    if (!value) throw call.error(request, invalidResponse(`not JSON: ${text.slice(0, 200)}`));
+    return value;
+  }
+
+  /** Sends a request until a node gives a final response, and backs off between the rounds. */
+  async send<Item>(call: Call, request: Request<Item>): Promise<Attempt<Item>> {
+    for (;;) {
+      const attempt = await this.round(call, request);
+      if (attempt) return attempt;
+      await sleep(call.notBefore - performance.now(), call.signal);
+    }
+  }
+
   /**
-   * Sends a request until a node gives a final response. The next attempt starts at once after a
-   * failure, after a backoff if all endpoints have failed, and beside the open attempts if they are
-   * silent for too long (hedging).
+   * Like `send`, but returns nothing once no attempt is open and the next has to wait for
+   * `call.notBefore`. An attempt starts at once after a failure, and beside the open ones if they
+   * are silent for too long (hedging).
    */
-  async send(call: Call, request: Request): Promise<Attempt> {
+  async round<Item>(call: Call, request: Request<Item>): Promise<Attempt<Item> | undefined> {
     const { endpoints } = this.#options;
-    const silenceMs =
-      (request.waitMs ?? 0) + byteLength(request.body ?? "") / SLOW_LINK_BYTES_PER_MS;
     const maxOpen = request.once ? 1 : endpoints.all.length;
-    const open: Attempt[] = [];
+    const open = call.open as Attempt<Item>[];
     try {
       for (let due = 0, now = performance.now(); now < call.deadline; now = performance.now()) {
         call.signal?.throwIfAborted();
@@ -136,31 +214,37 @@ export class Transport {
           const canStart = open.length < maxOpen && !isLate;
           const endpoint = canStart ? endpoints.choose(call.tried) : undefined;
           if (endpoint) {
-            open.push(this.#start(call, request, endpoint, silenceMs));
-            due = now + HEDGE_AFTER_MS + silenceMs;
+            const attempt = this.#start(call, request, endpoint);
+            open.push(attempt);
+            due = now + HEDGE_AFTER_MS + attempt.expectedSilenceMs;
           } else {
-            due = canStart ? now + call.endRound(open) : Number.POSITIVE_INFINITY;
+            due = canStart ? now + call.endRound() : Number.POSITIVE_INFINITY;
           }
         }
-        if (open.length === 0 && due >= call.deadline) break;
+        if (open.length === 0) {
+          if (due >= call.deadline) break;
+          call.notBefore = due;
+          return undefined;
+        }
 
         for (const attempt of open) attempt.cancelIfIdle(now);
         const wakeAt = Math.min(due, call.deadline, ...open.map((a) => a.idleDeadline));
         const ends = open.map((attempt) => attempt.ended);
         const attempt = await race(ends, wakeAt - now, call.signal);
+        if (call.isAbandoned) break;
         if (!attempt) continue;
+        call.lastAttempt = attempt;
         const overtaken = open.slice(0, open.indexOf(attempt));
         open.splice(overtaken.length, 1);
         const { failure, retry } = attempt.classify() ?? {};
         if (failure && retry) {
-          call.unknown ||= failure.applied === "unknown";
+          if (failure.applied === "unknown") call.markUnknown(attempt);
           call.notBefore = Math.max(call.notBefore, performance.now() + attempt.retryAfterMs);
           this.onFailure(call, attempt.endpoint, failure);
           if (request.once && call.unknown) break;
           due = 0;
           continue;
         }
-        call.unknown ||= open.length > 0;
         for (const { endpoint } of overtaken) endpoints.avoid(endpoint);
         const isFollower = attempt.response?.header("quorate-is-leader") === "false";
         endpoints.onResponse(attempt.endpoint, isFollower);
@@ -168,14 +252,16 @@ export class Transport {
         return attempt;
       }
       call.signal?.throwIfAborted();
-      call.unknown ||= open.length > 0;
-      for (const { endpoint } of open) endpoints.avoid(endpoint);
-      const detail = `no node responded within ${Math.round(call.timeoutMs)} ms`;
-      throw call.error(request, call.failure ?? noResponse(detail, "no"));
+      this.avoidSilent(call);
+      throw call.error(request, call.failure ?? noResponseWithin(call.timeoutMs));
     } finally {
-      call.unknown ||= open.length > 0;
-      for (const attempt of open) attempt.cancel();
+      call.cancelAttempts();
     }
+  }
+
+  /** Records that the open attempts of a call have not been answered in time. */
+  avoidSilent(call: Call): void {
+    for (const { endpoint } of call.open) this.#options.endpoints.avoid(endpoint);
   }
 
   /** Records a temporary failure, which decides where the next attempt goes. */
@@ -186,13 +272,27 @@ export class Transport {
     else this.#options.endpoints.avoid(endpoint);
   }
 
-  #start(call: Call, request: Request, endpoint: Endpoint, silenceMs: number): Attempt {
-    const headers = { ...call.headers };
+  #start<Item>(call: Call, request: Request<Item>, endpoint: Endpoint): Attempt<Item> {
+    const { http, token } = this.#options;
+    const headers = Object.assign({}, call.headers);
+    if (token) headers.authorization = `Bearer ${token}`;
     if (request.method !== "GET") {
       headers["content-type"] = request.contentType ?? "application/json";
-      headers["quorate-age-ms"] = String(Math.floor(performance.now() - call.since));
+      const since = Math.min(call.since, call.unknownSince);
+      // The items of a composed request have their own ages.
+      if (since !== NEVER && !request.compose) {
+        headers["quorate-age-ms"] = String(Math.floor(performance.now() - since));
+      }
     }
     call.tried.add(endpoint);
-    return new Attempt(this.#options.http, endpoint, request, headers, silenceMs);
+    return new Attempt(http, endpoint, request, headers);
   }
+}
+
+/** Returns a value as the server would see it in a header, so that it is the same in a line. */
+function checkHeader(name: string, value: string | undefined): string | undefined {
+  if (value == null) return undefined;
+  // Checked here, because a browser's `fetch` throws the same error for a network failure.
+  if (/[^ -~]/.test(value)) throw new TypeError(`${name} must be printable ASCII`);
+  return String(value).trim();
 }

@@ -2,7 +2,7 @@
 
 import { isTransient, QuorateError } from "../errors.js";
 import { path } from "../transport/api.js";
-import type { Transport } from "../transport/transport.js";
+import { NEVER, type Transport } from "../transport/transport.js";
 import type { Accepted } from "../types.js";
 import { randomId, sleep } from "../util.js";
 
@@ -19,6 +19,8 @@ export class WorkerRequest {
   sentAt = performance.now();
   /** Whether an attempt that got no response may have been applied. */
   unknown = false;
+  /** The start of the first attempt with this key that may have been applied. */
+  since = NEVER;
 
   constructor(operation: WorkerRequest["operation"], body: string) {
     this.operation = operation;
@@ -54,8 +56,8 @@ export class Requests {
     const isRead = operation === "cancellations";
     for (;;) {
       const key = isRead ? undefined : request.key;
-      const ageMs = performance.now() - request.sentAt;
-      const call = this.#transport.begin({ signal, key, ageMs }, waitMs);
+      const call = this.#transport.begin({ signal, key }, waitMs);
+      call.since = request.since;
       try {
         return await this.#transport.json<R>(call, {
           method: "POST",
@@ -68,10 +70,13 @@ export class Requests {
         request.unknown ||= call.unknown;
         if (signal.aborted || !(error instanceof QuorateError)) throw error;
         if (!isTransient(error) && !TEMPORARY_CODES.includes(error.code)) throw error;
+        if (error.applied !== "no" && call.lastAttempt) call.markUnknown(call.lastAttempt);
+        request.since = Math.min(request.since, call.unknownSince);
         if (error.code === "request_id_expired") {
           // A new key is safe: the server accepts only one outcome for each lease.
           request.key = randomId();
           request.sentAt = performance.now();
+          request.since = NEVER;
         }
         this.#onOutage(error);
         await sleep(RETRY_DELAY_MS, signal);

@@ -1,0 +1,81 @@
+// Creations and proposals, which share `POST /v1/proposals`.
+
+import { BATCH, isRepeatable, lineBytes, parseBatch, toLine } from "../operations/batch.js";
+import { type Api, path, pickFields, query } from "../transport/api.js";
+import type { Caller } from "../transport/transport.js";
+import { type JsonObject, type MachineRef, nameOf, type WriteOptions } from "../types.js";
+import { randomId, toJson } from "../util.js";
+import { CallQueue, type Protocol } from "./queue.js";
+
+/** The fields that mean the same in a line as in a single request. */
+const COMMON_FIELDS = ["context", "imported", "original_time_ms"];
+const CREATION_FIELDS = new Set([...COMMON_FIELDS, "id", "state"]);
+const PROPOSAL_FIELDS = new Set([...COMMON_FIELDS, "data", "expect", "create"]);
+
+export class Writes {
+  readonly #api: Api;
+  readonly #queue: CallQueue;
+
+  constructor(api: Api, maxQueuedCalls: number) {
+    const protocol: Protocol = {
+      request: BATCH,
+      encode: (calls, unknownSince) =>
+        calls.map((call) => toLine(call.encoded.json, Math.min(call.since, unknownSince))).join(""),
+      decode(attempt) {
+        const { results, end } = parseBatch(attempt, api.transport.reviver);
+        return attempt.items.map((_, index) => {
+          const result = results[index] ?? end;
+          return result.outcome ? { value: result } : { error: result };
+        });
+      },
+    };
+    this.#api = api;
+    this.#queue = new CallQueue(api.transport, protocol, maxQueuedCalls);
+  }
+
+  create(machine: MachineRef, options: WriteOptions & { id?: string | undefined }) {
+    const url = path`/v1/machines/${machine}/instances`;
+    const fields = pickFields(options, CREATION_FIELDS);
+    // A repeated call must have the same body, so the server chooses the id of such a call.
+    const id = options.id ?? (isRepeatable(options) ? undefined : randomId());
+    // In a line, an empty id would be taken for an absent one.
+    if (!fields || id === "") return this.#api.write("POST", url, options, { id });
+    fields.id = id;
+    return this.#add(url, { machine: nameOf(machine) }, fields, options);
+  }
+
+  propose(
+    machine: MachineRef,
+    id: string,
+    kind: "event" | "to",
+    name: string,
+    options: WriteOptions & { explain?: boolean | undefined },
+  ) {
+    const url = path`/v1/machines/${machine}/instances/${id}/proposals`;
+    const fields = pickFields(options, PROPOSAL_FIELDS);
+    // A line without an event or a target would create the instance.
+    if (!fields || typeof name !== "string") {
+      const { explain, ...rest } = options;
+      return this.#api.write("POST", url + query({ explain }), rest, { [kind]: name });
+    }
+    fields[kind] = name;
+    return this.#add(url, { machine: nameOf(machine), id: String(id) }, fields, options);
+  }
+
+  #add(url: string, target: Target, fields: JsonObject, options: WriteOptions) {
+    const caller = this.#api.transport.caller(options);
+    if (caller.request === undefined) caller.key ??= randomId();
+    const body = toJson(fields);
+    const json = encodeLine(target, caller, body);
+    const request = { method: "POST", path: url, body } as const;
+    return this.#queue.add({ caller, request, json, bytes: lineBytes(json) });
+  }
+}
+
+type Target = { machine: string; id?: string };
+
+/** Adds to the body of a single request what that has in its path and its headers. */
+function encodeLine({ machine, id }: Target, { key, request, actor, trace }: Caller, body: string) {
+  const head = JSON.stringify({ machine, id, key, request, actor, trace });
+  return body === "{}" ? head : `${head.slice(0, -1)},${body.slice(1)}`;
+}

@@ -5,6 +5,7 @@
 //! is replication without consensus, measured in the same run.
 
 mod capacity;
+mod clients;
 mod failover;
 mod harness;
 mod queue;
@@ -44,6 +45,7 @@ const EXAMPLES: &str = "Examples:
   quorate-bench server --window 64 --json
   quorate-bench server --window 1024 --batch 64
   quorate-bench server --window 64 --production
+  quorate-bench clients --rows node-64-propose,node-64-get
   quorate-bench reads --seconds 3
   quorate-bench failover --rounds 10
   quorate-bench orders --orders 2000000 --join --backup
@@ -78,6 +80,9 @@ enum Benchmark {
     Children(children::ChildrenArgs),
     /// Throughput, latency and CPU time compared with etcd and PostgreSQL (needs both)
     Compare(compare::CompareArgs),
+    /// The Python and TypeScript clients, compared with the drivers of PostgreSQL and with DBOS
+    /// (needs `crates/bench/install-tools`)
+    Clients(clients::ClientsArgs),
     /// Jobs per second through a queue, compared with PostgreSQL (needs it)
     Queue(queue::throughput::QueueArgs),
     /// The write gap after the leader gets SIGKILL, compared with etcd (needs `etcd`)
@@ -165,6 +170,7 @@ fn main() -> Result<()> {
             in_temp_dir(&args.cluster.dir, |dir| children::measure(&args, dir))
         }
         Benchmark::Compare(args) => in_temp_dir(&args.dir, |dir| compare::measure(&args, dir)),
+        Benchmark::Clients(args) => in_temp_dir(&args.dir, |dir| clients::measure(&args, dir)),
         Benchmark::Queue(args) => {
             in_temp_dir(&args.cluster.dir, |dir| queue::throughput::measure(&args, dir))
         }

@@ -70,10 +70,10 @@ pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measurem
     Ok(measurement)
 }
 
-/// A primary and two standbys.
+/// A primary and its standbys.
 pub(crate) struct Cluster {
     primary: Postgres,
-    _standbys: [Postgres; 2],
+    _standbys: Vec<Postgres>,
     dir: PathBuf,
 }
 
@@ -89,7 +89,7 @@ impl Cluster {
     /// Starts the servers with their data in `dir`, and waits until both standbys are streaming.
     pub(crate) fn start(dir: &Path) -> Result<Cluster> {
         let primary = Postgres::start_in(dir, SETTINGS)?;
-        let standbys = [primary.start_standby(dir)?, primary.start_standby(dir)?];
+        let standbys = vec![primary.start_standby(dir)?, primary.start_standby(dir)?];
         let cluster = Cluster { primary, _standbys: standbys, dir: dir.to_owned() };
         // With this among the initial settings, `initdb` would wait for a standby forever.
         cluster.query("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'")?;
@@ -100,6 +100,17 @@ impl Cluster {
         // Otherwise the new files would be written back during the measurement.
         rustix::fs::syncfs(fs::File::open(dir)?)?;
         Ok(cluster)
+    }
+
+    /// Starts only a primary, with its data in `dir`.
+    pub(crate) fn start_without_standbys(dir: &Path) -> Result<Cluster> {
+        let primary = Postgres::start_in(dir, SETTINGS)?;
+        Ok(Cluster { primary, _standbys: Vec::new(), dir: dir.to_owned() })
+    }
+
+    /// The URL of the primary.
+    pub(crate) fn url(&self) -> String {
+        self.primary.url()
     }
 
     /// Runs `script` in a loop on each of `clients` connections. A variable is `NAME=VALUE`.

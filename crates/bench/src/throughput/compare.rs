@@ -38,9 +38,6 @@ pub(crate) struct CompareArgs {
     /// Directory in which to create the nodes' temporary data
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
-    /// Write a bar chart of the throughput to this SVG file
-    #[arg(long, value_name = "FILE")]
-    svg: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -100,14 +97,13 @@ impl System {
 
 const BATCH: usize = 64;
 
-/// Measures the systems and prints a table. With `--svg` it also writes a bar chart.
+/// Measures the systems and prints a table.
 pub(crate) fn measure(args: &CompareArgs, dir: &Path) -> Result<()> {
     if args.systems.contains(&System::Postgres) {
         println!("{}\n", postgres::version()?);
     }
     let unit = if args.read { "read" } else { "transition" };
     println!("| in flight | | {unit}s/s | p50 | p99 | CPU per {unit} |\n|---|---|---|---|---|---|");
-    let mut rates = Vec::new();
     let dir = dir.join("run");
     for &window in &args.windows {
         let systems = args.systems.iter().filter(|system| {
@@ -133,42 +129,7 @@ pub(crate) fn measure(args: &CompareArgs, dir: &Path) -> Result<()> {
                 ms(p50_us),
                 ms(p99_us)
             );
-            rates.push((window, system.name(), proposals_per_s));
         }
     }
-    match &args.svg {
-        Some(file) => Ok(std::fs::write(file, bar_chart(&rates))?),
-        None => Ok(()),
-    }
-}
-
-/// Renders the throughput as an SVG bar chart.
-fn bar_chart(rates: &[(usize, &str, u64)]) -> String {
-    let highest = rates.iter().map(|(.., rate)| *rate).max().unwrap_or(1).max(1);
-    let mut y = 10;
-    let mut bars = String::new();
-    let mut last = 0;
-    for (window, name, rate) in rates {
-        if *window != last {
-            bars += &format!(
-                "<text x=\"10\" y=\"{}\" font-weight=\"bold\">{window} in flight</text>\n",
-                y + 18
-            );
-            last = *window;
-            y += 26;
-        }
-        let color = if name.starts_with("Quorate") { "#2563eb" } else { "#8a8f98" };
-        let width = (rate * 400 / highest).max(1);
-        bars += &format!(
-            "<text x=\"10\" y=\"{0}\">{name}</text><rect x=\"170\" y=\"{1}\" width=\"{width}\" height=\"16\" fill=\"{color}\"/><text x=\"{2}\" y=\"{0}\">{rate}/s</text>\n",
-            y + 14,
-            y + 2,
-            178 + width
-        );
-        y += 22;
-    }
-    format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"660\" height=\"{0}\" font-family=\"sans-serif\" font-size=\"13\">\n<rect width=\"660\" height=\"{0}\" fill=\"#ffffff\"/>\n{bars}</svg>\n",
-        y + 10
-    )
+    Ok(())
 }

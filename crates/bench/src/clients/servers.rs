@@ -1,0 +1,169 @@
+//! Quorate and PostgreSQL, with the same data.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+use tokio::runtime::Runtime;
+
+use super::ClientsArgs;
+use super::program::Side;
+use super::rows::{Operation, Setup};
+use crate::harness::cluster::{self, Cluster};
+use crate::harness::http::{self, Connection};
+use crate::harness::{batches, postgres, runtime};
+
+/// Every state has a transition, so that a caller can pick any order.
+const ORDER: &str = r#"
+format = 1
+machine = "order"
+version = 1
+initial = "Placed"
+
+[context]
+customer = { type = "string" }
+total = { type = "int" }
+
+[states]
+Placed.on.advance = "Paid"
+Paid.on.advance = "Shipped"
+Shipped.on.advance = "Placed"
+"#;
+
+const SAGA: &str = r#"
+format = 1
+machine = "saga"
+version = 1
+initial = "Step1"
+
+[states]
+Step1.invoke = { task = "step_1", onDone = "Step2" }
+Step2.invoke = { task = "step_2", onDone = "Step3" }
+Step3.invoke = { task = "step_3", onDone = "Step4" }
+Step4.invoke = { task = "step_4", onDone = "Step5" }
+Step5.invoke = { task = "step_5", onDone = "Done" }
+Done.type = "final"
+"#;
+
+/// Like Quorate, it has an index by state and a history. It is spared the idempotency keys.
+const SCHEMA: &str = "
+CREATE TABLE orders (
+    id bigint PRIMARY KEY, status smallint NOT NULL, revision bigint NOT NULL, since timestamptz,
+    customer text, total integer);
+CREATE INDEX ON orders (status, since);
+CREATE TABLE history (
+    id bigint, revision bigint, status smallint, at timestamptz, data json,
+    PRIMARY KEY (id, revision));
+";
+
+const TRANSITION: &str = "
+WITH changed AS (
+    UPDATE orders SET status = (status + 1) % 3, revision = revision + 1, since = now()
+    WHERE id = $1 RETURNING *)
+INSERT INTO history SELECT id, revision, status, since, $2::json FROM changed
+RETURNING status, revision
+";
+
+const COUNT_FINISHED_STEPS: &str = "
+SELECT count(*) FROM dbos.operation_outputs JOIN dbos.workflow_status USING (workflow_uuid)
+WHERE status = 'SUCCESS'
+";
+
+const ORDERS_PER_BATCH: usize = 1000;
+
+/// The SQL that all drivers run for an operation.
+pub(super) fn statement(operation: Operation) -> Option<&'static str> {
+    match operation {
+        Operation::Propose => Some(TRANSITION),
+        Operation::Get => Some("SELECT * FROM orders WHERE id = $1"),
+        Operation::Saga => None,
+    }
+}
+
+pub(super) struct Servers {
+    setup: Setup,
+    quorate: Cluster,
+    postgres: postgres::Cluster,
+    runtime: Runtime,
+}
+
+impl Servers {
+    pub(super) fn start(args: &ClientsArgs, setup: Setup, dir: &Path) -> Result<Servers> {
+        let runtime = runtime()?;
+        let mut options = cluster::options(args.quorate.as_deref(), dir)?;
+        match setup {
+            Setup::Orders => {}
+            Setup::OrdersWithLeases => {
+                options.env.push(("QUORATE_READS__MODE".to_owned(), "lease".to_owned()));
+            }
+            Setup::Sagas => options.size = 1,
+        }
+        let quorate = Cluster::start_with(options)?;
+        let postgres = if setup == Setup::Sagas {
+            runtime.block_on(quorate.define("saga", SAGA))?;
+            postgres::Cluster::start_without_standbys(dir)?
+        } else {
+            runtime.block_on(create_orders(&quorate, args.orders))?;
+            let postgres = postgres::Cluster::start(dir)?;
+            insert_orders(&postgres, args.orders)?;
+            postgres
+        };
+        // Otherwise the new files would be written back during the measurement.
+        rustix::fs::syncfs(File::open(dir)?)?;
+        Ok(Servers { setup, quorate, postgres, runtime })
+    }
+
+    /// The URL of PostgreSQL's primary, or the addresses of all nodes, separated by commas.
+    pub(super) fn address(&self, side: Side) -> String {
+        if side == Side::Postgres {
+            return self.postgres.url();
+        }
+        let addresses = self.quorate.servers.iter().map(|server| server.address.as_str());
+        addresses.collect::<Vec<_>>().join(",")
+    }
+
+    /// Counts the transitions of orders, or the finished steps of sagas, that a side has stored.
+    pub(super) fn count_changes(&self, side: Side) -> Result<u64> {
+        let (machine, query) = match self.setup {
+            Setup::Orders | Setup::OrdersWithLeases => ("order", "SELECT count(*) FROM history"),
+            Setup::Sagas => ("saga", COUNT_FINISHED_STEPS),
+        };
+        if side == Side::Postgres {
+            return Ok(self.postgres.query(query)?.parse()?);
+        }
+        let address = &self.quorate.servers[0].address;
+        let path = format!("/v1/machines/{machine}/statistics");
+        let statistics = self.runtime.block_on(http::get(address, &path))?;
+        let edges = statistics["edges"].as_array().context("the statistics have no edges")?;
+        let transitions = edges.iter().filter(|edge| edge["from"].is_string());
+        transitions.map(|edge| edge["count"].as_u64().context("an edge has no count")).sum()
+    }
+}
+
+/// The total of an order equals its id, so that a caller can check that it got its own answer.
+async fn create_orders(cluster: &Cluster, count: u32) -> Result<()> {
+    cluster.define("order", ORDER).await?;
+    let mut connection = Connection::open(&cluster.leader().await?.address).await?;
+    let ids: Vec<u32> = (0..count).collect();
+    for ids in ids.chunks(ORDERS_PER_BATCH) {
+        let mut body = Vec::new();
+        for id in ids {
+            let context = json!({"customer": format!("customer-{id}"), "total": id});
+            let line = json!({"machine": "order", "id": id.to_string(), "context": context});
+            writeln!(body, "{line}")?;
+        }
+        batches::send(&mut connection, body.into(), ids.len()).await?;
+    }
+    Ok(())
+}
+
+fn insert_orders(cluster: &postgres::Cluster, count: u32) -> Result<()> {
+    cluster.query(SCHEMA)?;
+    cluster.query(&format!(
+        "INSERT INTO orders SELECT id, 0, 1, now(), 'customer-' || id, id \
+         FROM generate_series(0, {count} - 1) id"
+    ))?;
+    cluster.query("VACUUM ANALYZE orders").map(drop)
+}

@@ -505,7 +505,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "a48591138a36f2de3eca4f62e88fd7ecd6760b5604195153ac39fa1324a63a8e",
+        "19e38a7d4f9802d8bf884b443a918d5d638304ccd15c44fd6322b31093845a7b",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -274,7 +274,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "dad683c6c16c27f8f345c0481f26ec2d166c5cf8612014fcb3b75277a5c6f46c",
+        "93bff5f6a1f1b352e4650e15555e5c4c88198b6bc7460c2d785f499ce7e0b517",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -69,6 +69,9 @@ pub(crate) struct WaitSet {
     context: RequestContext,
     pub(crate) interrupt: Interrupt,
     deadline: Instant,
+    /// Whether a wait goes on catching up after the deadline. Only a wait that has the request to itself
+    /// may, because the client cannot send the others again until the request ends.
+    may_overrun: bool,
     /// The waits that have to catch up. They take turns.
     behind: VecDeque<(Wait, Since)>,
     /// No list is empty.
@@ -93,6 +96,7 @@ impl Service {
     ) -> Result<WaitOutcome> {
         self.authorize_machine(&context, Role::Reader, &wait.machine)?;
         let mut waits = Box::new(self.open_waits(context, vec![Ok(wait)], duration)?);
+        waits.may_overrun = true;
         loop {
             for progress in waits.next().await? {
                 match progress {
@@ -143,6 +147,7 @@ impl Service {
             interrupt: self.register_interrupt(&context)?,
             context,
             deadline: Instant::now() + duration.unwrap_or(DEFAULT_WAIT).min(MAX_TIMEOUT),
+            may_overrun: false,
             behind,
             live: HashMap::new(),
             events: None,
@@ -206,7 +211,9 @@ impl WaitSet {
                     let waits = self.live.entry(wait.goal.instance()).or_default();
                     waits.push(LiveWait { wait, position, follows_descendants });
                 }
-                Ok(Finding::Behind(position)) if Instant::now() < self.deadline => {
+                Ok(Finding::Behind(position))
+                    if self.may_overrun || Instant::now() < self.deadline =>
+                {
                     self.behind.push_back((wait, Since::Start(Start::After(position))));
                 }
                 Ok(Finding::Behind(position)) => {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, batch, post, send};
+use crate::tests::support::{Cluster, batch, delete, post, send};
 
 const NOTE: &str = r#"
 format = 1
@@ -144,7 +144,7 @@ async fn a_wait_from_an_etag_begins_with_that_write() {
         let (ends, _) = cluster.wait_for_all("2m", &waits).await;
         let revisions: Vec<_> = ends.iter().map(|end| &end["result"]["revision"]).collect();
         assert_eq!(revisions, [1, 3, 3, 5, 5]);
-        cluster.check(crate::tests::support::delete("/v1/machines/note/instances/a")).await;
+        cluster.check(delete("/v1/machines/note/instances/a?force&reason=x")).await;
         cluster.create("note", "a").await;
     }
 }

@@ -8,6 +8,18 @@ export function randomId(): string {
   return Array.from(words, (word) => word.toString(16).padStart(8, "0")).join("");
 }
 
+/** Few keys share a prefix, so that the clones of a virtual machine soon have their own. */
+const KEYS_PER_PREFIX = 128;
+let keyPrefix = "";
+let keyNumber = 0;
+
+/** A new idempotency key. A random id for each would be a tenth of the cost of a shared call. */
+export function newKey(): string {
+  if (keyNumber === 0) keyPrefix = `${randomId()}-`;
+  keyNumber = (keyNumber + 1) % KEYS_PER_PREFIX;
+  return keyPrefix + keyNumber;
+}
+
 export type Timer = ReturnType<typeof setTimeout>;
 
 /** Like `setTimeout`, which would fire at once after a delay of more than 24 days. */
@@ -117,6 +129,11 @@ export function toJson(value: unknown): string {
     if (!(part instanceof Map || part instanceof Set)) return part;
     throw new TypeError(`a ${part[Symbol.toStringTag]} is not JSON; use an object or an array`);
   });
+}
+
+/** `JSON.stringify` for a string, but faster for the usual names and ids. */
+export function quote(text: string): string {
+  return /^[\w.:-]*$/.test(text) ? `"${text}"` : JSON.stringify(text);
 }
 
 const encoder = new TextEncoder();

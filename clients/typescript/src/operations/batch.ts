@@ -14,7 +14,7 @@ import type { Attempt, Request } from "../transport/attempt.js";
 import { type Call, NEVER, type Transport } from "../transport/transport.js";
 import type { LineError, LineResult, MachineRef, Schemas, WriteOptions } from "../types.js";
 import { nameOf } from "../types.js";
-import { byteLength, parseObject, type Reviver, randomId, toJson } from "../util.js";
+import { byteLength, newKey, parseObject, type Reviver, randomId, toJson } from "../util.js";
 
 const MAX_BATCH_LEN = 1000;
 /**
@@ -118,14 +118,13 @@ class BatchLine {
 
 /** Returns one result per line. Throws only if no line has received a response. */
 export async function proposeAll(transport: Transport, steps: AnyStep[], options: WriteOptions) {
-  const prefix = randomId();
   const lines = steps.map((step, index) => {
     // The server would take an empty id for an absent one, which it derives from the key.
     if (step.id === "") throw new TypeError(`the line at index ${index} has an empty id`);
     const mutation: Schemas["Mutation"] = isRepeatable({ key: step.key, request: step.request })
       ? { ...step, machine: nameOf(step.machine) }
       : toMutation(step, false);
-    if (mutation.request == null) mutation.key ??= `${prefix}-${index}`;
+    if (mutation.request == null) mutation.key ??= newKey();
     return new BatchLine(mutation);
   });
   for (let start = 0; start < lines.length; ) {
@@ -218,7 +217,7 @@ export function parseBatch(
   const results: LineResult[] = [];
   // The text after the last line break is truncated.
   for (const json of text.split("\n").slice(0, -1)) {
-    const { line, ...value } = parseObject(json, reviver) ?? {};
+    const { line, value } = parseLine(json, results.length + 1, reviver);
     if (line === results.length + 1 && line <= sent) {
       results.push(value as LineResult);
     } else if (value.responses === results.length && (results.length === sent || value.error)) {
@@ -230,6 +229,16 @@ export function parseBatch(
   }
   const reason = error ? messageOf(error) : "no end line";
   return { results, end: fieldsOf(noResponse(`truncated response: ${reason}`, "unknown")) };
+}
+
+/** Separates the number of a line from its other fields. */
+function parseLine(json: string, expected: number, reviver: Reviver | undefined) {
+  // A node writes the number first. Cutting it from the text saves a copy of the object.
+  const start = `{"line":${expected},`;
+  const rest = json.startsWith(start) && parseObject(`{${json.slice(start.length)}`, reviver);
+  if (rest) return { line: expected, value: rest };
+  const { line, ...value } = parseObject(json, reviver) ?? {};
+  return { line, value };
 }
 
 function fieldsOf({ code, detail, hint, applied }: QuorateError): LineError {

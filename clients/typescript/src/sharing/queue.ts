@@ -118,12 +118,16 @@ export class CallQueue {
   readonly #transport: Transport;
   readonly #protocol: Protocol;
   readonly #maxQueuedCalls: number;
-  /** The calls that are ready to be sent, oldest first. */
-  readonly #waiting = new Set<QueuedCall>();
-  readonly #flights = new Set<Flight>();
+  // These are not sets, because the tables that a long-lived `Set` has outgrown keep their entries
+  // until the next full garbage collection, so that V8 would promote every call and its result.
+  /** The calls that are ready to be sent, oldest first. Some may have ended meanwhile. */
+  #waiting: QueuedCall[] = [];
+  #flights: Flight[] = [];
   readonly #schedule = coalesced(() => this.#dispatch(), atEndOfTurn);
   #queuedCalls = 0;
   #queuedBytes = 0;
+  /** At least the bytes of the ended calls in `#waiting`. */
+  #endedBytes = 0;
 
   constructor(transport: Transport, protocol: Protocol, maxQueuedCalls: number) {
     this.#transport = transport;
@@ -166,44 +170,47 @@ export class CallQueue {
   }
 
   #enqueue(call: QueuedCall): void {
-    this.#waiting.add(call);
+    this.#waiting.push(call);
     this.#schedule();
   }
 
   #dispatch(): void {
-    while (this.#waiting.size > 0 && this.#flights.size < MAX_OPEN_FULL_REQUESTS) {
-      const isExtra = this.#flights.size >= MAX_OPEN_REQUESTS;
-      const { calls, isFull } = this.#peek(isExtra ? MAX_CALLS_PER_REQUEST : this.#fairShare());
+    while (this.#waiting.length > 0 && this.#flights.length < MAX_OPEN_FULL_REQUESTS) {
+      const isExtra = this.#flights.length >= MAX_OPEN_REQUESTS;
+      const { length, isFull } = this.#peek(isExtra ? MAX_CALLS_PER_REQUEST : this.#fairShare());
       if (isExtra && !isFull) return;
-      for (const call of calls) this.#waiting.delete(call);
-      this.#launch(calls);
+      this.#launch(this.#waiting.splice(0, length));
     }
   }
 
   /** Callers that share a request come back together, so requests of unequal size would stay so. */
   #fairShare(): number {
-    let total = this.#waiting.size;
+    let total = this.#waiting.length;
     for (const flight of this.#flights) total += flight.size;
     const share = Math.max(Math.ceil(total / MAX_OPEN_REQUESTS), MAX_UNSPLIT_CALLS);
     return Math.min(share, MAX_CALLS_PER_REQUEST);
   }
 
-  /** The calls for the next request, and whether it can take no more. */
-  #peek(maxCalls: number): { calls: QueuedCall[]; isFull: boolean } {
-    const calls: QueuedCall[] = [];
+  /** How much of `#waiting` goes into the next request, and whether that can take no more. */
+  #peek(maxCalls: number): { length: number; isFull: boolean } {
+    let length = 0;
+    let calls = 0;
     let bytes = 0;
     for (const call of this.#waiting) {
-      bytes += call.mustGoAlone ? MAX_BATCH_BYTES : call.encoded.bytes;
-      if (calls.length === 0 || bytes <= MAX_BATCH_BYTES) calls.push(call);
-      if (calls.length === maxCalls || bytes >= MAX_BATCH_BYTES) return { calls, isFull: true };
+      if (!call.hasEnded) {
+        calls++;
+        bytes += call.mustGoAlone ? MAX_BATCH_BYTES : call.encoded.bytes;
+      }
+      if (calls === 1 || bytes <= MAX_BATCH_BYTES) length++;
+      if (calls === maxCalls || bytes >= MAX_BATCH_BYTES) return { length, isFull: true };
     }
-    return { calls, isFull: false };
+    return { length, isFull: false };
   }
 
   #launch(candidates: readonly QueuedCall[]): void {
     // Timers are late if the event loop has been busy.
     const now = performance.now();
-    for (const call of candidates) if (call.deadline <= now) this.#expire(call);
+    for (const call of candidates) if (!call.hasEnded && call.deadline <= now) this.#expire(call);
     const calls = candidates.filter((call) => !call.hasEnded);
     if (calls.length === 0) return;
 
@@ -217,7 +224,7 @@ export class CallQueue {
 
   async #run(flight: Flight): Promise<void> {
     const request = flight.single ?? this.#sharedRequest(flight);
-    this.#flights.add(flight);
+    this.#flights.push(flight);
     try {
       while (flight.size > 0) {
         const attempt = await this.#transport.round(flight.call, request);
@@ -234,8 +241,8 @@ export class CallQueue {
         else this.#fail(call, toError(error));
       }
     }
-    this.#flights.delete(flight);
-    if (this.#waiting.size > 0) this.#schedule();
+    this.#flights = this.#flights.filter((other) => other !== flight);
+    if (this.#waiting.length > 0) this.#schedule();
   }
 
   #sharedRequest(flight: Flight): Request<QueuedCall> {
@@ -347,10 +354,15 @@ export class CallQueue {
 
   #end(call: QueuedCall): void {
     if (call.flight) this.#leaveFlight(call);
-    else this.#waiting.delete(call);
+    else this.#endedBytes += call.encoded.bytes;
     this.#count(call, -1);
     call.hasEnded = true;
     clearTimeout(call.deadlineTimer);
     call.unlisten?.();
+    // Removing each call by itself would take quadratic time.
+    if (this.#endedBytes > this.#queuedBytes) {
+      this.#waiting = this.#waiting.filter((other) => !other.hasEnded);
+      this.#endedBytes = 0;
+    }
   }
 }

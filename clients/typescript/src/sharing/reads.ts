@@ -6,7 +6,7 @@ import { type Api, path, pickFields, query, split } from "../transport/api.js";
 import type { Attempt } from "../transport/attempt.js";
 import type { Caller } from "../transport/transport.js";
 import { type MachineRef, nameOf, type ReadOptions, type Schemas } from "../types.js";
-import { byteLength, parseObject, type Reviver, refuseUnknown } from "../util.js";
+import { byteLength, parseObject, quote, type Reviver, refuseUnknown } from "../util.js";
 import { type Answer, CallQueue, type EncodedCall, type Protocol } from "./queue.js";
 
 const FIELDS = new Set(["consistency"]);
@@ -66,7 +66,8 @@ function pathOf(machine: MachineRef, id: string): string {
 
 function encode(machine: MachineRef, id: string, search: string, caller: Caller): EncodedCall {
   const request = { method: "GET", path: pathOf(machine, id) + search } as const;
-  const json = JSON.stringify({ machine: nameOf(machine), id: String(id), trace: caller.trace });
+  const trace = caller.trace ? `,"trace":${JSON.stringify(caller.trace)}` : "";
+  const json = `{"machine":${quote(nameOf(machine))},"id":${quote(String(id))}${trace}}`;
   // Any read may be the one that has to pay for the text around the list.
   return { caller, request, json, bytes: byteLength(json) + '{"reads":[]}'.length };
 }

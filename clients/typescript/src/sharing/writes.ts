@@ -4,7 +4,7 @@ import { BATCH, isRepeatable, lineBytes, parseBatch, toLine } from "../operation
 import { type Api, path, pickFields, query } from "../transport/api.js";
 import type { Caller } from "../transport/transport.js";
 import { type JsonObject, type MachineRef, nameOf, type WriteOptions } from "../types.js";
-import { randomId, toJson } from "../util.js";
+import { newKey, quote, randomId, toJson } from "../util.js";
 import { CallQueue, type Protocol } from "./queue.js";
 
 /** The fields that mean the same in a line as in a single request. */
@@ -64,7 +64,7 @@ export class Writes {
 
   #add(url: string, target: Target, fields: JsonObject, options: WriteOptions) {
     const caller = this.#api.transport.caller(options);
-    if (caller.request === undefined) caller.key ??= randomId();
+    if (caller.request === undefined) caller.key ??= newKey();
     const body = toJson(fields);
     const json = encodeLine(target, caller, body);
     const request = { method: "POST", path: url, body } as const;
@@ -76,6 +76,11 @@ type Target = { machine: string; id?: string };
 
 /** Adds to the body of a single request what that has in its path and its headers. */
 function encodeLine({ machine, id }: Target, { key, request, actor, trace }: Caller, body: string) {
-  const head = JSON.stringify({ machine, id, key, request, actor, trace });
-  return body === "{}" ? head : `${head.slice(0, -1)},${body.slice(1)}`;
+  let head = `{"machine":${quote(machine)}`;
+  if (id !== undefined) head += `,"id":${quote(id)}`;
+  if (key !== undefined) head += `,"key":${quote(key)}`;
+  if (request !== undefined) head += `,"request":${quote(request)}`;
+  if (actor !== undefined) head += `,"actor":${quote(actor)}`;
+  if (trace) head += `,"trace":${JSON.stringify(trace)}`;
+  return body === "{}" ? `${head}}` : `${head},${body.slice(1)}`;
 }

@@ -3,7 +3,7 @@
 
 import type { Accepted, CallOptions, JsonObject, MachineRef, WriteOptions } from "../types.js";
 import { nameOf } from "../types.js";
-import { randomId, toJson } from "../util.js";
+import { newKey, toJson } from "../util.js";
 import type { Request } from "./attempt.js";
 import type { Transport } from "./transport.js";
 
@@ -66,7 +66,7 @@ export function pickFields(options: CallOptions, known: ReadonlySet<string>) {
 
 /** Adds a random idempotency key, unless the caller has identified the write. */
 export function keyed<O extends WriteOptions>(options: O): O {
-  return options.request === undefined ? { ...options, key: options.key ?? randomId() } : options;
+  return options.request === undefined ? { ...options, key: options.key ?? newKey() } : options;
 }
 
 /** Requests that have one response. */

@@ -4,7 +4,7 @@ import { isTransient, QuorateError } from "../errors.js";
 import { path } from "../transport/api.js";
 import { NEVER, type Transport } from "../transport/transport.js";
 import type { Accepted } from "../types.js";
-import { randomId, sleep } from "../util.js";
+import { newKey, sleep } from "../util.js";
 
 /** The pause after a call has given up. Within a call, the transport backs off. */
 const RETRY_DELAY_MS = 500;
@@ -14,7 +14,7 @@ const TEMPORARY_CODES = ["invalid_response", "request_timeout", "request_id_expi
 export class WorkerRequest {
   readonly operation: "poll" | "report" | "renew" | "cancellations";
   readonly body: string;
-  key = randomId();
+  key = newKey();
   /** When the key was first sent, on the clock of `performance.now`. */
   sentAt = performance.now();
   /** Whether an attempt that got no response may have been applied. */
@@ -74,7 +74,7 @@ export class Requests {
         request.since = Math.min(request.since, call.unknownSince);
         if (error.code === "request_id_expired") {
           // A new key is safe: the server accepts only one outcome for each lease.
-          request.key = randomId();
+          request.key = newKey();
           request.sentAt = performance.now();
           request.since = NEVER;
         }

@@ -8,7 +8,7 @@ use quorate_api::status_codes::Exit;
 use quorate_tls::TlsError;
 
 use crate::http::is_transient;
-use crate::operations::write::Accepted;
+use crate::operations::writes::single::Accepted;
 
 /// An invalid [`ClientConfig`](crate::ClientConfig), endpoint or token.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -70,18 +70,18 @@ mod worker;
 
 /// The builders that the methods of [`Client`] return. Their names are rarely needed.
 pub mod request {
-    pub use crate::operations::bulk::BulkOperation;
-    pub use crate::operations::deployment::ApplyAll;
     pub use crate::operations::draft::ResponseFuture;
-    pub use crate::operations::incidents::Repair;
-    pub use crate::operations::leases::{PollTasks, ReportTasks};
-    pub use crate::operations::list::{Instances, List, Page};
-    pub use crate::operations::migration::Migration;
-    pub use crate::operations::read::Query;
-    pub use crate::operations::transaction::Transact;
-    pub use crate::operations::wait::Wait;
-    pub use crate::operations::watch::Subscribe;
-    pub use crate::operations::write::{Create, Delete, Propose};
+    pub use crate::operations::machines::deployment::ApplyAll;
+    pub use crate::operations::machines::migration::Migration;
+    pub use crate::operations::reads::list::{Instances, List, Page};
+    pub use crate::operations::reads::query::Query;
+    pub use crate::operations::reads::wait::Wait;
+    pub use crate::operations::reads::watch::Subscribe;
+    pub use crate::operations::work::incidents::Repair;
+    pub use crate::operations::work::leases::{PollTasks, ReportTasks};
+    pub use crate::operations::writes::bulk::BulkOperation;
+    pub use crate::operations::writes::single::{Create, Delete, Propose};
+    pub use crate::operations::writes::transaction::Transact;
 }
 
 pub use auth::signing::{KeyError, SignedProposal, SigningKey};
@@ -91,16 +91,16 @@ pub use config::ClientConfig;
 pub use endpoint::Endpoint;
 pub use error::{AttemptError, AttemptErrorKind, ClientError, ConfigError, ErrorKind};
 pub use machine::{AnyEvent, Machine, TaskType};
-pub use operations::backup::Download;
-pub use operations::batch::{MAX_BATCH_BYTES, MAX_BATCH_LEN};
+pub use operations::admin::backup::Download;
 pub use operations::draft::random_id;
-pub use operations::incidents::IncidentSelection;
-pub use operations::list::{Items, ListedInstance};
-pub use operations::machines::DiagramFormat;
-pub use operations::pipeline::Pipeline;
-pub use operations::transaction::Write;
-pub use operations::watch::Watch;
-pub use operations::write::{Accepted, Proposed};
+pub use operations::machines::definitions::DiagramFormat;
+pub use operations::reads::list::{Items, ListedInstance};
+pub use operations::reads::watch::Watch;
+pub use operations::work::incidents::IncidentSelection;
+pub use operations::writes::batch::{MAX_BATCH_BYTES, MAX_BATCH_LEN};
+pub use operations::writes::pipeline::Pipeline;
+pub use operations::writes::single::{Accepted, Proposed};
+pub use operations::writes::transaction::Write;
 /// Request and response types.
 pub use quorate_api as api;
 pub use quorate_api::instance::Instance;

@@ -5,22 +5,9 @@
 #[macro_use]
 pub(crate) mod draft;
 
-mod access;
-pub(crate) mod backup;
-pub(crate) mod batch;
-pub(crate) mod bulk;
-mod cluster;
-pub(crate) mod deployment;
+pub(crate) mod admin;
 mod generated;
-pub(crate) mod incidents;
-pub(crate) mod leases;
-pub(crate) mod list;
 pub(crate) mod machines;
-pub(crate) mod migration;
-pub(crate) mod pipeline;
-pub(crate) mod read;
-mod tasks;
-pub(crate) mod transaction;
-pub(crate) mod wait;
-pub(crate) mod watch;
-pub(crate) mod write;
+pub(crate) mod reads;
+pub(crate) mod work;
+pub(crate) mod writes;

@@ -9,11 +9,11 @@ use hyper::body::Incoming;
 use quorate_api::feed::{Event, EventFilter, Position, RecentEvents, Start};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 
-use super::draft::{Draft, ResponseFuture, Types};
 use crate::client::Client;
 use crate::error::{AttemptError, AttemptErrorKind, ClientError};
 use crate::http::Operation;
 use crate::machine::Machine;
+use crate::operations::draft::{Draft, ResponseFuture, Types};
 use crate::retry::policy::Jitter;
 
 /// A healthy node sends its position every few seconds, so a stream that is silent this long is

@@ -16,8 +16,10 @@ use quorate_api::token::Etag;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::draft::{Draft, EventFields, RequestId, ResponseFuture, Types, convert, random_key};
 use crate::http::Operation;
+use crate::operations::draft::{
+    Draft, EventFields, RequestId, ResponseFuture, Types, convert, random_key,
+};
 use crate::{Client, ClientError, Machine, SigningKey};
 
 /// The outcome of a write that was not rejected.
@@ -455,7 +457,7 @@ impl Delete<DeletedMachine> {
 }
 
 impl<T> Delete<T> {
-    pub(super) fn new(client: &Client, path: &[&str]) -> Self {
+    pub(crate) fn new(client: &Client, path: &[&str]) -> Self {
         let draft = Draft::new(client, "");
         Delete { draft, operation: Operation::delete(path), response: PhantomData }
     }

@@ -6,8 +6,8 @@ use quorate_api::definition::MachineDefinition;
 use quorate_api::instance::{Count, Instance};
 use serde::de::DeserializeOwned;
 
-use super::draft::{ResponseFuture, Types};
 use crate::http::Operation;
+use crate::operations::draft::{ResponseFuture, Types};
 use crate::{Client, ClientError, Machine};
 
 /// Reads.
@@ -48,7 +48,7 @@ pub struct Query<T> {
 }
 
 impl<T> Query<T> {
-    pub(super) fn new(client: &Client, path: &[&str]) -> Self {
+    pub(crate) fn new(client: &Client, path: &[&str]) -> Self {
         Query { client: client.clone(), operation: Operation::get(path), response: PhantomData }
     }
 }

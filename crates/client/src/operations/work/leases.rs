@@ -7,8 +7,8 @@ use quorate_api::task::{
     ReportResult, Reported, WaitForCancellations,
 };
 
-use super::draft::{Draft, ResponseFuture};
 use super::tasks::{accepted, task_operation};
+use crate::operations::draft::{Draft, ResponseFuture};
 use crate::{Client, ClientError, Machine};
 
 /// The worker protocol. A [`Worker`](crate::Worker) makes these calls for you. They need the role

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::operations::batch::MAX_BATCH_LEN;
+use crate::operations::writes::batch::MAX_BATCH_LEN;
 use crate::{Accepted, Write};
 
 /// The maximum number of batches that one pipeline has in flight.

@@ -3,8 +3,8 @@
 use futures_util::stream;
 use quorate_api::migration::{Migrate, MigrationStep};
 
-use super::draft::{Draft, ResponseFuture};
 use crate::http::Operation;
+use crate::operations::draft::{Draft, ResponseFuture};
 use crate::{Client, ClientError, Items, Machine};
 
 /// Migrations.

@@ -8,8 +8,8 @@ use quorate_api::wait::{Arrival, WaitOutcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::draft::{Draft, ResponseFuture, Types};
 use crate::http::Operation;
+use crate::operations::draft::{Draft, ResponseFuture, Types};
 use crate::{Client, ClientError, Machine};
 
 /// The longest request. Short ones stay within the request timeout and notice a dead node quickly.

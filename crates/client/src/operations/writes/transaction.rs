@@ -11,9 +11,9 @@ use quorate_api::transaction::{Transaction, TransactionOutcome};
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
 
-use super::draft::{Draft, RequestId, ResponseFuture, random_key};
-use super::write::{Create, Propose};
+use super::single::{Create, Propose};
 use crate::http::Operation;
+use crate::operations::draft::{Draft, RequestId, ResponseFuture, random_key};
 use crate::{Accepted, Client, ClientError, Machine};
 
 /// The pause before a transaction that completes a task is sent again.

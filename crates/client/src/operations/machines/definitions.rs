@@ -5,14 +5,14 @@ use quorate_api::deletion::DeletedMachine;
 use quorate_api::deployment::is_json;
 use quorate_api::simulation::{Simulate, Simulated};
 
-use super::draft::Draft;
-use super::list::List;
-use super::read::Query;
-use super::write::Delete;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::Operation;
 use crate::machine::Machine;
+use crate::operations::draft::Draft;
+use crate::operations::reads::list::List;
+use crate::operations::reads::query::Query;
+use crate::operations::writes::single::Delete;
 
 /// The output format of [`Client::diagram`].
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

@@ -2,10 +2,10 @@
 
 use quorate_api::deployment::{ApplyDefinitions, Deployment};
 
-use super::draft::{Draft, ResponseFuture};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::http::Operation;
+use crate::operations::draft::{Draft, ResponseFuture};
 
 impl Client {
     /// Applies definitions in TOML or JSON: all of them, or none. They are checked against each other,

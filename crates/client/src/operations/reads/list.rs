@@ -21,8 +21,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::draft::{Draft, Types};
 use crate::http::Operation;
+use crate::operations::draft::{Draft, Types};
 use crate::{Client, ClientError, Machine, Watch};
 
 /// An instance in a list, with the state type `S` and the context type `C`. Times are in
@@ -215,11 +215,11 @@ impl List<ChildList> {
 }
 
 impl<P> List<P> {
-    pub(super) fn new(draft: Draft, operation: Operation) -> Self {
+    pub(crate) fn new(draft: Draft, operation: Operation) -> Self {
         List { draft, operation, pages: PhantomData }
     }
 
-    pub(super) fn set(self, name: &'static str, value: impl Display) -> Self {
+    pub(crate) fn set(self, name: &'static str, value: impl Display) -> Self {
         List::new(self.draft, self.operation.query(name, Some(value)))
     }
 
@@ -315,7 +315,7 @@ page!(ParkedPage, parked: ParkedEvent, cursor: String, "cursor");
 pub struct Items<T>(stream::Fuse<BoxStream<'static, Result<T, ClientError>>>);
 
 impl<T> Items<T> {
-    pub(super) fn new(items: impl Stream<Item = Result<T, ClientError>> + Send + 'static) -> Self {
+    pub(crate) fn new(items: impl Stream<Item = Result<T, ClientError>> + Send + 'static) -> Self {
         Items(items.boxed().fuse())
     }
 

@@ -5,9 +5,9 @@ use quorate_api::task::{
 };
 use serde::Serialize;
 
-use super::draft::Draft;
-use super::list::List;
 use crate::http::Operation;
+use crate::operations::draft::Draft;
+use crate::operations::reads::list::List;
 use crate::{Client, ClientError, Machine};
 
 /// Tasks, task queues and workers.

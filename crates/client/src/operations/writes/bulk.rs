@@ -4,8 +4,8 @@ use futures_util::stream;
 use quorate_api::bulk::{Bulk, BulkOutcome, BulkStep};
 use quorate_api::header::QUORATE_ACTOR;
 
-use super::draft::Draft;
 use crate::http::Operation;
+use crate::operations::draft::Draft;
 use crate::{Client, ClientError, Items, Machine};
 
 /// Bulk operations.

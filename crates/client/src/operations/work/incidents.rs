@@ -8,10 +8,10 @@ use quorate_api::incident::{
 };
 use serde::Serialize;
 
-use super::draft::{Draft, ResponseFuture};
-use super::list::List;
 use super::tasks::accepted;
 use crate::http::Operation;
+use crate::operations::draft::{Draft, ResponseFuture};
+use crate::operations::reads::list::List;
 use crate::{Client, ClientError, Items, Machine};
 
 /// The incidents that [`Client::repair_incidents`] acts on.

@@ -1,0 +1,5 @@
+//! The administrative operations that cannot be `generated`.
+
+mod access;
+pub(crate) mod backup;
+mod cluster;

@@ -1,0 +1,5 @@
+//! Machines: their definitions, and the way from one version to the next.
+
+pub(crate) mod definitions;
+pub(crate) mod deployment;
+pub(crate) mod migration;

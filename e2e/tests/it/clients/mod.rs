@@ -24,5 +24,7 @@ mod faults;
 mod harness;
 mod operations;
 mod retries;
+mod sharing;
+mod waits;
 mod watch;
 mod workers;

@@ -1,6 +1,7 @@
 //! What the tests of the clients share.
 
 pub(super) mod driver;
+pub(super) mod gate;
 pub(super) mod proxy;
 pub(super) mod queue;
 mod rust_driver;

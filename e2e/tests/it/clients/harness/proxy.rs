@@ -18,7 +18,8 @@ pub(crate) fn fetch(address: &str, request: &Request) -> io::Result<String> {
     Ok(response)
 }
 
-fn send(address: &str, request: &Request) -> io::Result<TcpStream> {
+/// Forwards a request to the node at `address`, and returns the connection to it.
+pub(crate) fn send(address: &str, request: &Request) -> io::Result<TcpStream> {
     let mut head = format!("{} {} HTTP/1.1\r\n", request.method, request.target);
     let headers = request.headers.iter().filter(|(name, _)| name != "connection");
     head.extend(headers.map(|(name, value)| format!("{name}: {value}\r\n")));

@@ -5,6 +5,8 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use serde_json::Value;
+
 pub(crate) struct Request {
     pub(crate) method: String,
     /// The path and the query.
@@ -38,6 +40,19 @@ impl Request {
 
     pub(crate) fn path(&self) -> &str {
         self.target.split_once('?').map_or(&self.target, |(path, _)| path)
+    }
+
+    /// The writes, reads or waits of a request that can have many. Other requests have none.
+    pub(crate) fn items(&self) -> Vec<Value> {
+        let values = serde_json::Deserializer::from_slice(&self.body).into_iter::<Value>();
+        let mut values = values.map(Result::unwrap);
+        match self.path().strip_prefix("/v1/") {
+            Some("proposals") => values.collect(),
+            Some(field @ ("reads" | "waits")) => {
+                serde_json::from_value(values.next().unwrap()[field].take()).unwrap()
+            }
+            _ => Vec::new(),
+        }
     }
 
     pub(crate) fn parameter(&self, name: &str) -> Option<&str> {

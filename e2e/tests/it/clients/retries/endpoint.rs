@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quorate_e2e::wait_until;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::net::TcpSocket;
 
 use crate::clients::harness::server::{Request, Server, bad_gateway, respond, stay_silent};
@@ -28,21 +28,26 @@ pub(super) struct Received {
     /// Each write that needs an idempotency key, by line number, and its key.
     pub(super) keys: Vec<(String, Option<String>)>,
     pub(super) age_ms: Option<u128>,
+    /// By how much the client may have rounded the age up.
+    rounding_ms: u128,
+    /// Whether the response leaves it open if the writes without an outcome were applied.
+    pub(super) is_in_doubt: bool,
     /// The index of the position from which a watch resumes.
     pub(super) from: Option<String>,
     pub(super) bytes: usize,
 }
 
 impl Received {
-    fn new(endpoint: &str, request: &Request) -> Received {
+    fn new(endpoint: &str, request: &Request, step: &str) -> Received {
         let mut lines = Vec::new();
         let mut keys = Vec::new();
+        let mut line_age_ms = None;
         if request.path() == "/v1/proposals" {
-            for line in serde_json::Deserializer::from_slice(&request.body).into_iter::<Value>() {
-                let line = line.unwrap();
+            for line in request.items() {
                 let number = line["event"].as_str().unwrap().to_owned();
                 keys.push((number.clone(), line["key"].as_str().map(str::to_owned)));
                 lines.push(number);
+                line_age_ms = line_age_ms.max(line["age_ms"].as_u64().map(u128::from));
             }
         } else if request.method == "POST" && !request.path().ends_with("/cancellations") {
             keys.push((String::new(), request.header("idempotency-key").map(str::to_owned)));
@@ -53,16 +58,24 @@ impl Received {
             at: Instant::now(),
             lines,
             keys,
-            age_ms: request.header("quorate-age-ms").map(|age| age.parse().unwrap()),
+            age_ms: line_age_ms.or(request.header("quorate-age-ms").map(|it| it.parse().unwrap())),
+            rounding_ms: if line_age_ms.is_some() { 1_002 } else { 2 },
+            is_in_doubt: leaves_doubt(step),
             from: request.parameter("from").and_then(index),
             bytes: request.body.len(),
         }
     }
 
-    /// Whether the age of the request, if it has one, starts after `time`. Clients may round it up.
+    /// Whether the age of the request, if it has one, starts after `time`.
     pub(super) fn is_younger_than(&self, time: Instant) -> bool {
-        self.age_ms <= Some((self.at - time).as_millis() + 2)
+        self.age_ms <= Some((self.at - time).as_millis() + self.rounding_ms)
     }
+}
+
+fn leaves_doubt(step: &str) -> bool {
+    let is_cut = step.starts_with("lines") && !step.contains("complete") && !step.contains("end:");
+    let doubtful = ["timed_out", "hang_up", "silence", "bad_gateway", "wait", "slow", "trickle"];
+    is_cut || step.split([' ', ':']).any(|word| doubtful.contains(&word))
 }
 
 impl fmt::Display for Received {
@@ -94,14 +107,15 @@ impl Endpoint {
         let script = script.to_vec();
         let log = Arc::clone(log);
         Endpoint::Scripted(Server::start(move |request, stream| {
-            let received = Received::new(&name, request);
-            let lines = received.lines.clone();
-            let step = {
+            let (step, lines) = {
                 let mut log = log.lock().unwrap();
                 let earlier = log.requests.iter().filter(|one| one.endpoint == name).count();
+                let step = &script[earlier.min(script.len() - 1)];
+                let received = Received::new(&name, request, step);
+                let lines = received.lines.clone();
                 log.requests.push(received);
                 log.open += 1;
-                &script[earlier.min(script.len() - 1)]
+                (step, lines)
             };
             let result = perform(stream, step, &lines, &log);
             log.lock().unwrap().open -= 1;
@@ -181,7 +195,7 @@ fn feed_event(word: &str) -> String {
 
 /// Streams a batch response. Each word is the response to the next line, or one of the faults and
 /// end lines below.
-fn stream_lines(
+pub(crate) fn stream_lines(
     stream: &mut TcpStream,
     words: &str,
     events: &[String],
@@ -221,7 +235,7 @@ fn stream_lines(
 }
 
 /// The status and the body of an outcome or of the error with this code.
-fn response(name: &str, event: &str) -> (u16, String) {
+pub(crate) fn response(name: &str, event: &str) -> (u16, String) {
     let problem = |status, applied| {
         let body = json!({ "code": name, "detail": "d", "hint": "h", "applied": applied });
         (status, body.to_string())

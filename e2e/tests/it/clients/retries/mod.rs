@@ -1,11 +1,11 @@
 //! Runs the cases of `clients/retries.toml`, which also describes their format.
 
-mod endpoint;
+pub(super) mod endpoint;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_e2e::wait_until;
 use serde::Deserialize;
@@ -98,16 +98,24 @@ fn check_call(
     earlier_keys: &mut HashSet<String>,
 ) -> Option<String> {
     let mut keys = HashMap::new();
+    let mut in_doubt = HashSet::new();
     for request in requests {
         for (write, key) in &request.keys {
             let Some(key) = key else { return Some(format!("{request} has no key")) };
             let problem = match keys.insert(write, key) {
                 None if !earlier_keys.insert(key.clone()) => "reuses the key of another write",
                 Some(before) if before != key => "has changed its key",
-                Some(_) if request.age_ms.is_none() => "is a retry without an age",
                 _ => continue,
             };
             return Some(format!("{request} {problem}"));
+        }
+        let writes = request.keys.iter().map(|(write, _)| write);
+        match (writes.clone().any(|write| in_doubt.contains(write)), request.age_ms) {
+            (true, None) => return Some(format!("{request} is a retry without an age")),
+            (false, Some(1..)) if !request.keys.is_empty() => {
+                return Some(format!("{request} has an age, but cannot have been applied"));
+            }
+            _ => in_doubt.extend(writes.filter(|_| request.is_in_doubt)),
         }
         if !request.is_younger_than(begin) {
             return Some(format!("{request} is older than its call"));
@@ -134,6 +142,9 @@ fn matches_all(patterns: &[String], requests: &[Received]) -> bool {
             Some(("from", index)) => request.from.as_deref() == Some(index),
             Some(("delay>", ms)) => (request.at - previous.at).as_millis() >= ms.parse().unwrap(),
             Some(("age>", ms)) => request.age_ms >= Some(ms.parse().unwrap()),
+            Some(("start>", ms)) => {
+                request.is_younger_than(requests[0].at + Duration::from_millis(ms.parse().unwrap()))
+            }
             Some(_) => panic!("invalid request {word}"),
         }
     };

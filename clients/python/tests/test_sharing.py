@@ -116,7 +116,7 @@ def test_closing_ends_queued_calls_and_waits(sent: list[bytes]) -> None:
 def test_closing_ends_the_waits_of_threads(client: Client, queue: str, sent: list[bytes]) -> None:
     client.create(queue, "a")
     with ThreadPoolExecutor(4) as threads:
-        waits = [threads.submit(client.wait, queue, "a") for _ in range(4)]
+        waits = [threads.submit(lambda: client.wait(queue, "a")) for _ in range(4)]
         wait_until(lambda: len(sent) > 3)
         client.close()
         assert {str(wait.exception(TIMEOUT)) for wait in waits} == {"the client is closed"}

@@ -1,9 +1,10 @@
 """The loop of a worker. It follows "The rules for workers" in clients/README.md."""
 
-import contextlib
 import math
-import queue
+import threading
+from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from time import monotonic
 
 from .._transport.retry import BaseTransport
@@ -24,8 +25,9 @@ _CLEANUP = 5.0
 class Dispatcher:
     """Drives the machines of a worker, and shares its slots among them.
 
-    All state belongs to the thread that calls `run`. Requests and handlers run elsewhere, and end
-    by putting a callback into the inbox.
+    One lock guards all state. Requests and handlers run outside it, and end by putting a callback
+    into the inbox. Waking another thread would delay each task, so the thread that has a
+    response handles it, and then makes the next request itself. `run` only keeps the time.
     """
 
     def __init__(
@@ -36,13 +38,18 @@ class Dispatcher:
         runner: Runner,
         stop: Stop,
     ) -> None:
-        self._inbox: queue.SimpleQueue[Callable[[], None]] = queue.SimpleQueue()
+        self._lock = threading.Lock()
+        self._inbox: deque[Callable[[], None]] = deque()
+        #: Whether a thread is on its way to the inbox.
+        self._is_waking = False
+        self._threads = Threads("quorate-worker")
+        self._ended = threading.Event()
         self._shared = Shared(
             settings=settings,
             runner=runner,
             stop=stop,
-            threads=Threads("quorate-worker"),
-            post=self._inbox.put,
+            outbox=[],
+            post=self._post,
             has_one_machine=len(handlers) == 1,
         )
         #: The one that has gone longest without new slots is first.
@@ -53,23 +60,69 @@ class Dispatcher:
             self._machines.append(MachineRun(machine, tasks, calls, self._shared))
 
     def run(self) -> None:
-        next_tick = 0.0
         try:
-            while not self._has_stopped():
-                if (now := monotonic()) >= next_tick:
-                    next_tick = now + _TICK
-                    for machine in self._machines:
-                        machine.tick(now)
-                for machine, slots in self._share_slots().items():
-                    machine.send_requests(slots)
-                self._read_inbox(max(next_tick - monotonic(), 0))
+            while not self._ended.is_set():
+                with self._lock:
+                    self._inbox.append(self._tick)
+                    self._advance()
+                    self._start_requests()
+                self._ended.wait(_TICK)
         finally:
-            for machine in self._machines:
-                machine.close()
-            self._shared.threads.close()
+            with self._lock:
+                self._ended.set()
+                for machine in self._machines:
+                    machine.close()
+            self._threads.close()
             self._shared.runner.close()
         if self._shared.failure:
             raise self._shared.failure
+
+    def _tick(self) -> None:
+        now = monotonic()
+        for machine in self._machines:
+            machine.tick(now)
+
+    def _post(self, callback: Callable[[], None]) -> None:
+        # The handlers that end before the thread has woken share its request.
+        self._inbox.append(callback)
+        if not self._is_waking and not self._ended.is_set():
+            self._is_waking = True
+            self._threads.submit(self._serve, self._on_thread_end)
+
+    def _serve(self, request: Callable[[], Callable[[], None]] | None = None) -> None:
+        """Makes requests for as long as the end of one leads to another."""
+        while True:
+            if request:
+                self._inbox.append(request())
+            with self._lock:
+                self._advance()
+                if not self._shared.outbox:
+                    return
+                request = self._shared.outbox.pop()
+                self._start_requests()
+
+    def _start_requests(self) -> None:
+        while self._shared.outbox:
+            request = self._shared.outbox.pop()
+            self._threads.submit(partial(self._serve, request), self._on_thread_end)
+
+    def _on_thread_end(self, error: BaseException | None) -> None:
+        if error:
+            self._shared.failure = error
+            self._ended.set()
+
+    def _advance(self) -> None:
+        """Empties the inbox, and puts the requests that are due into the outbox."""
+        if self._ended.is_set():
+            return
+        self._is_waking = False
+        while self._inbox:
+            self._inbox.popleft()()
+        if self._has_stopped():
+            self._ended.set()
+            return
+        for machine, slots in self._share_slots().items():
+            machine.send_requests(slots)
 
     def _share_slots(self) -> dict[MachineRun, int]:
         """Divides the free slots so that the machines which want some approach equal shares."""
@@ -84,12 +137,6 @@ class Dispatcher:
             free -= shares[machine]
         self._machines.sort(key=lambda machine: shares[machine] > 0)
         return shares
-
-    def _read_inbox(self, timeout: float) -> None:
-        with contextlib.suppress(queue.Empty):
-            self._inbox.get(timeout=timeout)()
-            while True:
-                self._inbox.get_nowait()()
 
     def _has_stopped(self) -> bool:
         stop = self._shared.stop

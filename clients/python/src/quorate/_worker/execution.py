@@ -19,18 +19,19 @@ class Handler:
 
     function: Callable[[Task], object]
     input: type[Any]
+    is_coroutine: bool
 
 
 class Execution:
     """One attempt, from the poll that leases it until the cluster has its outcome.
 
-    Times are those of `monotonic`. Only the dispatcher's thread changes the fields.
+    Times are those of `monotonic`. The fields change only under the dispatcher's lock.
     """
 
     def __init__(
         self, machine: str, leased: types.LeasedTask, handler: Handler, response: Response
     ) -> None:
-        self.function = handler.function
+        self.handler = handler
         self.task: Task = Task(
             input=handler.input(**leased["input"]),
             id=leased["id"],

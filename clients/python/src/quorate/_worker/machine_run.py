@@ -17,7 +17,6 @@ from .report import Report, of_exception, of_output
 from .runner import Runner
 from .settings import Settings
 from .stop import Stop
-from .threads import Threads
 
 #: The seconds after a renewal until new progress causes another.
 _PROGRESS_INTERVAL = 0.5
@@ -30,9 +29,9 @@ class Shared:
     settings: Settings
     runner: Runner
     stop: Stop
-    #: The threads for requests.
-    threads: Threads
-    #: Has the dispatcher's thread call a function.
+    #: The requests to start. Each blocks, and then returns the function that handles its end.
+    outbox: list[Callable[[], Callable[[], None]]]
+    #: Has the dispatcher call a function, under its lock.
     post: Callable[[Callable[[], None]], None]
     has_one_machine: bool
     #: The error that has stopped the worker.
@@ -42,7 +41,7 @@ class Shared:
 class MachineRun:
     """Keeps the leases of one machine renewed, and its outcomes flowing.
 
-    All state belongs to the dispatcher's thread. At most one request of each kind is in flight.
+    The dispatcher's lock guards all state. At most one request of each kind is in flight.
     """
 
     def __init__(
@@ -116,8 +115,14 @@ class MachineRun:
                 self._shared.stop.request(self._shared.settings.stop_timeout)
             on_failure()
 
+        def send() -> Callable[[], None]:
+            try:
+                return partial(on_end, call())
+            except BaseException as error:
+                return partial(on_end, error)
+
         self._requests[kind] = slots
-        self._shared.threads.submit(call, lambda result: self._shared.post(partial(on_end, result)))
+        self._shared.outbox.append(send)
 
     def _warn(self, execution: Execution, text: str) -> None:
         warn(self._shared.settings, self._machine, WorkerError(text), execution.task)
@@ -176,21 +181,22 @@ class MachineRun:
     # Handlers
 
     def _start_tasks(self, response: Response) -> None:
+        executions = []
         for leased in response.body.get("tasks", ()):
             execution = Execution(self._machine, leased, self._handlers[leased["task"]], response)
             # A cancellation can overtake the response that brings its task.
             if leased["lease"] in self._cancelled:
                 execution.task.cancellation.set()
-            self._running.add(execution)
-            call = partial(self._call_handler, execution)
-            self._shared.runner.start(execution, call, partial(self._on_handler_end, execution))
+            executions.append(execution)
+        self._running.update(executions)
+        self._shared.runner.start(executions, self._call_handler, self._on_handler_end)
 
     def _call_handler(self, execution: Execution) -> object:
         """Runs where the handler does, because a busy event loop may get to it much later."""
         is_in_doubt = monotonic() >= execution.start_by or not execution.is_held()
         if is_in_doubt or execution.task.cancelled or self._shared.stop.is_requested():
             raise Release
-        return execution.function(execution.task)
+        return execution.handler.function(execution.task)
 
     def _on_handler_end(self, execution: Execution, result: object) -> None:
         """Runs where the handler did, so that the output is encoded before it can change."""

@@ -26,6 +26,8 @@ class Report:
 
 
 def of_output(lease: str, output: object) -> Report:
+    if output is None:
+        return Report(lease, "complete", b'{"lease":%b,"action":"complete"}' % encode(lease))
     if isinstance(output, TaskInput):
         output = vars(output)
     try:

@@ -4,11 +4,16 @@ import asyncio
 import contextlib
 import contextvars
 import inspect
-from collections.abc import Awaitable, Callable
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, TypeAlias
 
 from .execution import Execution
 from .threads import Threads
+
+#: Calls the handler of an execution.
+_Call: TypeAlias = Callable[[Execution], Any]
+#: Gets what the handler has returned or raised.
+_OnEnd: TypeAlias = Callable[[Execution, object], None]
 
 
 class Runner:
@@ -21,29 +26,37 @@ class Runner:
         #: Only the thread of the event loop uses this.
         self._coroutines: dict[Execution, asyncio.Task[None]] = {}
 
-    def start(
-        self, execution: Execution, call: Callable[[], Any], on_end: Callable[[object], None]
-    ) -> None:
-        """Runs `call`, which calls the handler, and passes its result or exception to `on_end`."""
-        context = self._context.copy()
-
-        def on_loop(begin: Callable[[], Awaitable[object]]) -> None:
+    def start(self, executions: Sequence[Execution], call: _Call, on_end: _OnEnd) -> None:
+        """Runs `call` and then `on_end` for each execution, all at the same time."""
+        coroutines = []
+        for execution in executions:
+            if execution.handler.is_coroutine:
+                coroutines.append(execution)
+            else:
+                self._start_in_thread(execution, call, on_end)
+        if coroutines:
             assert self._loop
-            self._loop.call_soon_threadsafe(self._spawn, execution, begin, on_end, context=context)
+            # Waking the event loop is a system call and a switch of threads, so do it once for all.
+            self._loop.call_soon_threadsafe(
+                self._spawn, coroutines, call, on_end, context=self._context.copy()
+            )
+
+    def _start_in_thread(self, execution: Execution, call: _Call, on_end: _OnEnd) -> None:
+        context = self._context.copy()
 
         def on_return(result: object) -> None:
             # A plain callable, such as a lambda or a decorator, may return a coroutine.
             if not inspect.isawaitable(result):
-                on_end(result)
+                on_end(execution, result)
             elif self._loop:
-                on_loop(lambda: result)
+                self._loop.call_soon_threadsafe(
+                    self._spawn, [execution], lambda _: result, on_end, context=context
+                )
             else:
-                on_end(TypeError("the handler returned a coroutine, which needs `AsyncClient`"))
+                error = TypeError("the handler returned a coroutine, which needs `AsyncClient`")
+                on_end(execution, error)
 
-        if inspect.iscoroutinefunction(execution.function):
-            on_loop(call)
-        else:
-            self._threads.submit(lambda: context.run(call), on_return)
+        self._threads.submit(lambda: context.run(call, execution), on_return)
 
     def interrupt(self, execution: Execution) -> None:
         """Raises `CancelledError` in a coroutine. Python cannot interrupt a thread."""
@@ -55,25 +68,21 @@ class Runner:
     def close(self) -> None:
         self._threads.close()
 
-    def _spawn(
-        self,
-        execution: Execution,
-        begin: Callable[[], Awaitable[object]],
-        on_end: Callable[[object], None],
-    ) -> None:
+    def _spawn(self, executions: Sequence[Execution], call: _Call, on_end: _OnEnd) -> None:
+        for execution in executions:
+            self._coroutines[execution] = asyncio.create_task(self._run(execution, call, on_end))
+
+    async def _run(self, execution: Execution, call: _Call, on_end: _OnEnd) -> None:
+        try:
+            result = await call(execution)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            result = error
+        del self._coroutines[execution]
         # A callback of the task would run only after all other handlers that are ready, which may
         # compute for a long time. So the coroutine itself passes its outcome on.
-        async def run() -> None:
-            try:
-                result = await begin()
-            except KeyboardInterrupt:
-                raise
-            except BaseException as error:
-                result = error
-            del self._coroutines[execution]
-            on_end(result)
-
-        self._coroutines[execution] = asyncio.create_task(run())
+        on_end(execution, result)
 
     def _cancel(self, execution: Execution) -> None:
         if coroutine := self._coroutines.get(execution):

@@ -19,14 +19,17 @@ class Threads:
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._queue: queue.Queue[_Work | None] = queue.Queue()
-        self._idle = threading.Semaphore(0)
+        self._queue: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
+        #: One item for each idle thread. A `Semaphore` is written in Python, and much slower.
+        self._idle: list[None] = []
 
     def submit(
         self, function: Callable[[], _T], on_end: Callable[[_T | BaseException], object]
     ) -> None:
         """Calls `function` in a thread, and then `on_end` with what it has returned or raised."""
-        if not self._idle.acquire(blocking=False):
+        try:
+            self._idle.pop()
+        except IndexError:
             # A handler that ignores its cancellation must not keep the process from exiting.
             threading.Thread(target=self._serve, name=self._name, daemon=True).start()
         self._queue.put((function, on_end))
@@ -42,7 +45,7 @@ class Threads:
                 result = function()
             except BaseException as error:
                 result = error
-            self._idle.release()
+            self._idle.append(None)
             on_end(result)
         # Pass the end on to the next thread.
         self._queue.put(None)

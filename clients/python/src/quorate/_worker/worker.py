@@ -106,13 +106,14 @@ class _BaseWorker:
             raise RuntimeError("register all handlers before `run`")
         if not callable(handler):
             raise TypeError("a handler must be a function")
-        if inspect.iscoroutinefunction(handler) and not self._runs_coroutines:
+        is_coroutine = inspect.iscoroutinefunction(handler)
+        if is_coroutine and not self._runs_coroutines:
             raise TypeError("the handler is a coroutine function, which needs `AsyncClient`")
         task = name if isinstance(name, TaskType) else self._task_type(name)
         handlers = self._handlers.setdefault(name_of(self._machine), {})
         if task.name in handlers:
             raise ValueError(f'task "{task.name}" already has a handler')
-        handlers[task.name] = Handler(handler, task.input)
+        handlers[task.name] = Handler(handler, task.input, is_coroutine)
         return handler
 
     def stop(self) -> None:

@@ -99,6 +99,7 @@ impl From<ClientError> for CliError {
             },
             ClientError::Rejected { rejection, .. } => rejection.code.status_codes().exit,
             ClientError::Batch { .. } | ClientError::TypeMismatch { .. } => Exit::Error,
+            ClientError::WaitFailed { .. } => Exit::Applied,
             _ if error.applied() == WasApplied::No => Exit::Error,
             _ => Exit::Unknown,
         };

@@ -1,7 +1,8 @@
 //! [`Client`] and its retry loop, which tries endpoints until one gives a final response and never
 //! resends a write that could be applied twice.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,11 +16,23 @@ use crate::config::ClientConfig;
 use crate::endpoint::Endpoint;
 use crate::error::{AttemptError, AttemptErrorKind, ClientError, ConfigError};
 use crate::http::{CallTime, Operation, RawResponse, Signals, Transport};
+use crate::retry::attempts::{Attempts, Failures};
 use crate::retry::balancer::Balancer;
 use crate::retry::in_flight::InFlight;
 use crate::retry::policy::{Jitter, RetryPolicy, may_retry};
+use crate::sharing::Sharing;
 
-/// A client for one cluster. Cloning is cheap; clones share connections and endpoint health.
+/// A client for one cluster. Cloning is cheap; clones share connections, requests and endpoint
+/// health.
+///
+/// # Concurrent calls
+///
+/// Calls of [`create`](Self::create), [`propose`](Self::propose), [`get`](Self::get) and
+/// [`wait`](Self::wait) that are made at the same time share requests. A lone call leaves at once.
+/// Each call keeps its own key, actor, trace, timeout and error, and concurrent calls have no order
+/// among each other. A write that is forced, signed or explained, or has no request id, goes alone.
+///
+/// The requests run as tasks on the Tokio runtime of one of their callers.
 ///
 /// # Errors
 ///
@@ -30,7 +43,8 @@ use crate::retry::policy::{Jitter, RetryPolicy, may_retry};
 /// that returns a builder, they are the errors of awaiting it. These errors are common to all:
 ///
 /// - [`ClientError::NotAccepted`] if no node has served the call within its attempts and its
-///   timeout, for example because there is no leader. It was not applied.
+///   timeout, for example because there is no leader, or with the code `overloaded` if
+///   [too many calls are waiting](ClientConfig::max_queued_calls). It was not applied.
 /// - [`ClientError::Unknown`] if a write has received no final response. It may have been applied.
 /// - Refused with `unauthenticated`, or with `forbidden` if the caller lacks a role. Reads of a
 ///   machine need `reader`, and writes to its instances `proposer`.
@@ -43,7 +57,8 @@ use crate::retry::policy::{Jitter, RetryPolicy, may_retry};
 ///
 /// # Cancellation
 ///
-/// Dropping the future of a call closes its connections. A write may be applied nevertheless.
+/// Dropping the future of a call cancels it: it is not sent any more, and its connection is closed
+/// unless other calls share it. A write that was sent may be applied nevertheless.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -57,6 +72,7 @@ pub struct Client {
 struct Shared {
     endpoints: Vec<Endpoint>,
     transport: Transport,
+    sharing: Sharing,
     retry: RetryPolicy,
     hedge_after: Duration,
     generate_keys: bool,
@@ -80,28 +96,15 @@ struct State {
     removed: BTreeSet<String>,
 }
 
-/// The last error of each endpoint, by index.
-type Failures = BTreeMap<usize, AttemptError>;
-
 /// Counts a call in `active_calls` until dropped.
-struct CallGuard<'a>(&'a Client);
+pub(crate) struct CallGuard<'a>(&'a Client);
 
-/// The state of one call. A *round* gives each endpoint one attempt; the client backs off only
-/// between rounds.
-pub(crate) struct Attempts {
-    started: Instant,
-    pub(crate) count: u32,
-    deadline: Option<Instant>,
-    /// Whether any attempt of the call may have been applied. Once set, it stays true, even if a
-    /// later attempt is refused.
-    pub(crate) unknown: bool,
-    failures: Failures,
-    /// For each endpoint, whether it has had its turn in this round.
-    tried: Vec<bool>,
-    /// For each endpoint, the number of rounds that it has failed.
-    failed_rounds: Vec<u32>,
-    /// The index of the endpoint whose attempt finished last.
-    last: usize,
+/// The result of trying the endpoints.
+pub(crate) enum Round<T> {
+    /// A final response, with what else its attempt has returned.
+    Answered(RawResponse, T),
+    /// No attempt is open any more. Without `retry_at`, the call has to give up.
+    Failed { retry_at: Option<Instant> },
 }
 
 impl Client {
@@ -136,6 +139,7 @@ impl Client {
         let shared = Shared {
             endpoints: config.endpoints,
             transport,
+            sharing: Sharing::new(config.max_queued_calls),
             retry: config.retry,
             hedge_after: config.hedge_after,
             generate_keys: config.generate_keys,
@@ -188,20 +192,15 @@ impl Client {
         &self,
         call: &Operation,
     ) -> Result<T, ClientError> {
-        decode(call, &self.send(call).await?)
+        decode(&self.send(call).await?, call.applied_if_in_doubt())
     }
 
-    /// Like `call`, for a read whose response `T` has the types of a machine. `Untyped` is the same
-    /// response without them, which tells outdated types from an invalid response.
+    /// Like `call`, for a read whose response has the types of a machine; see [`decode_typed`].
     pub(crate) async fn call_typed<T: DeserializeOwned, Untyped: DeserializeOwned>(
         &self,
         call: &Operation,
     ) -> Result<T, ClientError> {
-        let response = self.send(call).await?;
-        serde_json::from_slice(&response.body).or_else(|error| {
-            decode::<Untyped>(call, &response)?;
-            Err(ClientError::mismatch(&error, WasApplied::No))
-        })
+        decode_typed::<T, Untyped>(&self.send(call).await?)
     }
 
     /// Like `call`, for a plain-text response.
@@ -233,7 +232,7 @@ impl Client {
         all
     }
 
-    /// How long a watch tries to reconnect: the call timeout, or 30 s without one.
+    /// How long a watch or a wait tries to reconnect: the call timeout, or 30 s without one.
     pub(crate) fn reconnect_timeout(&self) -> Duration {
         self.call_timeout.unwrap_or(Duration::from_secs(30))
     }
@@ -247,7 +246,11 @@ impl Client {
         self.shared.generate_keys
     }
 
-    /// For streamed responses, which bypass the retry loop.
+    pub(crate) fn sharing(&self) -> &Sharing {
+        &self.shared.sharing
+    }
+
+    /// For the calls that make their attempts themselves.
     pub(crate) fn transport(&self) -> &Transport {
         &self.shared.transport
     }
@@ -258,23 +261,22 @@ impl Client {
         // On this route `timeout` is how long the node waits for its peers.
         let call = Operation::get(&["v1", "cluster"]).without_timeout();
         let first = self.send(&call).await?;
-        let status: ClusterStatus = decode(&call, &first)?;
+        let status: ClusterStatus = decode(&first, WasApplied::No)?;
         let mut responses = vec![(first.endpoint, status)];
         if !responses[0].1.reach().0 {
             let mut in_flight = InFlight::default();
-            let time = CallTime { elapsed: Duration::ZERO, left: Some(STATUS_TIMEOUT) };
+            let time = CallTime { age: Duration::ZERO, left: Some(STATUS_TIMEOUT) };
             let transport = &self.shared.transport;
             let call = &call;
             let others = self.state().balancer.others(&responses[0].0);
             for (position, endpoint) in others {
                 in_flight.push(position, async move {
-                    let result = transport.send(&endpoint, call, time, &Signals::default()).await;
-                    (position, endpoint, result)
+                    transport.send(&endpoint, call, time, &Signals::default()).await
                 });
             }
             while !in_flight.is_empty() {
-                if let (_, _, Ok(response)) = in_flight.next().await
-                    && let Ok(status) = decode(call, &response)
+                if let (_, Ok(response)) = in_flight.next().await
+                    && let Ok(status) = decode(&response, WasApplied::No)
                 {
                     responses.push((response.endpoint, status));
                 }
@@ -292,23 +294,15 @@ impl Client {
 
     /// Starts the clock of a call.
     pub(crate) fn begin_call(&self) -> Attempts {
-        let started = Instant::now();
-        let len = self.endpoints().len();
-        Attempts {
-            started,
-            deadline: self.call_timeout.and_then(|timeout| started.checked_add(timeout)),
-            count: 0,
-            unknown: false,
-            failures: Failures::new(),
-            tried: vec![false; len],
-            failed_rounds: vec![0; len],
-            last: 0,
-        }
+        Attempts::new(self.endpoints().len(), self.call_timeout)
     }
 
-    /// Sends a request until an endpoint gives a final response. The next attempt starts
-    /// immediately after a failure, after a backoff at the end of a round, or alongside earlier
-    /// attempts that have been silent for too long (hedging).
+    /// Records that the server waits as it was asked to, so the calls are not stalled.
+    pub(crate) fn expect_silence_until(&self, end: Instant) {
+        self.state().waiting_since = end;
+    }
+
+    /// Sends a request until an endpoint gives a final response, with a backoff between the rounds.
     pub(crate) async fn send_with_retry(
         &self,
         call: &Operation,
@@ -316,93 +310,118 @@ impl Client {
     ) -> Result<RawResponse, ClientError> {
         let _open = CallGuard::new(self);
         if !call.wait.is_zero() {
-            // A call is not stalled while the server waits as it was asked to.
-            self.state().waiting_since = Instant::now() + call.wait;
+            self.expect_silence_until(Instant::now() + call.wait);
         }
-        let signals = Signals::default();
+        let signals = &Signals::default();
+        let attempt = |_, endpoint, time| async move {
+            Ok((self.transport().send(&endpoint, call, time, signals).await?, ()))
+        };
+        loop {
+            match self.try_endpoints(call, call.body.len(), attempts, signals, attempt).await {
+                Round::Answered(response, ()) => return final_response(call, response, attempts),
+                Round::Failed { retry_at: Some(due) } => tokio::time::sleep_until(due).await,
+                Round::Failed { retry_at: None } => return Err(attempts.give_up()),
+            }
+        }
+    }
+
+    /// Makes attempts until one gets a final response, or none is open and it is time to back off.
+    /// The next attempt starts immediately after a failure, or alongside earlier attempts that have
+    /// been silent for too long (hedging).
+    ///
+    /// `attempt` sends a request of the kind of `call`, with a body of about `body_bytes`, to the
+    /// endpoint with the given index.
+    pub(crate) async fn try_endpoints<T, F>(
+        &self,
+        call: &Operation,
+        body_bytes: usize,
+        attempts: &mut Attempts,
+        signals: &Signals,
+        attempt: impl Fn(usize, Endpoint, CallTime) -> F,
+    ) -> Round<T>
+    where
+        F: Future<Output = Result<(RawResponse, T), AttemptErrorKind>> + Send,
+    {
+        let hedge_after = self.shared.hedge_after.saturating_add(call.expected_delay(body_bytes));
         let mut in_flight = InFlight::default();
         // When the next attempt starts. `None`: not before an open attempt ends.
         let mut due = Some(Instant::now());
         loop {
             if !in_flight.is_empty()
-                && let Some(received) = signals.last_received()
+                && let Some(active) = signals.last_active()
             {
                 due = due
-                    .zip(received.checked_add(self.shared.hedge_after))
+                    .zip(active.checked_add(self.shared.hedge_after))
                     .map(|(due, idle)| due.max(idle));
             }
             if due.is_some_and(|due| due <= Instant::now()) {
-                let delay = self.next_attempt(call, attempts, &mut in_flight, &signals);
+                let delay = match self.next_endpoint(attempts, &in_flight, signals) {
+                    Continue((position, endpoint)) => {
+                        let time = attempts.begin(call, position);
+                        in_flight.push(position, attempt(position, endpoint, time));
+                        call.idempotent.then_some(hedge_after)
+                    }
+                    Break(delay) => delay,
+                };
                 due = delay.and_then(|delay| Instant::now().checked_add(delay));
             }
-            let (position, endpoint, result) = match due {
-                None if in_flight.is_empty() => return Err(attempts.give_up()),
+            let (position, result) = match due {
+                _ if in_flight.is_empty() => return Round::Failed { retry_at: due },
                 None => in_flight.next().await,
                 Some(due) => match tokio::time::timeout_at(due, in_flight.next()).await {
                     Ok(ended) => ended,
                     Err(_) => continue,
                 },
             };
-            attempts.last = position;
             let kind = match result {
-                Ok(response) => {
-                    // Attempts still in flight may yet be applied, even if this response is a
-                    // refusal.
-                    attempts.unknown |= !in_flight.is_empty() && !call.is_read;
-                    self.on_success(position, response.is_leader, &in_flight);
-                    return final_response(call, response, attempts);
+                Ok((response, value)) => {
+                    attempts.on_response(call, position);
+                    self.on_success(position, response.is_leader, in_flight.overtaken());
+                    return Round::Answered(response, value);
                 }
                 Err(kind) => kind,
             };
-            let failure = AttemptError { endpoint: endpoint.authority().to_owned(), kind };
+            let endpoint = self.endpoints()[position].authority().to_owned();
+            let failure = AttemptError { endpoint, kind };
             let applied = if call.is_read { WasApplied::No } else { failure.applied() };
-            attempts.unknown |= applied == WasApplied::Unknown;
+            attempts.end(call, position, applied);
             self.on_failure(attempts, failure);
             // Only idempotent calls are hedged, so no other attempt is in flight.
             if !may_retry(applied, call.idempotent) {
-                return Err(attempts.give_up());
+                return Round::Failed { retry_at: None };
             }
             due = Some(Instant::now());
         }
     }
 
-    /// Sends the call to the next endpoint of this round, or ends the round. Returns the delay
-    /// before the next attempt, or `None` if there is none.
-    fn next_attempt<'a>(
-        &'a self,
-        call: &'a Operation,
+    /// Returns the next endpoint of this round, or else the delay before the next attempt, which is
+    /// `None` if there is none.
+    fn next_endpoint<F: Future>(
+        &self,
         attempts: &mut Attempts,
-        in_flight: &mut InFlight<'a>,
-        signals: &'a Signals,
-    ) -> Option<Duration> {
-        let time_left = attempts.time_left();
-        // Do not start a retry just before the deadline: it would time out and make the outcome
-        // unknown.
-        let needed = if attempts.count == 0 { Duration::from_nanos(1) } else { MIN_ATTEMPT_TIME };
-        if time_left.is_some_and(|left| left < needed) {
-            return None;
+        in_flight: &InFlight<F>,
+        signals: &Signals,
+    ) -> ControlFlow<Option<Duration>, (usize, Endpoint)> {
+        if !attempts.has_time() {
+            return Break(None);
         }
         if let Some(pause) = signals.pause().filter(|_| attempts.tried.contains(&false)) {
-            let limit = time_left.map_or(MAX_PAUSE, |left| left.saturating_sub(MIN_ATTEMPT_TIME));
-            return (pause <= limit).then_some(pause);
+            return Break(attempts.can_pause(pause).then_some(pause));
         }
-        let Some((position, endpoint)) = self.choose(&mut attempts.tried) else {
-            return self.end_round(attempts, in_flight);
-        };
-        attempts.count += 1;
-        let transport = &self.shared.transport;
-        let time = CallTime { elapsed: attempts.started.elapsed(), left: time_left };
-        in_flight.push(position, async move {
-            let result = transport.send(&endpoint, call, time, signals).await;
-            (position, endpoint, result)
-        });
-        call.idempotent.then(|| self.shared.hedge_after.saturating_add(call.expected_delay()))
+        match self.choose(&mut attempts.tried) {
+            Some(chosen) => Continue(chosen),
+            None => Break(self.end_round(attempts, in_flight)),
+        }
     }
 
     /// Returns the backoff before the next round, or `None` if no endpoint can take part in it. A
     /// round does not wait for open attempts: otherwise a paused node would block the retries at
     /// all others.
-    fn end_round(&self, attempts: &mut Attempts, in_flight: &InFlight<'_>) -> Option<Duration> {
+    fn end_round<F: Future>(
+        &self,
+        attempts: &mut Attempts,
+        in_flight: &InFlight<F>,
+    ) -> Option<Duration> {
         let mut state = self.state();
         if attempts.count == 0 {
             attempts.failures.clone_from(&state.failures);
@@ -425,16 +444,31 @@ impl Client {
     pub(crate) fn on_failure(&self, attempts: &mut Attempts, failure: AttemptError) {
         // After status 429 (overloaded), back off instead of asking the other nodes: they would
         // forward the call to the same leader.
-        if matches!(failure.kind, AttemptErrorKind::Problem(429, _)) {
+        if failure.is_overload() {
             attempts.tried.fill(true);
         }
         self.record_failure(attempts.last, &failure);
         attempts.record_failure(attempts.last, failure);
     }
 
+    /// Records that all callers have left a request. If their time was up, the endpoints that are
+    /// still silent have failed.
+    pub(crate) fn on_abandoned(&self, attempts: &Attempts) {
+        if attempts.time_left() == Some(Duration::ZERO) {
+            for (position, timeout) in attempts.timeouts(self.endpoints()) {
+                self.record_failure(position, &timeout);
+            }
+        }
+    }
+
     /// Records a final response. Endpoints that were asked earlier and are still silent count as
     /// failed.
-    fn on_success(&self, position: usize, is_leader: Option<bool>, in_flight: &InFlight<'_>) {
+    fn on_success(
+        &self,
+        position: usize,
+        is_leader: Option<bool>,
+        overtaken: impl Iterator<Item = usize>,
+    ) {
         let now = self.shared.started.elapsed();
         let mut state = self.state();
         state.waiting_since = Instant::now();
@@ -445,7 +479,7 @@ impl Client {
             None => {}
         }
         state.failures.remove(&position);
-        for silent in in_flight.overtaken() {
+        for silent in overtaken {
             state.balancer.on_failure(silent, now);
         }
     }
@@ -482,20 +516,32 @@ impl Client {
     }
 }
 
+/// `applied` is what to report if the response is invalid.
 pub(crate) fn decode<T: DeserializeOwned>(
-    call: &Operation,
     response: &RawResponse,
+    applied: WasApplied,
 ) -> Result<T, ClientError> {
     serde_json::from_slice(&response.body).map_err(|error| ClientError::InvalidResponse {
         endpoint: response.endpoint.clone(),
         detail: format!("status {}: {error}", response.status),
-        applied: call.applied_if_in_doubt(),
+        applied,
+    })
+}
+
+/// Decodes the response `T` to a read, which has the types of a machine. `Untyped` is the same
+/// response without them, which tells outdated types from an invalid response.
+pub(crate) fn decode_typed<T: DeserializeOwned, Untyped: DeserializeOwned>(
+    response: &RawResponse,
+) -> Result<T, ClientError> {
+    serde_json::from_slice(&response.body).or_else(|error| {
+        decode::<Untyped>(response, WasApplied::No)?;
+        Err(ClientError::mismatch(&error, WasApplied::No))
     })
 }
 
 /// Turns a problem response into an error. A refusal becomes `Unknown` if an earlier attempt may
 /// have been applied.
-fn final_response(
+pub(crate) fn final_response(
     call: &Operation,
     response: RawResponse,
     attempts: &Attempts,
@@ -536,7 +582,7 @@ pub(crate) fn unlogged_rejection(rejection: &Rejection) -> Option<Problem> {
 }
 
 impl<'a> CallGuard<'a> {
-    fn new(client: &'a Client) -> CallGuard<'a> {
+    pub(crate) fn new(client: &'a Client) -> CallGuard<'a> {
         let mut state = client.state();
         if state.active_calls == 0 {
             state.waiting_since = Instant::now();
@@ -552,54 +598,5 @@ impl Drop for CallGuard<'_> {
     }
 }
 
-impl Attempts {
-    /// Adds time in which the server is asked to wait.
-    pub(crate) fn extend_deadline(&mut self, wait: Duration) {
-        self.deadline = self.deadline.and_then(|deadline| deadline.checked_add(wait));
-    }
-
-    /// Restores the full number of retries, because a part of the call has succeeded.
-    pub(crate) fn on_progress(&mut self) {
-        self.failed_rounds.fill(0);
-    }
-
-    /// The time until the deadline. `None` if the call has no time limit.
-    fn time_left(&self) -> Option<Duration> {
-        self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
-    }
-
-    /// Records an endpoint's latest error. A timeout does not replace an error response, because
-    /// the last attempt often times out only because the call's deadline is near.
-    fn record_failure(&mut self, position: usize, failure: AttemptError) {
-        let has_responded = self
-            .failures
-            .get(&position)
-            .is_some_and(|known| matches!(known.kind, AttemptErrorKind::Problem(..)));
-        if !(has_responded && matches!(failure.kind, AttemptErrorKind::TimedOut(_))) {
-            self.failures.insert(position, failure);
-        }
-    }
-
-    /// The error for a call whose attempts have all failed. Error responses come before connection
-    /// errors.
-    fn give_up(&mut self) -> ClientError {
-        let (responses, others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.failures)
-            .into_values()
-            .partition(|failure| matches!(failure.kind, AttemptErrorKind::Problem(..)));
-        let mut failures = Vec::new();
-        responses.into_iter().chain(others).for_each(|failure| failure.add_to(&mut failures));
-        let attempts = self.count;
-        if self.unknown {
-            ClientError::Unknown { attempts, failures }
-        } else {
-            ClientError::NotAccepted { attempts, failures }
-        }
-    }
-}
-
-/// The minimum time before the deadline for starting a retry.
-const MIN_ATTEMPT_TIME: Duration = Duration::from_millis(200);
-/// The longest `Retry-After` that a call without a timeout waits for.
-const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// The timeout of parallel status requests. A node itself waits up to one second for its peers.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);

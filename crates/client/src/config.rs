@@ -59,10 +59,16 @@ pub struct ClientConfig {
     /// Whether writes and batch lines without a request id get a random idempotency key. Default:
     /// true.
     ///
-    /// A write without an id is neither hedged nor retried after an unknown outcome. Above 17,000
-    /// writes per second the cluster cannot keep keys long enough (see "Retries" in
-    /// `docs/reference/http.md`); use a session or turn this off.
+    /// A write without an id does not share a request, and is neither hedged nor retried after an
+    /// unknown outcome. The cluster's room for keys limits the rate of writes that have one (see
+    /// "Retries" in `docs/reference/http.md`); beyond it, use a session or turn this off.
     pub generate_keys: bool,
+    /// How many writes may wait for a [shared request](crate::Client#concurrent-calls). The same
+    /// bound applies to reads, and to open waits. Default: 65,536.
+    ///
+    /// Beyond it, or beyond 64 MiB of such calls, a call fails at once with the code `overloaded`,
+    /// and is not applied.
+    pub max_queued_calls: usize,
     /// How long an idle connection is kept. Default: 20 s.
     ///
     /// Keep it below the node's idle timeout, so that no request is sent on a connection that the
@@ -91,6 +97,7 @@ impl ClientConfig {
             call_timeout: None,
             hedge_after: Duration::from_secs(1),
             generate_keys: true,
+            max_queued_calls: 65_536,
             idle_timeout: Duration::from_secs(20),
             max_idle_connections: 1024,
             max_response_bytes: 64 * 1024 * 1024,

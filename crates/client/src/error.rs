@@ -129,6 +129,17 @@ pub enum ClientError {
         /// Whether the call was a write, which was applied.
         applied: WasApplied,
     },
+    /// The write of a [`WriteAndWait`](crate::request::WriteAndWait) was applied, but the wait has
+    /// failed. To go on, repeat the call with the same key, or wait
+    /// [`since`](crate::request::Wait::since) the etag of the write.
+    #[error("the write was applied, but the wait has failed: {error}")]
+    #[non_exhaustive]
+    WaitFailed {
+        /// The outcome of the write.
+        write: Box<Accepted>,
+        /// The error of the wait, which also provides the kind, the problem and the hint.
+        error: Box<ClientError>,
+    },
 }
 
 /// The category of a [`ClientError`], whether it is a rejection or a node's error response.
@@ -173,6 +184,7 @@ impl ClientError {
             _ => ErrorKind::Other,
         };
         match self {
+            ClientError::WaitFailed { error, .. } => error.kind(),
             ClientError::InvalidArgument(_) => ErrorKind::InvalidArgument,
             ClientError::NotAccepted { .. } | ClientError::Unknown { .. } => ErrorKind::Unavailable,
             ClientError::Refused { problem, .. } => match problem.code {
@@ -222,6 +234,7 @@ impl ClientError {
             ClientError::InvalidResponse { applied, .. }
             | ClientError::TypeMismatch { applied, .. } => *applied,
             ClientError::Refused { problem, .. } => problem.applied,
+            ClientError::WaitFailed { .. } => WasApplied::Yes,
         }
     }
 
@@ -252,7 +265,8 @@ impl ClientError {
             | ClientError::InvalidResponse { .. }
             | ClientError::Rejected { .. }
             | ClientError::Batch { .. }
-            | ClientError::TypeMismatch { .. } => self,
+            | ClientError::TypeMismatch { .. }
+            | ClientError::WaitFailed { .. } => self,
         }
     }
 
@@ -263,6 +277,7 @@ impl ClientError {
     pub fn problem(&self) -> Option<&Problem> {
         match self {
             ClientError::Refused { problem, .. } => Some(problem),
+            ClientError::WaitFailed { error, .. } => error.problem(),
             ClientError::NotAccepted { failures, .. } => {
                 let AttemptErrorKind::Problem(_, problem) = &failures.first()?.kind else {
                     return None;
@@ -286,6 +301,7 @@ impl ClientError {
                 Some("check that the endpoint is a Quorate client port (7480 by default)")
             }
             ClientError::Batch { .. } => Some("send only the failed lines again"),
+            ClientError::WaitFailed { error, .. } => error.hint(),
             ClientError::TypeMismatch { .. } => {
                 Some("run `quorate codegen` again, or migrate the instance")
             }
@@ -327,6 +343,13 @@ pub enum AttemptErrorKind {
     Status(u16),
 }
 
+impl AttemptErrorKind {
+    /// For an error that is only a part of a response, and so has no HTTP status of its own.
+    pub(crate) fn of_problem(problem: Problem) -> AttemptErrorKind {
+        AttemptErrorKind::Problem(problem.status_codes().status, Box::new(problem))
+    }
+}
+
 impl AttemptError {
     /// Whether the request may have been applied.
     pub fn applied(&self) -> WasApplied {
@@ -340,6 +363,10 @@ impl AttemptError {
             | AttemptErrorKind::Status(_) => WasApplied::Unknown,
             AttemptErrorKind::Problem(_, problem) => problem.applied,
         }
+    }
+
+    pub(crate) fn is_overload(&self) -> bool {
+        matches!(self.kind, AttemptErrorKind::Problem(429, _))
     }
 
     /// Connection errors and timeouts count against the circuit breaker; error responses do not.

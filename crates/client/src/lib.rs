@@ -31,14 +31,15 @@
 //! # Features
 //!
 //! - `opentelemetry`: requests carry the trace context of the current `tracing` span, or else of
-//!   the current OpenTelemetry context. Batches of a [`Pipeline`] do not.
+//!   the current OpenTelemetry context.
 //! - `test-util`: `TestCluster`, a throw-away server for tests (Unix only).
 //!
 //! # Source layout
 //!
 //! `operations` has one method of [`Client`] for each operation of the API, with its builder. Each
 //! makes an `http::Operation` and passes it to the retry loop in `client`, which picks an
-//! `endpoint` and follows the rules in `retry`. `worker` builds on them.
+//! `endpoint` and follows the rules in `retry`. The most frequent calls get there through
+//! `sharing`, which puts concurrent ones into one request. `worker` builds on the operations.
 
 #![deny(clippy::missing_errors_doc)]
 
@@ -64,6 +65,7 @@ mod http;
 mod machine;
 mod operations;
 mod retry;
+mod sharing;
 #[cfg(all(unix, feature = "test-util"))]
 mod test_util;
 mod worker;
@@ -79,6 +81,7 @@ pub mod request {
     pub use crate::operations::reads::watch::Subscribe;
     pub use crate::operations::work::incidents::Repair;
     pub use crate::operations::work::leases::{PollTasks, ReportTasks};
+    pub use crate::operations::writes::and_wait::WriteAndWait;
     pub use crate::operations::writes::bulk::BulkOperation;
     pub use crate::operations::writes::single::{Create, Delete, Propose};
     pub use crate::operations::writes::transaction::Transact;
@@ -97,8 +100,8 @@ pub use operations::machines::definitions::DiagramFormat;
 pub use operations::reads::list::{Items, ListedInstance};
 pub use operations::reads::watch::Watch;
 pub use operations::work::incidents::IncidentSelection;
+pub use operations::writes::and_wait::Waited;
 pub use operations::writes::batch::{MAX_BATCH_BYTES, MAX_BATCH_LEN};
-pub use operations::writes::pipeline::Pipeline;
 pub use operations::writes::single::{Accepted, Proposed};
 pub use operations::writes::transaction::Write;
 /// Request and response types.

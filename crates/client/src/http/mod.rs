@@ -3,8 +3,7 @@
 
 mod operation;
 mod pool;
-#[cfg(feature = "opentelemetry")]
-mod trace;
+pub(crate) mod trace;
 
 use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,7 +13,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{Method, Request, Response};
-use quorate_api::header::{QUORATE_AGE_MS, QUORATE_IS_LEADER};
+use quorate_api::header::{QUORATE_AGE_MS, QUORATE_IS_LEADER, TRACEPARENT};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::time::{Instant, timeout_at};
 
@@ -25,10 +24,11 @@ use crate::config::ClientConfig;
 use crate::endpoint::Endpoint;
 use crate::error::AttemptErrorKind;
 
-/// The elapsed and remaining time of a call when an attempt starts.
+/// The age and the remaining time of a call when an attempt starts.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct CallTime {
-    pub(crate) elapsed: Duration,
+    /// The time since the start of the first attempt that may have been applied, or else zero.
+    pub(crate) age: Duration,
     /// The time until the deadline. `None` if the call has no time limit.
     pub(crate) left: Option<Duration>,
 }
@@ -50,14 +50,25 @@ pub(crate) struct RawResponse {
 /// What the attempts of a call tell its retry loop, apart from their results.
 #[derive(Debug, Default)]
 pub(crate) struct Signals {
-    last_received: Mutex<Option<Instant>>,
+    last_active: Mutex<Option<Instant>>,
     not_before: Mutex<Option<Instant>>,
 }
 
 impl Signals {
-    /// When any attempt last received part of a successful response.
-    pub(crate) fn last_received(&self) -> Option<Instant> {
-        *lock(&self.last_received)
+    /// When any attempt last received part of a successful response, or the end of a silence that
+    /// such a part has announced.
+    pub(crate) fn last_active(&self) -> Option<Instant> {
+        *lock(&self.last_active)
+    }
+
+    pub(crate) fn active_until(&self, time: Instant) {
+        let mut last_active = lock(&self.last_active);
+        *last_active = (*last_active).max(Some(time));
+    }
+
+    /// Records that the attempt that has announced a silence is over.
+    pub(crate) fn forget_activity(&self) {
+        *lock(&self.last_active) = None;
     }
 
     /// What is left of the `Retry-After` of a response with status 429.
@@ -110,6 +121,18 @@ impl Transport {
         time: CallTime,
         signals: &Signals,
     ) -> Result<RawResponse, AttemptErrorKind> {
+        self.stream(endpoint, call, time, signals, |_| {}).await
+    }
+
+    /// Like `send`, but `consume` may take from the body of a successful response whenever it grows.
+    pub(crate) async fn stream(
+        &self,
+        endpoint: &Endpoint,
+        call: &Operation,
+        time: CallTime,
+        signals: &Signals,
+        consume: impl FnMut(&mut Vec<u8>),
+    ) -> Result<RawResponse, AttemptErrorKind> {
         let longest = self.request_timeout.saturating_add(call.wait);
         let timeout = time.left.map_or(longest, |left| left.min(longest));
         let deadline = Instant::now() + timeout;
@@ -118,7 +141,7 @@ impl Transport {
             timeout_at(deadline, self.request(endpoint, call, time)).await.map_err(timed_out)??;
         signals.on_head(&head);
         let mut response = RawResponse::new(endpoint, &head);
-        let read = self.read_body(head, &mut response.body, signals);
+        let read = self.read_body(head, &mut response.body, signals, consume);
         match timeout_at(deadline, read).await.map_err(timed_out).flatten() {
             Ok(()) => {}
             Err(kind) if call.is_batch && response.status == 200 => response.truncated = Some(kind),
@@ -134,7 +157,7 @@ impl Transport {
         call: &Operation,
         idle_timeout: Duration,
     ) -> Result<Incoming, AttemptErrorKind> {
-        let time = CallTime { elapsed: Duration::ZERO, left: None };
+        let time = CallTime { age: Duration::ZERO, left: None };
         let opened = async {
             let response = self.request(endpoint, call, time).await?;
             if response.status().is_success() {
@@ -142,7 +165,7 @@ impl Transport {
             }
             let status = response.status().as_u16();
             let mut body = Vec::new();
-            self.read_body(response, &mut body, &Signals::default()).await?;
+            self.read_body(response, &mut body, &Signals::default(), |_| {}).await?;
             let problem = serde_json::from_slice::<Problem>(&body);
             Err(problem.map_or(AttemptErrorKind::Status(status), |problem| {
                 AttemptErrorKind::Problem(status, Box::new(problem))
@@ -178,14 +201,20 @@ impl Transport {
         for (name, value) in &call.headers {
             request = request.header(name, value);
         }
-        if let Some(age) = call.age {
-            request = request.header(QUORATE_AGE_MS, (age + time.elapsed).as_millis().to_string());
+        if call.age.is_some() {
+            request = request.header(QUORATE_AGE_MS, time.age.as_millis().to_string());
         }
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token.header());
         }
-        #[cfg(feature = "opentelemetry")]
-        let request = trace::inject(request);
+        if call.inherits_trace
+            && call.header_value(TRACEPARENT).is_none()
+            && let Some(trace) = trace::current()
+        {
+            for (name, value) in trace::headers(&trace) {
+                request = request.header(name, value);
+            }
+        }
         let request = request
             .body(Full::new(call.body.clone()))
             .map_err(|error| AttemptErrorKind::Unreachable(format!("invalid request: {error}")))?;
@@ -199,6 +228,7 @@ impl Transport {
         mut response: Response<Incoming>,
         body: &mut Vec<u8>,
         signals: &Signals,
+        mut consume: impl FnMut(&mut Vec<u8>),
     ) -> Result<(), AttemptErrorKind> {
         while let Some(frame) = response.frame().await {
             let frame =
@@ -209,7 +239,8 @@ impl Transport {
             }
             body.extend_from_slice(&data);
             if response.status().is_success() {
-                *lock(&signals.last_received) = Some(Instant::now());
+                signals.active_until(Instant::now());
+                consume(body);
             }
         }
         Ok(())

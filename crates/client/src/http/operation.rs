@@ -8,10 +8,11 @@ use bytes::Bytes;
 use hyper::Method;
 use hyper::header::{HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use quorate_api::header::{IDEMPOTENCY_KEY, check_key};
+use quorate_api::header::{IDEMPOTENCY_KEY, TraceContext, check_key};
 use quorate_api::problem::WasApplied;
 use serde::Serialize;
 
+use super::trace;
 use crate::error::ClientError;
 use crate::operations::draft::random_key;
 
@@ -30,7 +31,8 @@ pub(crate) struct Operation {
     pub(crate) content_type: &'static str,
     pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) body: Bytes,
-    /// The age of the idempotency key at the start of the call, if there is a key.
+    /// The age of the idempotency key at the start of the call, if there is a key. It is zero unless
+    /// an earlier call may have been applied.
     pub(crate) age: Option<Duration>,
     /// Whether sending the request twice has the same effect as sending it once.
     pub(crate) idempotent: bool,
@@ -38,8 +40,10 @@ pub(crate) struct Operation {
     pub(crate) is_read: bool,
     /// Whether to send the remaining time as `?timeout=`.
     pub(crate) sends_timeout: bool,
-    /// Whether the response is NDJSON, so that a truncated body is still useful.
+    /// Whether the response has many results, so that the caller deals with a truncated body.
     pub(crate) is_batch: bool,
+    /// Whether an attempt belongs to the trace of the task that makes it.
+    pub(crate) inherits_trace: bool,
     /// How long the node may hold the request on purpose (long polling).
     pub(crate) wait: Duration,
 }
@@ -64,6 +68,7 @@ impl Operation {
             age: None,
             sends_timeout: true,
             is_batch: false,
+            inherits_trace: true,
             wait: Duration::ZERO,
         }
     }
@@ -110,6 +115,18 @@ impl Operation {
         })?;
         self.headers.push((HeaderName::from_static(name), value));
         Ok(self)
+    }
+
+    /// The value of a header that was added.
+    pub(crate) fn header_value(&self, name: &str) -> Option<&str> {
+        let (_, value) = self.headers.iter().find(|(added, _)| added == name)?;
+        str::from_utf8(value.as_bytes()).ok()
+    }
+
+    /// Makes the request part of this trace or of none, whichever task sends it.
+    pub(crate) fn with_trace(mut self, trace: Option<&TraceContext>) -> Operation {
+        self.headers.extend(trace.into_iter().flat_map(trace::headers));
+        Operation { inherits_trace: false, ..self }
     }
 
     /// Adds an idempotency key that was first sent `age` ago, so that a retry is not applied again
@@ -162,8 +179,8 @@ impl Operation {
     }
 
     /// How much longer than usual a healthy node may stay silent: it reads the whole body first.
-    pub(crate) fn expected_delay(&self) -> Duration {
-        self.wait + Duration::from_millis(self.body.len() as u64 * 1_000 / MIN_UPLOAD_RATE)
+    pub(crate) fn expected_delay(&self, body_bytes: usize) -> Duration {
+        self.wait + Duration::from_millis(body_bytes as u64 * 1_000 / MIN_UPLOAD_RATE)
     }
 
     /// What to report if the response is missing or invalid.

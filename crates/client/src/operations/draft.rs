@@ -31,7 +31,8 @@ macro_rules! write_options {
             self
         }
 
-        /// Sets the time since the first call with this key, if you are repeating one.
+        /// Sets the time since the first call with this key that may have been applied, if you are
+        /// repeating one.
         ///
         /// The cluster evicts old keys, and uses the age to refuse a retry that it can no longer
         /// recognize. Without it, a key only protects against duplicates for 30 seconds.

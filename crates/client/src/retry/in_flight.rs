@@ -4,25 +4,21 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 
-use crate::endpoint::Endpoint;
-use crate::error::AttemptErrorKind;
-use crate::http::RawResponse;
-
-/// The endpoint's index, the endpoint and the result.
-type Finished = (usize, Endpoint, Result<RawResponse, AttemptErrorKind>);
-
-type Attempt<'a> = Pin<Box<dyn Future<Output = Finished> + Send + 'a>>;
-
 /// Dropping this cancels the attempts.
-#[derive(Default)]
-pub(crate) struct InFlight<'a> {
+pub(crate) struct InFlight<F> {
     /// Each attempt with the index of its endpoint, oldest first.
-    attempts: Vec<(usize, Attempt<'a>)>,
+    attempts: Vec<(usize, Pin<Box<F>>)>,
     /// How many pending attempts were started before the one that finished last.
     overtaken_len: usize,
 }
 
-impl<'a> InFlight<'a> {
+impl<F> Default for InFlight<F> {
+    fn default() -> Self {
+        InFlight { attempts: Vec::new(), overtaken_len: 0 }
+    }
+}
+
+impl<F: Future> InFlight<F> {
     pub(crate) fn is_empty(&self) -> bool {
         self.attempts.is_empty()
     }
@@ -32,11 +28,7 @@ impl<'a> InFlight<'a> {
         self.attempts.iter().any(|(asked, _)| *asked == position)
     }
 
-    pub(crate) fn push(
-        &mut self,
-        position: usize,
-        attempt: impl Future<Output = Finished> + Send + 'a,
-    ) {
+    pub(crate) fn push(&mut self, position: usize, attempt: F) {
         self.attempts.push((position, Box::pin(attempt)));
     }
 
@@ -45,14 +37,14 @@ impl<'a> InFlight<'a> {
         self.attempts.iter().take(self.overtaken_len).map(|(position, _)| *position)
     }
 
-    /// Waits for an attempt to finish; forever if there is none.
-    pub(crate) async fn next(&mut self) -> Finished {
+    /// Waits for an attempt to finish; forever if there is none. Also returns its endpoint.
+    pub(crate) async fn next(&mut self) -> (usize, F::Output) {
         poll_fn(|context| {
             for at in 0..self.attempts.len() {
                 if let Poll::Ready(ended) = self.attempts[at].1.as_mut().poll(context) {
-                    drop(self.attempts.remove(at));
+                    let (position, _) = self.attempts.remove(at);
                     self.overtaken_len = at;
-                    return Poll::Ready(ended);
+                    return Poll::Ready((position, ended));
                 }
             }
             Poll::Pending
@@ -63,17 +55,17 @@ impl<'a> InFlight<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::{AttemptErrorKind, Endpoint, InFlight};
+    use futures_util::FutureExt;
+
+    use super::InFlight;
 
     /// A hedged attempt that started after the winning one must not count as failed.
     #[tokio::test]
     async fn only_earlier_attempts_are_overtaken() {
         let mut in_flight = InFlight::default();
-        in_flight.push(7, std::future::pending());
-        in_flight.push(3, async {
-            (3, Endpoint::parse("a:1").unwrap(), Err(AttemptErrorKind::ConnectionRefused))
-        });
-        in_flight.push(5, std::future::pending());
+        in_flight.push(7, std::future::pending().boxed());
+        in_flight.push(3, async {}.boxed());
+        in_flight.push(5, std::future::pending().boxed());
         assert_eq!(in_flight.next().await.0, 3);
         assert_eq!(in_flight.overtaken().collect::<Vec<_>>(), [7]);
     }

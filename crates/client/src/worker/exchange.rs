@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_api::outcome::RejectionCode;
-use quorate_api::problem::ProblemCode;
+use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::task::{MAX_POLL_TASKS, Polled};
 use tokio::time::{Instant, timeout};
 
@@ -25,6 +25,8 @@ pub(super) struct Exchange {
     /// All repetitions have the same idempotency key, so that they get the same tasks.
     key: String,
     pub(super) first_sent: Instant,
+    /// The start of the first repetition that may have been applied, from which the key's age counts.
+    unknown_since: Option<Instant>,
 }
 
 pub(super) struct Answered {
@@ -35,7 +37,14 @@ pub(super) struct Answered {
 
 impl Exchange {
     pub(super) fn new(machine: usize, outcomes: Vec<Outcome>, slots: usize) -> Exchange {
-        Exchange { machine, outcomes, slots, key: random_key(), first_sent: Instant::now() }
+        Exchange {
+            machine,
+            outcomes,
+            slots,
+            key: random_key(),
+            first_sent: Instant::now(),
+            unknown_since: None,
+        }
     }
 
     pub(super) async fn report(mut self, run: &MachineRun) -> Answered {
@@ -74,17 +83,34 @@ impl Exchange {
                 // A new key is safe, because each lease accepts only one report.
                 self.key = random_key();
                 self.first_sent = Instant::now();
+                self.unknown_since = None;
             }
             run.worker.warn(WorkerError::Request(error));
             back_off(&mut failures).await;
         }
     }
 
-    async fn send(&self, run: &MachineRun, wait: Duration) -> Result<Polled, ClientError> {
+    async fn send(&mut self, run: &MachineRun, wait: Duration) -> Result<Polled, ClientError> {
+        let earlier = self.unknown_since;
+        // It is set first, because a call that is cancelled may be applied too.
+        self.unknown_since.get_or_insert_with(Instant::now);
+        let age = earlier.map_or(Duration::ZERO, |since| since.elapsed());
+        let response = self.call(run, wait, age).await;
+        if response.as_ref().is_err_and(|error| error.applied() == WasApplied::No) {
+            self.unknown_since = earlier;
+        }
+        response
+    }
+
+    async fn call(
+        &self,
+        run: &MachineRun,
+        wait: Duration,
+        age: Duration,
+    ) -> Result<Polled, ClientError> {
         let MachineRun { machine, handlers, .. } = run;
         let Worker { client, key: task_key, .. } = &*run.worker;
         let reports = self.outcomes.iter().map(|outcome| outcome.report.clone()).collect();
-        let age = self.first_sent.elapsed();
         if self.slots == 0 && !self.outcomes.is_empty() {
             let results = client.report_tasks(machine, reports).key(&self.key).age(age).await?;
             // A response is non-exhaustive, so another crate cannot write it as a literal.
@@ -124,6 +150,7 @@ pub(super) fn is_temporary(error: &ClientError) -> bool {
         ClientError::InvalidArgument(_)
         | ClientError::Rejected { .. }
         | ClientError::Batch { .. }
-        | ClientError::TypeMismatch { .. } => false,
+        | ClientError::TypeMismatch { .. }
+        | ClientError::WaitFailed { .. } => false,
     }
 }

@@ -1,5 +1,4 @@
-//! Batches and pipelines, against a scripted server. `clients/retries.toml` has the cases that all
-//! clients share.
+//! Batches, against a scripted server. `clients/retries.toml` has the cases that all clients share.
 
 use quorate_api::batch::Mutation;
 use quorate_api::problem::WasApplied;
@@ -42,19 +41,4 @@ async fn a_batch_is_retried_only_if_each_line_has_a_key() {
         [WasApplied::Yes, WasApplied::Unknown, WasApplied::Unknown, WasApplied::Yes]
     );
     assert!(fake.seen()[1].contains("k4") && !fake.seen()[1].contains("k3"), "{:?}", fake.seen());
-}
-
-#[tokio::test]
-async fn a_pipeline_batches_concurrent_writes() {
-    let responses = concat!(
-        r#"{"line":1,"outcome":"ignored","event":"e","state":"S","revision":2,"version":1,"index":9,"term":1,"etag":"e-00000000000000ab-9.0"}"#,
-        "\n",
-        r#"{"line":2,"code":"timed_out","detail":"late","hint":"retry","applied":"unknown"}"#,
-        "\n",
-    );
-    let fake = FakeServer::start(vec![Step::Keep(responses)]).await;
-    let pipeline = client(&[&fake]).pipeline();
-    let (one, other) =
-        tokio::join!(pipeline.submit(Mutation::default()), pipeline.submit(Mutation::default()));
-    assert!(one.is_ok() && matches!(other, Err(ClientError::Unknown { .. })), "{one:?} {other:?}");
 }

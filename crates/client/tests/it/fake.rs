@@ -9,8 +9,8 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 /// How the fake server reacts to one request.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// Responds with this status and body, and closes the connection. A body with `applied` is sent
-    /// as a problem.
+    /// Responds with this status and body, and closes the connection. An error with `applied` is
+    /// sent as a problem.
     Reply(u16, String),
     /// Responds with status 200 and keeps the connection open.
     Keep(&'static str),
@@ -101,8 +101,8 @@ async fn read_request(stream: &mut TcpStream) -> String {
 }
 
 async fn response(stream: &mut TcpStream, status: u16, body: &str) {
-    let kind =
-        if body.contains("\"applied\"") { "application/problem+json" } else { "application/json" };
+    let is_problem = status != 200 && body.contains("\"applied\"");
+    let kind = if is_problem { "application/problem+json" } else { "application/json" };
     let head = format!(
         "HTTP/1.1 {status} X\r\ncontent-type: {kind}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
         body.len()

@@ -1,6 +1,8 @@
 //! The examples of the README.
 
-use quorate_client::{ClientError, ErrorKind};
+use std::time::Duration;
+
+use quorate_client::{ClientError, ErrorKind, WaitOutcome};
 use serde_json::json;
 
 use crate::support::cluster;
@@ -35,5 +37,12 @@ async fn the_examples_of_the_readme_work() -> Result<(), Box<dyn std::error::Err
         assert!(results[0].is_err() && results[1].is_ok());
     }
     assert_eq!(client.count("lifecycle").await?.total, 2);
+
+    let start = client.propose("lifecycle", "43", "start").key("start-43");
+    let waited = start.and_wait().state("Running").max_wait(Duration::from_secs(60)).await?;
+    assert!(matches!(waited.outcome, WaitOutcome::Reached(_)));
+
+    let found = client.get_many("lifecycle", ["42", "99"]).await?;
+    assert!(found[0].is_some() && found[1].is_none());
     Ok(())
 }

@@ -8,6 +8,7 @@ mod fake;
 mod guide;
 mod openapi;
 mod requests;
+mod sharing;
 mod support;
 mod test_cluster;
 mod trace;

@@ -52,6 +52,7 @@ async fn call_hand_written_methods(client: &Client) {
         client.delete("m", "1"),
         client.open_session(1),
         client.get("m", "1"),
+        client.get_many("m", ["1"]),
         client.count("m"),
         client.list("m").all(),
         client.list("m").histories().all(),
@@ -81,8 +82,9 @@ async fn every_operation_has_a_method() {
     let seen = fake.seen();
     let mut missing = BTreeSet::new();
     let paths = document["paths"].as_object().unwrap();
-    // The console is for browsers.
-    for (path, item) in paths.iter().filter(|(path, _)| !path.starts_with("/ui")) {
+    // The console is for browsers, and even a single wait uses `/v1/waits`.
+    let is_needed = |path: &str| !path.starts_with("/ui") && !path.ends_with("/wait");
+    for (path, item) in paths.iter().filter(|(path, _)| is_needed(path)) {
         for (method, operation) in item.as_object().unwrap() {
             let matches = |request: &String| {
                 let mut words = request.split([' ', '?']);

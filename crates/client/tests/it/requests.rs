@@ -230,7 +230,9 @@ fn _requests_are_send(client: quorate_client::Client, name: String) {
         let name = name.as_str();
         client.apply(name, "").await?;
         client.propose_all((0..2).map(|_| client.create(name, ()))).await?;
-        client.pipeline().submit(client.propose(name, "1", "pay")).await?;
+        client.propose(name, "1", "pay").and_wait().await.map(drop)?;
+        client.create(name, ()).and_wait().await.map(drop)?;
+        client.get_many(name, [name]).await?;
         client.get(name, "1").await?;
         client.list_and_watch(name).await?;
         client.list(name).state("New").page(None).await?;

@@ -1,5 +1,6 @@
 //! Reading instances, and following their changes.
 
+mod get;
 pub(crate) mod list;
 pub(crate) mod query;
 pub(crate) mod wait;

@@ -1,32 +1,17 @@
-//! Reads that have a single response.
+//! Reads that have options and a single response.
 
 use std::marker::PhantomData;
 
 use quorate_api::definition::MachineDefinition;
-use quorate_api::instance::{Count, Instance};
+use quorate_api::instance::Count;
 use serde::de::DeserializeOwned;
 
 use crate::http::Operation;
 use crate::operations::draft::{ResponseFuture, Types};
 use crate::{Client, ClientError, Machine};
 
-/// Reads.
+/// Counts.
 impl Client {
-    /// Reads an instance. See the [crate documentation](crate) for an example.
-    ///
-    /// # Errors
-    ///
-    /// Refused with `machine_not_found` or `instance_not_found`, [`ClientError::TypeMismatch`] if
-    /// the instance does not fit the types of `M`, or a [common error](Client#errors).
-    pub async fn get<M: Machine>(
-        &self,
-        machine: M,
-        id: &str,
-    ) -> Result<Instance<M::State, M::Context>, ClientError> {
-        let operation = Operation::get(&["v1", "machines", machine.name(), "instances", id]);
-        self.call_typed::<_, Instance>(&operation).await
-    }
-
     /// Counts the instances of a machine by state. The count is exact at its `position`.
     ///
     /// # Errors

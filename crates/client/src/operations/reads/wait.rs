@@ -1,21 +1,18 @@
 //! Waiting until an instance reaches a state.
 
 use std::marker::PhantomData;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_api::feed::Start;
-use quorate_api::wait::{Arrival, WaitOutcome};
+use quorate_api::problem::WasApplied;
+use quorate_api::token::Etag;
+use quorate_api::wait::{Arrival, InstanceWait, WaitOutcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::http::Operation;
-use crate::operations::draft::{Draft, ResponseFuture, Types};
+use crate::http::trace;
+use crate::operations::draft::{Draft, ResponseFuture, Types, convert};
 use crate::{Client, ClientError, Machine};
-
-/// The longest request. Short ones stay within the request timeout and notice a dead node quickly.
-const MAX_REQUEST_WAIT: Duration = Duration::from_millis(800);
-/// The shortest wait that a node accepts.
-const MIN_REQUEST_WAIT: Duration = Duration::from_millis(1);
 
 /// Waiting.
 impl Client {
@@ -25,11 +22,16 @@ impl Client {
     /// The wait also ends if the instance or one of its descendants has an incident, unless you call
     /// [`ignore_incidents`](Wait::ignore_incidents).
     ///
+    /// Concurrent waits share requests, up to 1,000 each. To wait for the result of a write, use
+    /// its [`and_wait`](crate::request::Propose::and_wait).
+    ///
     /// # Errors
     ///
     /// - Refused with `machine_not_found`, `instance_not_found`, `invalid_argument` if a state is
     ///   unknown, or `compacted` if the changes since [`from`](Wait::from) are no longer retained.
     /// - [`ClientError::TypeMismatch`] if the instance does not fit the types of `M`.
+    /// - [`ClientError::NotAccepted`] if no node has served the wait for the length of the call
+    ///   timeout, or for 30 seconds if there is none.
     /// - The [common errors](Client#errors). Running out of time is an outcome, not an error.
     ///
     /// # Examples
@@ -49,15 +51,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn wait<M: Machine>(&self, machine: M, id: &str) -> Wait<M::State, M::Context> {
-        Wait {
-            draft: Draft::new(self, machine.name()),
-            id: id.to_owned(),
-            states: Vec::new(),
-            max_wait: Duration::MAX,
-            from: None,
-            ignore_incidents: false,
-            types: PhantomData,
-        }
+        Wait::new(self, machine.name(), id)
     }
 }
 
@@ -66,16 +60,28 @@ impl Client {
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Wait<S, C> {
-    draft: Draft,
-    id: String,
+    pub(crate) draft: Draft,
+    pub(crate) id: String,
     states: Vec<String>,
     max_wait: Duration,
-    from: Option<Start>,
+    from: Option<String>,
     ignore_incidents: bool,
     types: Types<(S, C)>,
 }
 
 impl<S: Serialize, C> Wait<S, C> {
+    pub(crate) fn new(client: &Client, machine: &str, id: &str) -> Self {
+        Wait {
+            draft: Draft::new(client, machine),
+            id: id.to_owned(),
+            states: Vec::new(),
+            max_wait: Duration::MAX,
+            from: None,
+            ignore_incidents: false,
+            types: PhantomData,
+        }
+    }
+
     /// Adds a state that ends the wait, with its descendants.
     pub fn state(mut self, state: impl Into<S>) -> Self {
         self.states.push(self.draft.encode("state", state.into()));
@@ -94,7 +100,13 @@ impl<S: Serialize, C> Wait<S, C> {
 
     /// Also counts the changes since a point in the past, such as the position of a count.
     pub fn from(self, from: impl Into<Start>) -> Self {
-        Wait { from: Some(from.into()), ..self }
+        Wait { from: Some(from.into().to_string()), ..self }
+    }
+
+    /// Also counts the change with this etag, such as that of a write, and all changes after it. It
+    /// replaces [`from`](Self::from).
+    pub fn since(self, etag: Etag) -> Self {
+        Wait { from: Some(etag.to_string()), ..self }
     }
 }
 
@@ -107,26 +119,14 @@ where
     type IntoFuture = ResponseFuture<WaitOutcome<S, Arrival<S, C>>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Wait { draft, id, states, max_wait, mut from, ignore_incidents, .. } = self;
-        let base = Operation::get(&["v1", "machines", &draft.machine, "instances", &id, "wait"])
-            .query("state", (!states.is_empty()).then(|| states.join(",")))
-            .query("ignore_incidents", ignore_incidents.then_some(true));
+        let Wait { draft, id, states, max_wait, from, ignore_incidents, .. } = self;
         Box::pin(async move {
             draft.check()?;
-            let started = Instant::now();
-            // The first request only fetches a position: until then, a retry could miss a change.
-            let mut wait = MIN_REQUEST_WAIT;
-            loop {
-                let request = base.clone().long_poll(wait).query("from", from);
-                let outcome = draft.client.call_typed::<_, WaitOutcome>(&request).await?;
-                let WaitOutcome::TimedOut { position } = outcome else { return Ok(outcome) };
-                let left = max_wait.saturating_sub(started.elapsed());
-                if left.is_zero() {
-                    return Ok(outcome);
-                }
-                from = Some(position.into());
-                wait = left.clamp(MIN_REQUEST_WAIT, MAX_REQUEST_WAIT);
-            }
+            let Draft { client, machine, .. } = draft;
+            let trace = trace::current();
+            let wait = InstanceWait { machine, id, states, from, ignore_incidents, trace };
+            let outcome = client.wait_shared(wait, max_wait).await?;
+            convert(outcome).map_err(|error| ClientError::mismatch(&error, WasApplied::No))
         })
     }
 }

@@ -8,10 +8,12 @@ use quorate_api::outcome::Outcome;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::time::Instant;
 
-use crate::client::{Attempts, Client, unlogged_rejection};
+use crate::client::{Client, unlogged_rejection};
 use crate::error::{AttemptError, AttemptErrorKind, ClientError};
 use crate::http::{Operation, RawResponse, is_transient};
 use crate::operations::draft::random_key;
+use crate::retry::attempts::Attempts;
+use crate::sharing::fitting;
 use crate::{Accepted, Write};
 
 /// The maximum number of lines that [`Client::propose_all`] sends in one request.
@@ -88,7 +90,7 @@ impl Client {
     }
 
     /// `first_sent`: the time of the first attempt, if an earlier call has sent any of the lines.
-    pub(super) async fn send_lines(
+    async fn send_lines(
         &self,
         lines: &[Mutation],
         first_sent: Option<Instant>,
@@ -98,7 +100,8 @@ impl Client {
         let mut rest = &mut lines[..];
         let mut has_response = false;
         while !rest.is_empty() {
-            let (part, later) = rest.split_at_mut(part_len(rest));
+            let len = fitting(rest.iter().map(|line| line.json.len()), MAX_BATCH_LEN);
+            let (part, later) = rest.split_at_mut(len);
             let age = first_sent.map_or(Duration::ZERO, |sent| sent.elapsed());
             let mut batch = Batch { lines: part, has_response, age };
             let mut attempts = self.begin_call();
@@ -140,6 +143,9 @@ impl Client {
         let sent = batch.pending().count();
         // Each line keeps track of its own commit status.
         attempts.unknown = false;
+        if !batch.pending().any(|line| line.unknown) {
+            attempts.unknown_since = None;
+        }
         let result = self.send_with_retry(&call, attempts).await;
         let parsed = result.and_then(|mut response| {
             let (responses, end) =
@@ -161,6 +167,9 @@ impl Client {
         let end = end.map(|kind| AttemptError { endpoint: endpoint.clone(), kind });
         let line_failure =
             batch.record(responses, end.as_ref()).map(|kind| AttemptError { endpoint, kind });
+        if batch.pending().any(|line| line.unknown) {
+            attempts.count_age_from(attempts.last_started);
+        }
         match end.or(line_failure) {
             Some(AttemptError { endpoint, kind: AttemptErrorKind::Problem(status, problem) })
                 if !is_transient(&problem) =>
@@ -174,14 +183,10 @@ impl Client {
     }
 }
 
-/// How many of `lines` fit into one request; at least one.
-fn part_len(lines: &[Line<'_>]) -> usize {
-    let mut bytes = 0;
-    let fitting = lines.iter().take(MAX_BATCH_LEN).take_while(|line| {
-        bytes += line.json.len();
-        bytes <= MAX_BATCH_BYTES
-    });
-    fitting.count().max(1)
+/// The request for a body with one JSON object per line.
+pub(crate) fn operation(body: Vec<u8>) -> Operation {
+    let operation = Operation::post(&["v1", "proposals"]).body("application/x-ndjson", body);
+    Operation { is_batch: true, ..operation }
 }
 
 /// The lines that share a request.
@@ -194,8 +199,8 @@ struct Batch<'p, 'a> {
 }
 
 struct Line<'a> {
-    /// The machine and the id.
-    instance: (&'a str, &'a str),
+    /// The machine and the id. `None` if the server generates the id, which no other line then has.
+    instance: Option<(&'a str, &'a str)>,
     json: Vec<u8>,
     has_id: bool,
     /// Whether the line is part of the next request.
@@ -216,12 +221,7 @@ impl<'a> Batch<'_, 'a> {
         let mut body = Vec::new();
         self.pending().for_each(|line| body.extend_from_slice(&line.json));
         let idempotent = self.pending().all(|line| line.has_id);
-        Operation {
-            idempotent,
-            age: Some(self.age),
-            is_batch: true,
-            ..Operation::post(&["v1", "proposals"]).body("application/x-ndjson", body)
-        }
+        Operation { idempotent, age: Some(self.age), ..operation(body) }
     }
 
     /// Records the responses to the first pending lines; the rest failed with `end`. Returns the
@@ -239,10 +239,7 @@ impl<'a> Batch<'_, 'a> {
             if first.is_none()
                 && let Some(problem) = line.transient_error()
             {
-                first = Some(AttemptErrorKind::Problem(
-                    problem.status_codes().status,
-                    Box::new(problem.clone()),
-                ));
+                first = Some(AttemptErrorKind::of_problem(problem.clone()));
             }
         }
         if first.is_some() {
@@ -254,14 +251,14 @@ impl<'a> Batch<'_, 'a> {
     /// Cancels the retries that could reorder the lines of an instance.
     fn keep_order(&mut self) {
         let mut decided_later = HashSet::new();
-        for line in self.lines.iter_mut().rev() {
+        for line in self.lines.iter_mut().rev().filter(|line| line.instance.is_some()) {
             line.pending &= !decided_later.contains(&line.instance);
             if matches!(line.response, Some(LineResult::Outcome(_))) {
                 decided_later.insert(line.instance);
             }
         }
         let mut given_up = HashSet::new();
-        for line in self.lines.iter_mut() {
+        for line in self.lines.iter_mut().filter(|line| line.instance.is_some()) {
             line.pending &= !given_up.contains(&line.instance);
             if !line.pending && line.transient_error().is_some() {
                 given_up.insert(line.instance);
@@ -280,7 +277,8 @@ impl<'a> Batch<'_, 'a> {
             | ClientError::InvalidResponse { .. }
             | ClientError::Rejected { .. }
             | ClientError::Batch { .. }
-            | ClientError::TypeMismatch { .. } => {
+            | ClientError::TypeMismatch { .. }
+            | ClientError::WaitFailed { .. } => {
                 vec![Problem::new(
                     ProblemCode::Other,
                     error.to_string(),
@@ -300,6 +298,11 @@ impl<'a> Batch<'_, 'a> {
 
 impl<'a> Line<'a> {
     fn new(line: &'a Mutation, generate_key: bool) -> Result<Line<'a>, ClientError> {
+        if line.age_ms.is_some() {
+            // It would replace the header, and so hide the time that the retries take.
+            let detail = "a line cannot have `age_ms`; pass the age to `resend_all`";
+            return Err(ClientError::InvalidArgument(detail.to_owned()));
+        }
         let has_id = line.key.is_some() || line.request.is_some();
         let keyed =
             (generate_key && !has_id).then(|| Mutation { key: Some(random_key()), ..line.clone() });
@@ -308,7 +311,7 @@ impl<'a> Line<'a> {
             ClientError::InvalidArgument(format!("a line is not valid JSON: {error}"))
         })?;
         json.push(b'\n');
-        let instance = (&*line.machine, &*line.id);
+        let instance = (!line.id.is_empty()).then_some((&*line.machine, &*line.id));
         let has_id = has_id || generate_key;
         Ok(Line { instance, json, has_id, pending: true, unknown: false, response: None })
     }
@@ -363,7 +366,7 @@ impl<'a> Line<'a> {
 /// Parses the response to `sent` lines. Returns the results of the first lines and, if some are
 /// missing, the reason. A wrong line number or end line fails the whole response, because no result
 /// can then be matched to its line.
-fn parse(
+pub(crate) fn parse(
     response: &mut RawResponse,
     sent: usize,
 ) -> Result<(Vec<LineResult>, Option<AttemptErrorKind>), String> {
@@ -396,10 +399,7 @@ fn parse(
                 Err(format!("{count} of {} responses arrived", end.responses))
             }
             _ if responses.len() == sent => Ok((responses, None)),
-            Some(problem) => Ok((
-                responses,
-                Some(AttemptErrorKind::Problem(problem.status_codes().status, Box::new(problem))),
-            )),
+            Some(problem) => Ok((responses, Some(AttemptErrorKind::of_problem(problem)))),
             None => Err(format!("{count} responses to {sent} lines")),
         };
     }

@@ -1,7 +1,8 @@
 //! Changing instances, one at a time or many together.
 
+pub(crate) mod and_wait;
 pub(crate) mod batch;
 pub(crate) mod bulk;
-pub(crate) mod pipeline;
+mod line;
 pub(crate) mod single;
 pub(crate) mod transaction;

@@ -16,6 +16,7 @@ use quorate_api::token::Etag;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::line::{self, ProposalFields};
 use crate::http::Operation;
 use crate::operations::draft::{
     Draft, EventFields, RequestId, ResponseFuture, Types, convert, random_key,
@@ -115,10 +116,14 @@ impl Client {
     /// Rejected with `machine_not_found`, `already_exists`, `payload_invalid` if the context does
     /// not match its declaration, `limit_reached` or `quota_exceeded`. See also the
     /// [common errors](Client#errors).
-    pub fn create<M: Machine>(&self, machine: M, context: impl Into<M::Input>) -> Create {
+    pub fn create<M: Machine>(&self, machine: M, context: impl Into<M::Input>) -> Create<M> {
         let mut draft = Draft::new(self, machine.name());
         let context = draft.encode("context", context.into());
-        Create { draft, body: CreateInstance { context, ..CreateInstance::default() } }
+        Create {
+            draft,
+            body: CreateInstance { context, ..CreateInstance::default() },
+            types: PhantomData,
+        }
     }
 
     /// Proposes an event to an instance.
@@ -214,12 +219,13 @@ impl Client {
 /// A creation; [`Client::create`] has its errors.
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
-pub struct Create {
+pub struct Create<M> {
     pub(super) draft: Draft,
     pub(super) body: CreateInstance,
+    types: Types<M>,
 }
 
-impl Create {
+impl<M> Create<M> {
     /// Sets the id. If it exists, the creation is rejected with `already_exists`.
     pub fn id(mut self, id: impl Into<String>) -> Self {
         self.body.id = Some(id.into());
@@ -250,26 +256,30 @@ impl Create {
     write_options!();
 }
 
-impl IntoFuture for Create {
+impl<M> IntoFuture for Create<M> {
     type Output = Result<Created, ClientError>;
     type IntoFuture = ResponseFuture<Created>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Create { draft, body } = self;
-        Box::pin(async move {
-            let operation = Operation::post(&["v1", "machines", &draft.machine, "instances"]);
-            match draft.send(operation.json(&body)?).await? {
-                Outcome::Created(created) => Ok(created),
-                Outcome::Rejected(rejection) => Err(rejection.into()),
-                other @ (Outcome::Committed(_) | Outcome::Ignored(_) | Outcome::Deferred(_)) => {
-                    Err(ClientError::InvalidResponse {
-                        endpoint: "the cluster".to_owned(),
-                        detail: format!("a creation was {}", other.label()),
-                        applied: WasApplied::Unknown,
-                    })
-                }
-            }
-        })
+        Box::pin(create(self.draft, self.body))
+    }
+}
+
+async fn create(draft: Draft, body: CreateInstance) -> Result<Created, ClientError> {
+    let operation = Operation::post(&["v1", "machines", &draft.machine, "instances"]);
+    let operation = draft.prepare(operation.json(&body)?)?;
+    // In a line, an empty id would ask for a generated one.
+    let can_share = body.id.as_deref() != Some("");
+    match line::send(&draft, operation, can_share.then_some(body)).await? {
+        Outcome::Created(created) => Ok(created),
+        Outcome::Rejected(rejection) => Err(rejection.into()),
+        other @ (Outcome::Committed(_) | Outcome::Ignored(_) | Outcome::Deferred(_)) => {
+            Err(ClientError::InvalidResponse {
+                endpoint: "the cluster".to_owned(),
+                detail: format!("a creation was {}", other.label()),
+                applied: WasApplied::Unknown,
+            })
+        }
     }
 }
 
@@ -405,16 +415,21 @@ impl<M: Machine> IntoFuture for Propose<M> {
 
     fn into_future(mut self) -> Self::IntoFuture {
         let operation = self.operation();
-        Box::pin(propose(self.draft.client, operation))
+        let Propose { draft, id, body, explain, signer, .. } = self;
+        // A line without an event or a target would be a creation.
+        let is_complete = !id.is_empty() && (body.event.is_some() || body.to.is_some());
+        let can_share = is_complete && !explain && signer.is_none() && body.force.is_none();
+        Box::pin(propose(draft, operation, can_share.then_some(ProposalFields { id, body })))
     }
 }
 
 /// Not a method, so that the future does not depend on `M`, which may borrow a name.
 async fn propose<S: DeserializeOwned>(
-    client: Client,
+    draft: Draft,
     operation: Result<Operation, ClientError>,
+    fields: Option<ProposalFields>,
 ) -> Result<Proposed<S>, ClientError> {
-    let ProposalResponse { outcome, explain, .. } = client.call(&operation?).await?;
+    let ProposalResponse { outcome, explain, .. } = line::send(&draft, operation?, fields).await?;
     let outcome = Accepted::try_from(outcome)?;
     let state =
         convert(outcome.state()).map_err(|error| ClientError::mismatch(&error, WasApplied::Yes))?;

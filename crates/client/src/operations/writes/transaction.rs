@@ -71,23 +71,27 @@ impl From<Mutation> for Write {
     }
 }
 
-impl From<Create> for Write {
-    fn from(Create { draft, body }: Create) -> Write {
+impl<M> From<Create<M>> for Write {
+    fn from(Create { mut draft, body, .. }: Create<M>) -> Write {
         let CreateInstance { id, context, state, imported, original_time_ms } = body;
-        let id = id.or_else(|| draft.request_id.as_ref().map(|it| derive_id(it, "")));
-        let has_random_id = id.is_none();
-        let id = id.unwrap_or_else(random_key);
+        if id.as_deref() == Some("") {
+            draft.fail("the id of an instance cannot be empty".to_owned());
+        }
+        // From a request id, the server derives the same id as for a single creation.
+        let has_random_id = id.is_none() && draft.request_id.is_none();
+        let id = if has_random_id { random_key() } else { id.unwrap_or_default() };
         let line =
             Mutation { id, context, state, imported, original_time_ms, ..Mutation::default() };
         Write { has_random_id, ..Write::new(draft, line) }
     }
 }
 
-/// A creation that is repeated with its request id must name the same instance.
-fn derive_id(request_id: &RequestId, suffix: &str) -> String {
+/// A transaction that is repeated with its request id must name the same instances.
+fn derive_id(request_id: &RequestId, step: usize) -> String {
+    // No key contains a line break.
     let text = match request_id {
-        RequestId::Key(key) => format!("{key}{suffix}"),
-        RequestId::Session(id) => format!("{}/{}{suffix}", id.session, id.sequence),
+        RequestId::Key(key) => format!("{key}\n{step}"),
+        RequestId::Session(id) => format!("{}/{}\n{step}", id.session, id.sequence),
     };
     hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..16])
 }
@@ -176,9 +180,8 @@ impl IntoFuture for Transact {
         Box::pin(async move {
             let steps = steps.into_iter().enumerate().map(|(position, step)| {
                 step.line.map(|line| match &draft.request_id {
-                    // No key contains a line break.
                     Some(request_id) if step.has_random_id => {
-                        Mutation { id: derive_id(request_id, &format!("\n{position}")), ..line }
+                        Mutation { id: derive_id(request_id, position), ..line }
                     }
                     Some(_) | None => line,
                 })

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_api::batch::Mutation;
 use quorate_api::feed::Start;
+use quorate_client::request::{Create, Propose};
 use quorate_client::{
     Accepted, Client, ClientConfig, ClientError, ClientTls, Endpoint, Task, TaskError, TaskType,
     Token, Watch, Worker, Write,
@@ -18,6 +19,15 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::driver::Output;
+
+/// Sets the options of a wait. It is a macro because the builders share no trait.
+macro_rules! with_goal {
+    ($wait:expr, $args:expr) => {{
+        let states = strings(&$args["states"]).into_iter();
+        let wait = states.fold($wait, |wait, state| wait.state(state));
+        wait.max_wait(millis(&$args["wait_ms"]).unwrap_or(Duration::MAX))
+    }};
+}
 
 /// Starts a driver, which ends when the sender is dropped.
 pub(super) fn start(output: Arc<Output>) -> mpsc::Sender<Value> {
@@ -86,31 +96,24 @@ impl RustDriver {
             *self.watch.lock().await = None;
             return Ok(Value::Null);
         }
-        let client = self.client.lock().unwrap().clone().unwrap();
+        let mut client = self.client.lock().unwrap().clone().unwrap();
+        if let Some(timeout) = millis(&args["timeout_ms"]) {
+            client = client.with_timeout(timeout);
+        }
         let (machine, id) = (text("machine"), text("id"));
         Ok(match text("call") {
             "apply" => json!(client.apply(machine, text("definition")).await?),
-            "create" => {
-                let mut create = client.create(machine, args["context"].clone());
-                if let Some(key) = args["key"].as_str() {
-                    create = create.key(key);
-                }
-                if !id.is_empty() {
-                    create = create.id(id);
-                }
-                json!(Accepted::Created(create.await?))
+            "create" => json!(Accepted::Created(create(&client, args).await?)),
+            "propose" => json!(propose(&client, args).await?.outcome),
+            "create_and_wait" => {
+                let waited = with_goal!(create(&client, args).and_wait(), args).await?;
+                with_write(json!(waited.outcome), &Accepted::Created(waited.write))
             }
-            "propose" => {
-                let event = (text("event"), args["data"].clone());
-                let mut propose = client.propose(machine, id, event);
-                if let Some(key) = args["key"].as_str() {
-                    propose = propose.key(key);
-                }
-                if let Some(revision) = args["revision"].as_u64() {
-                    propose = propose.revision(revision);
-                }
-                json!(propose.await?.outcome)
+            "propose_and_wait" => {
+                let waited = with_goal!(propose(&client, args).and_wait(), args).await?;
+                with_write(json!(waited.outcome), &waited.write.outcome)
             }
+            "wait" => json!(with_goal!(client.wait(machine, id), args).await?),
             "propose_all" => {
                 let lines: Vec<Mutation> = serde_json::from_value(args["lines"].clone()).unwrap();
                 match client.propose_all(lines).await {
@@ -119,6 +122,7 @@ impl RustDriver {
                 }
             }
             "get" => json!(client.get(machine, id).await?),
+            "get_many" => json!(client.get_many(machine, strings(&args["ids"])).await?),
             "list" => {
                 let mut list = client.list(machine);
                 if let Some(state) = args["state"].as_str() {
@@ -133,7 +137,7 @@ impl RustDriver {
                 histories.into_iter().map(|history| (history.id, json!(history.records))).collect()
             }
             "poll" => {
-                let mut poll = client.poll_tasks(machine, text("worker"), task_names(args));
+                let mut poll = client.poll_tasks(machine, text("worker"), strings(&args["tasks"]));
                 if let Some(max) = args["max"].as_u64() {
                     poll = poll.max(max.try_into().unwrap());
                 }
@@ -211,7 +215,7 @@ impl RustDriver {
         let name = text("name").to_owned();
         let handler = move |task| Arc::clone(&driver).handle(client.clone(), task, name.clone());
         for machine in &machines {
-            for task_name in task_names(args) {
+            for task_name in strings(&args["tasks"]) {
                 worker = worker.machine(machine).task(Scripted(&task_name), handler.clone());
             }
         }
@@ -274,8 +278,44 @@ impl RustDriver {
     }
 }
 
-fn task_names(args: &Value) -> Vec<String> {
-    serde_json::from_value(args["tasks"].clone()).unwrap()
+fn create<'a>(client: &Client, args: &'a Value) -> Create<&'a str> {
+    let mut create = client.create(args["machine"].as_str().unwrap(), args["context"].clone());
+    if let Some(id) = args["id"].as_str() {
+        create = create.id(id);
+    }
+    if let Some(key) = args["key"].as_str() {
+        create = create.key(key);
+    }
+    if let Some(actor) = args["actor"].as_str() {
+        create = create.actor(actor);
+    }
+    create
+}
+
+fn propose<'a>(client: &Client, args: &'a Value) -> Propose<&'a str> {
+    let text = |name: &str| args[name].as_str().unwrap();
+    let event = (text("event"), args["data"].clone());
+    let mut propose = client.propose(text("machine"), text("id"), event);
+    if let Some(key) = args["key"].as_str() {
+        propose = propose.key(key);
+    }
+    if let Some(actor) = args["actor"].as_str() {
+        propose = propose.actor(actor);
+    }
+    if let Some(revision) = args["revision"].as_u64() {
+        propose = propose.revision(revision);
+    }
+    propose
+}
+
+fn with_write(mut value: Value, write: &Accepted) -> Value {
+    value["write"] = json!(write);
+    value
+}
+
+/// An absent list is empty.
+fn strings(list: &Value) -> Vec<String> {
+    serde_json::from_value::<Option<_>>(list.clone()).unwrap().unwrap_or_default()
 }
 
 fn connect(args: &Value) -> Client {
@@ -283,6 +323,9 @@ fn connect(args: &Value) -> Client {
     let mut config = ClientConfig::new(endpoints);
     if let Some(timeout) = millis(&args["timeout_ms"]) {
         config = config.with_retry_timeout(timeout);
+    }
+    if let Some(max) = args["max_queued_calls"].as_u64() {
+        config.max_queued_calls = max.try_into().unwrap();
     }
     config.tls = args["certs"].as_str().map(|dir| ClientTls::open(Path::new(dir)).unwrap());
     config.token = args["token"].as_str().map(|token| Token::parse(token).unwrap());

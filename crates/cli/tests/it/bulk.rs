@@ -1,4 +1,4 @@
-//! `quorate bulk`, `quorate wait` and `quorate propose --create`.
+//! `quorate bulk`, `quorate wait`, `--wait` and `quorate propose --create`.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -77,6 +77,28 @@ fn each_outcome_has_its_exit_code() {
     run("bulk delete job --state Open --force --reason test").check(0, &[]);
     let from = position.as_str().expect("a position");
     run(&format!("wait job/2 --from {from}")).check(5, &["err:was deleted in state Open"]);
+}
+
+#[test]
+fn a_write_that_waits_exits_like_a_wait_and_attaches_to_its_key() {
+    let (_dir, dev) = start();
+    let run = |line: &str| run(&dev, line);
+    run("create job --state Open").check(2, &["err:--wait"]);
+    let timed_out = run("create job --key k --wait --max-wait 10ms -o json");
+    let write =
+        timed_out.check(10, &["err:quorate wait job/", "err:--from"]).json()["write"].take();
+    let id = write["id"].as_str().expect("a generated id");
+    let propose = |rest: &str| run(&format!("propose job/{id} {rest}"));
+
+    assert_eq!(propose("close --wait -o json").check(3, &[]).json()["outcome"], "rejected");
+    propose("touch --wait --state Open").check(0, &["out:committed", r#"out:{"n":1}"#]);
+    let failed = propose("touch --wait --state Typo -o json");
+    assert_eq!(failed.check(8, &["err:was applied", "err:Typo"]).json()["write"]["revision"], 3);
+    propose("close --wait --state Open").check(4, &["out:Closed", "err:has ended"]);
+
+    // The instance has left this state since.
+    let again = run("create job --key k --wait --state Open -o json").check(0, &[]).json();
+    assert_eq!((&again["write"], &again["revision"]), (&write, &json!(1)));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use quorate_api::outcome::{Outcome, RejectionCode};
 use quorate_api::status_codes::Exit;
 
+use crate::commands::instance::wait::{self, AndWaitArgs};
 use crate::commands::instance::write::{
     NEW_KEY_HINT, WriteArgs, decision, print_rejection, report_rejection, with_args,
 };
@@ -11,7 +12,7 @@ use crate::error::CliError;
 use crate::hints::LIST_MACHINES;
 use crate::options::json_object;
 use crate::output::entry;
-use crate::target;
+use crate::target::{self, Target};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct CreateArgs {
@@ -23,10 +24,12 @@ pub(crate) struct CreateArgs {
     initial: Option<String>,
     #[command(flatten)]
     write: WriteArgs,
+    #[command(flatten)]
+    and_wait: AndWaitArgs,
 }
 
 pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit, CliError> {
-    let CreateArgs { target, initial, write } = args;
+    let CreateArgs { target, initial, write, and_wait } = args;
     let (machine, id) = target::split(&target)?;
     let key = write.choose_key();
     let initial = initial.map(|text| json_object("--context", &text)).transpose()?;
@@ -45,7 +48,8 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
             return Err(failure.hint(hint));
         }
     };
-    if !context.output.is_table() {
+    let will_wait = and_wait.wait && matches!(creation, Outcome::Created(_));
+    if !context.output.is_table() && !will_wait {
         context.output.value(&creation).map_err(CliError::after_applied)?;
     }
     match &creation {
@@ -86,6 +90,10 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
             };
             report_rejection(rejection, hint);
         }
+    }
+    if will_wait && let Outcome::Created(created) = &creation {
+        let target = Target { machine, id: created.id.clone() };
+        return wait::after_write(context, &and_wait, &target, &creation, created.etag).await;
     }
     Ok(creation.status_codes().exit)
 }

@@ -13,6 +13,7 @@ use quorate_client::request::Propose;
 use quorate_client::{Client, ClientError, random_id};
 
 use crate::commands::auth::key;
+use crate::commands::instance::wait::{self, AndWaitArgs};
 use crate::commands::instance::write::{
     NEW_KEY_HINT, WriteArgs, outcome_name, print_rejection, report_rejection, with_args,
 };
@@ -77,6 +78,8 @@ pub(crate) struct ProposeArgs {
     /// Trace the proposal with OpenTelemetry, optionally continuing a W3C traceparent
     #[arg(long, value_name = "TRACEPARENT", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     trace: Option<String>,
+    #[command(flatten)]
+    and_wait: AndWaitArgs,
 }
 
 pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit, CliError> {
@@ -92,7 +95,9 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
         // A retry must sign the same expiry, so the hint includes `--until`.
         key = format!("{key} --until {until_ms}");
     }
-    let response = match request.await {
+    let result = request.await;
+    let wait_since = result.as_ref().ok().filter(|_| args.and_wait.wait).map(|it| it.etag);
+    let response = match result {
         Ok(proposed) => {
             ProposalResponse { outcome: proposed.outcome.into(), explain: proposed.explain }
         }
@@ -108,12 +113,11 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
             });
         }
     };
-    let shown = if context.output.is_table() {
-        print_outcome(context, &response)
-    } else {
-        context.output.value(&response)
-    };
-    shown.map_err(CliError::after_applied)?;
+    if context.output.is_table() {
+        print_outcome(context, &response).map_err(CliError::after_applied)?;
+    } else if wait_since.is_none() {
+        context.output.value(&response).map_err(CliError::after_applied)?;
+    }
     if let Outcome::Committed(committed) = &response.outcome {
         for task in &committed.started_tasks {
             note(&format!("started the task {task}"));
@@ -129,6 +133,9 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
             rejection_hint(context, &target, &args, rejection).await
         };
         report_rejection(rejection, hint);
+    }
+    if let Some(etag) = wait_since {
+        return wait::after_write(context, &args.and_wait, &target, &response, etag).await;
     }
     Ok(response.outcome.status_codes().exit)
 }

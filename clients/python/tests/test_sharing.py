@@ -1,6 +1,7 @@
 """Shared requests and waits, as far as the conformance tests cannot see them."""
 
 import asyncio
+import contextlib
 import json
 import socket
 from collections.abc import Awaitable, Callable
@@ -14,6 +15,7 @@ from support import TIMEOUT, output, wait_until
 import quorate
 from quorate import AsyncClient, Client
 from quorate._transport.http import encode_request
+from quorate._transport.waits import Lanes, Wait, WaitRequest
 from quorate.testing import Server
 
 
@@ -86,6 +88,31 @@ def test_an_invalid_call_fails_by_itself(server: Server, client: Client, queue: 
     assert client.count(queue)["total"] == 3
 
 
+def test_a_read_never_joins_the_writes(server: Server, client: Client, queue: str) -> None:
+    invalid: Any = "writes"
+    *_, error = gather(
+        server,
+        lambda it: [
+            it.create(queue, "a"),
+            it.create(queue, "b"),
+            it.with_options(consistency=invalid).get(queue, "c"),
+        ],
+    )
+    assert client.count(queue)["total"] == 2
+    assert error.code == "invalid_argument"
+
+
+def test_a_write_goes_alone_if_only_its_line_is_too_large(
+    server: Server, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    padding = b" " * (2 << 20)
+    monkeypatch.setattr(
+        "quorate._transport.sharing.with_age", lambda line, _: b"%b%b}\n" % (line[:-1], padding)
+    )
+    results = gather(server, lambda it: [it.create(queue, id) for id in "abc"])
+    assert [result["id"] for result in results] == ["a", "b", "c"]
+
+
 def test_the_bytes_in_the_queue_are_bounded(
     server: Server, queue: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -127,6 +154,47 @@ def test_the_error_of_a_wait_has_the_outcome_of_its_write(client: Client, queue:
         client.create_and_wait(queue, states=["Missing"], key="of-the-failed-wait")
     assert raised.value.applied == "yes"
     assert raised.value.write == client.create(queue, key="of-the-failed-wait")
+
+
+def test_an_invalid_limit_prevents_the_write(client: Client, queue: str) -> None:
+    invalid: Any = "5s"
+    with pytest.raises(TypeError):
+        client.create_and_wait(queue, wait=invalid)
+    with pytest.raises(TypeError):
+        client.propose_and_wait(queue, "a", "start", create=True, wait=invalid)
+    assert client.count(queue)["total"] == 0
+
+
+def open_wait(lanes: Lanes) -> tuple[Wait, WaitRequest]:
+    wait = Wait("m", "a", b"{}", position=None, limit=None, timeout=2)
+    wait.wake = lambda: None
+    lanes.add(wait)
+    (request,) = lanes.open_requests()
+    request.begin(lambda: None)
+    return wait, request
+
+
+def test_a_wait_enters_a_second_lane_only_with_a_position() -> None:
+    lanes = Lanes(2, contextlib.nullcontext())
+    first, long = open_wait(lanes)
+    _, short = open_wait(lanes)
+    lanes.remove(first)
+    lanes.end(long)
+    assert lanes.open_requests() == []
+    lanes.on_data(short, b'{"position":"p"}\n')
+    (long,) = lanes.open_requests()
+    assert b'"from":"p"' in long.request.body
+
+
+def test_a_wait_has_its_whole_timeout_after_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 0
+    monkeypatch.setattr("quorate._transport.waits.monotonic", lambda: now)
+    lanes = Lanes(1, contextlib.nullcontext())
+    wait, request = open_wait(lanes)
+    lanes.on_data(request, b'{"position":"p"}\n')
+    now = 4
+    lanes.on_data(request, b'{"index":0,"error":{"code":"not_ready","applied":"no"}}\n')
+    assert lanes.next_deadline(wait) == 6
 
 
 FORK = """

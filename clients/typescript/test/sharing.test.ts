@@ -168,6 +168,17 @@ test("each line has its own age and commit status", async () => {
   assert.deepEqual(refused, parseLines(requests[0]?.body)[1]);
 });
 
+test("a call that runs out of time has the last error of its own line", async () => {
+  const codes = ["timed_out", "overloaded"];
+  const { client } = spy(async (_forward, number, { signal }) => {
+    if (number > 1) return once(signal, "abort").then(() => Response.error());
+    const lines = codes.map((code, index) => ({ line: index + 1, ...problem(code) }));
+    return respondWith(...lines, { complete: true, responses: 2 });
+  });
+  const create = () => client.create(machine, { timeoutMs: 2000 }).catch((error) => error.code);
+  assert.deepEqual(await Promise.all(times(2, create)), codes);
+});
+
 test("calls get through a proxy that has a lower limit on the size", async () => {
   const { client } = spy(async (forward, _, { body }) =>
     body.length > 150 ? new Response("<html>", { status: 413 }) : forward(),

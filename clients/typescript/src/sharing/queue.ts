@@ -95,6 +95,8 @@ class Flight {
   readonly single: Request<never> | undefined;
   /** The number of calls that have not left. */
   size: number;
+  /** What `call.failure` is after a response in which each call had an error of its own. */
+  lineFailure: QuorateError | undefined;
   readonly #calls: readonly QueuedCall[];
 
   constructor(calls: readonly QueuedCall[]) {
@@ -236,8 +238,8 @@ export class CallQueue {
       for (const call of flight.remaining()) {
         if (!(error instanceof QuorateError)) this.#reject(call, error);
         else if (isTooLarge) this.#retryAlone(call);
-        // At the deadline, an error from an earlier round says more than that the time is up.
-        else if (!flight.call.lastAttempt) this.#expire(call);
+        // At the deadline, each call has its own last error, which may be from an earlier round.
+        else if (flight.call.hasGivenUp) this.#expire(call);
         else this.#fail(call, toError(error));
       }
     }
@@ -273,7 +275,9 @@ export class CallQueue {
         if (error.applied === "unknown") {
           call.unknownSince = Math.min(call.unknownSince, attempt.startedAt);
         }
-        failure ??= error;
+        call.failure = error;
+        // An overload decides, because it makes the flight back off.
+        if (!failure || error.code === "overloaded") failure = error;
       } else if (error.code === "too_large" && error.applied === "no") {
         // A line is longer than the body of the same call, which may still be within the limit.
         this.#retryAlone(call);
@@ -283,8 +287,8 @@ export class CallQueue {
     });
     if (failure) {
       // Only the calls know whether they may have been applied.
-      const common = toError({ ...failure, applied: "no" });
-      this.#transport.onFailure(flight.call, attempt.endpoint, common);
+      flight.lineFailure = toError({ ...failure, applied: "no" });
+      this.#transport.onFailure(flight.call, attempt.endpoint, flight.lineFailure);
     }
   }
 
@@ -314,7 +318,7 @@ export class CallQueue {
     const { flight } = call;
     if (!flight) return;
     call.unknownSince = Math.min(call.unknownSince, flight.call.unknownSince);
-    call.failure = flight.call.failure ?? call.failure;
+    if (flight.call.failure !== flight.lineFailure) call.failure = flight.call.failure;
     call.flight = undefined;
     this.#count(call, 1);
     if (--flight.size === 0) flight.call.abandon();

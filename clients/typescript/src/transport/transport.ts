@@ -61,6 +61,8 @@ export class Call {
   /** The end of a backoff, or of a pause that an overloaded node has asked for. */
   notBefore = 0;
   isAbandoned = false;
+  /** Whether the attempts have ended without a final response. */
+  hasGivenUp = false;
   #unknownSince = NEVER;
 
   /** A request that several callers share has none of their headers, and no deadline. */
@@ -253,6 +255,7 @@ export class Transport {
       }
       call.signal?.throwIfAborted();
       this.avoidSilent(call);
+      call.hasGivenUp = true;
       throw call.error(request, call.failure ?? noResponseWithin(call.timeoutMs));
     } finally {
       call.cancelAttempts();

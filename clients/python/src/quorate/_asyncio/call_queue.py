@@ -252,6 +252,10 @@ class CallQueue:
                 self._enqueue(call)
             elif "code" not in answer:
                 call.result.set_result(answer)
+            elif answer["code"] == "too_large" and answer.get("applied") == "no":
+                # A line is longer than the body of the same call, which may be within the limit.
+                call.must_go_alone = True
+                self._enqueue(call)
             elif is_temporary(answer) and not attempt.failure()[0]:
                 call.failure = error_of(answer)
                 if call.failure.applied == "unknown":

@@ -187,6 +187,7 @@ class AsyncOperations(AsyncGenerated):
                 is the outcome of the write.
         """
         goal = _goal(states, ignore_incidents)
+        _check_limit(wait)
         write = await self.create(
             machine,
             id,
@@ -234,6 +235,7 @@ class AsyncOperations(AsyncGenerated):
                 is the outcome of the write.
         """
         goal = _goal(states, ignore_incidents)
+        _check_limit(wait)
         write = await self.propose(
             machine,
             id,
@@ -990,6 +992,12 @@ def _goal(states: Any, ignore_incidents: bool) -> bytes:
     """Encodes what a wait is for."""
     names = [states] if isinstance(states, str) else list(states)
     return encode(present(states=names or None, ignore_incidents=ignore_incidents or None))
+
+
+def _check_limit(wait: object) -> None:
+    """After the write, this error would hide that it was applied."""
+    if not isinstance(wait, int | float | None):
+        raise TypeError(f"`wait` must be a number of seconds, not {wait!r}")
 
 
 def _named(line: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -28,7 +28,7 @@ class Sharing:
         """Forgets the calls of another event loop."""
         if (loop := self._transport.pool.bind()) is not self._loop:
             self._loop = loop
-            self._queues: dict[str | None, CallQueue] = {}
+            self._queues: dict[str, CallQueue] = {}
             self._waits = _Waits(self._transport, self._max_queued_calls)
 
     def send(self, operation: Shareable, timeout: float) -> Awaitable[Any]:

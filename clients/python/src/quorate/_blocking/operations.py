@@ -188,6 +188,7 @@ class Operations(Generated):
                 is the outcome of the write.
         """
         goal = _goal(states, ignore_incidents)
+        _check_limit(wait)
         write = self.create(
             machine,
             id,
@@ -235,6 +236,7 @@ class Operations(Generated):
                 is the outcome of the write.
         """
         goal = _goal(states, ignore_incidents)
+        _check_limit(wait)
         write = self.propose(
             machine,
             id,
@@ -987,6 +989,12 @@ def _goal(states: Any, ignore_incidents: bool) -> bytes:
     """Encodes what a wait is for."""
     names = [states] if isinstance(states, str) else list(states)
     return encode(present(states=names or None, ignore_incidents=ignore_incidents or None))
+
+
+def _check_limit(wait: object) -> None:
+    """After the write, this error would hide that it was applied."""
+    if not isinstance(wait, int | float | None):
+        raise TypeError(f"`wait` must be a number of seconds, not {wait!r}")
 
 
 def _named(line: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -17,7 +17,7 @@ class Shareable(ABC):
     """A call, with all that it needs from its caller."""
 
     #: Calls share requests if they have the same value here.
-    queue: str | None
+    queue: str
 
     @abstractmethod
     def alone(self) -> Request:
@@ -83,20 +83,21 @@ class Read(Shareable):
     """A read of one instance."""
 
     def __init__(self, machine: str, id: str, consistency: str | None) -> None:
-        self.queue = consistency
+        self.queue = f"{consistency} reads"
+        self._consistency = consistency
         self._machine = machine
         self._id = str(id)
         self._trace = trace_context()
 
     def alone(self) -> Request:
         route = path("machines", self._machine, "instances", self._id)
-        return Request("GET", route, {"consistency": self.queue}, trace=self._trace)
+        return Request("GET", route, {"consistency": self._consistency}, trace=self._trace)
 
     def item(self) -> bytes:
         return read_item(self._machine, self._id, self._trace)
 
     def together(self, items: Sequence[tuple[bytes, float]]) -> Request:
-        request = reads_request([item for item, _ in items], self.queue)
+        request = reads_request([item for item, _ in items], self._consistency)
         request.trace = {}
         return request
 

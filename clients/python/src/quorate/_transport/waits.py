@@ -74,6 +74,13 @@ class Wait:
         if now >= self.until:
             self.expire(now)
 
+    def is_candidate(self, lane: int) -> bool:
+        """Whether this lane takes the wait when it is free."""
+        # Without `from`, a second request would start later than the first, and could leave a gap.
+        if self.requests and self._position is None:
+            return False
+        return self.result is None and self.requests.keys().isdisjoint(range(lane))
+
     def deadline(self) -> float:
         """When the wait ends, unless there is news."""
         quiet_until = [request.quiet_until for request in self.requests.values()]
@@ -219,11 +226,7 @@ class Lanes:
         return opened
 
     def _open_lane(self, lane: int) -> None:
-        waits = [
-            wait
-            for wait in self._uncovered
-            if wait.result is None and wait.requests.keys().isdisjoint(range(lane))
-        ]
+        waits = [wait for wait in self._uncovered if wait.is_candidate(lane)]
         while waits:
             count = batch_size((wait.item for wait in waits), self._max_request_bytes)
             request = WaitRequest(lane, waits[:count])
@@ -232,7 +235,7 @@ class Lanes:
                 wait.requests[lane] = request
             del waits[:count]
         if lane == 0:
-            self._uncovered.clear()
+            self._uncovered = {wait: None for wait in self._uncovered if 0 not in wait.requests}
 
     def on_data(self, request: WaitRequest, chunk: bytes) -> None:
         """Takes a part of a response. Raises the `QuorateError` that ends it early."""
@@ -248,6 +251,8 @@ class Lanes:
                     request.quiet_until = request.ends_at + FAILOVER_AFTER
                     for wait in request.waits.values():
                         wait.advance(update["position"], now)
+                    # With a position, the waits may enter a longer lane.
+                    self._has_changed |= request.lane > 0
                 request.is_complete |= bool(update.get("complete"))
             request.is_aborted |= not request.is_complete and request.is_worth_aborting()
 
@@ -262,6 +267,7 @@ class Lanes:
             wait.advance(result["position"], now)
         elif is_temporary(error):
             wait.failure = request.failure = error_of(error)
+            wait.last_progress = max(wait.last_progress, min(request.quiet_until, now))
         else:
             wait.is_answered = True
             wait.finish(result or error_of(error))

@@ -5,6 +5,7 @@ Usage: driver.py [sync|asyncio]
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import json
 import os
@@ -239,9 +240,9 @@ class AsyncDriver(Driver):
         tasks: dict[int, asyncio.Task[None]] = {}
         while line := await asyncio.to_thread(sys.stdin.readline):
             a = json.loads(line)
-            tasks = {ref: task for ref, task in tasks.items() if not task.done()}
             if a["call"] != "cancel":
-                tasks[a.get("ref")] = asyncio.create_task(self.respond(a))
+                tasks[a.get("ref")] = task = asyncio.create_task(self.respond(a))
+                task.add_done_callback(functools.partial(tasks.pop, a.get("ref")))
                 continue
             if a["target"] in tasks:
                 tasks[a["target"]].cancel()

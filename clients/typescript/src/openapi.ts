@@ -1181,6 +1181,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/reads": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Get many instances
+         * @description All are read at the same moment, with one confirmation of the leader. Each read has its own result.
+         */
+        post: operations["get_instances"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/sessions": {
         parameters: {
             query?: never;
@@ -1351,6 +1371,27 @@ export interface paths {
         put?: never;
         /** Apply several creations and proposals atomically */
         post: operations["transact"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/waits": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Wait until many instances reach a state
+         * @description The response has one JSON object per line, and reports each wait as soon as it ends. Whenever the
+         *     response ends, send the other waits again, with its last `position` as their `from`.
+         */
+        post: operations["wait_for_instances"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1539,7 +1580,10 @@ export interface components {
             id: string;
             /** @description The machine of the child. */
             machine: string;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "abandoned";
         };
         Abandonment_rejected: {
@@ -1554,7 +1598,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -2074,7 +2121,10 @@ export interface components {
              * @description Those that matched the filter: the sum of the following four.
              */
             matched: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "processed";
             /**
              * Format: int64
@@ -2119,7 +2169,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -2594,7 +2647,10 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "deleted";
             /**
              * Format: int64
@@ -2614,7 +2670,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -2644,7 +2703,10 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "deleted";
             /**
              * Format: int64
@@ -2671,7 +2733,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -2917,7 +2982,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "committed";
             /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
             position: components["schemas"]["Position"];
@@ -2983,7 +3051,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "created";
             /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
             position: components["schemas"]["Position"];
@@ -3049,7 +3120,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "defined";
             /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
             position: components["schemas"]["Position"];
@@ -3115,7 +3189,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "deleted";
             /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
             position: components["schemas"]["Position"];
@@ -3186,7 +3263,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "forced";
             /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
             position: components["schemas"]["Position"];
@@ -3263,7 +3343,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "incident";
             /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
             position: components["schemas"]["Position"];
@@ -3329,7 +3412,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "migrated";
             /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
             position: components["schemas"]["Position"];
@@ -3399,7 +3485,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
             position: components["schemas"]["Position"];
@@ -3469,7 +3558,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "timed_out";
             /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
             position: components["schemas"]["Position"];
@@ -3528,7 +3620,10 @@ export interface components {
              * @description The node that performed this step in the handling of the proposal.
              */
             node: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "accepted";
         };
         ExplainStep_acknowledged: {
@@ -3548,7 +3643,10 @@ export interface components {
              * @description The node that performed this step in the handling of the proposal.
              */
             node: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "acknowledged";
         };
         ExplainStep_appended: {
@@ -3568,7 +3666,10 @@ export interface components {
              * @description The node that performed this step in the handling of the proposal.
              */
             node: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "appended";
             /**
              * Format: int64
@@ -3588,7 +3689,10 @@ export interface components {
              * @description The node that performed this step in the handling of the proposal.
              */
             node: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "applied";
         };
         ExplainStep_committed: {
@@ -3603,7 +3707,10 @@ export interface components {
              * @description The node that performed this step in the handling of the proposal.
              */
             node: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "committed";
         };
         ExplainStep_forwarded: {
@@ -3623,7 +3730,10 @@ export interface components {
              * @description The node that performed this step in the handling of the proposal.
              */
             node: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "forwarded";
         };
         /** @description An incident that could not be repaired. */
@@ -3696,21 +3806,30 @@ export interface components {
             event: string;
             /** @description The state before the transition. */
             from: string;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "committed";
             /** @description The state after the transition. */
             to: string;
         };
         /** @description The instance was created. */
         HistoryKind_created: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "created";
             /** @description The initial state of the instance. */
             to: string;
         };
         /** @description A new version of the machine was defined. Occurs only in the feed, not in histories. */
         HistoryKind_defined: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "defined";
         };
         /**
@@ -3720,7 +3839,10 @@ export interface components {
         HistoryKind_deleted: {
             /** @description The instance's state before the deletion. */
             from?: string;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "deleted";
             /**
              * @description Whether the instance was purged. Its earlier events have then left the feed, and a
@@ -3732,7 +3854,10 @@ export interface components {
         HistoryKind_forced: {
             /** @description The state before the transition. */
             from: string;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "forced";
             /** @description The state after the transition. */
             to: string;
@@ -3753,14 +3878,20 @@ export interface components {
             incident: number;
             /** @description The name of the invocation, the timer or the event. */
             name: string;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "incident";
             /** @description The kind of the work. */
             work: components["schemas"]["WorkKind"];
         };
         /** @description A migration from an older version of the machine. */
         HistoryKind_migrated: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "migrated";
             /** @description The instance's state in the new version. */
             to: string;
@@ -3774,7 +3905,10 @@ export interface components {
             code: components["schemas"]["RejectionCode"];
             /** @description The proposed event. For a timer, `(timeout)` or `(after NAME)`. */
             event?: string | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /** @description The instance's state when the proposal was rejected. */
             state: string;
@@ -3785,7 +3919,10 @@ export interface components {
         HistoryKind_timed_out: {
             /** @description The state before the transition. */
             from: string;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "timed_out";
             /** @description The key of the timer under `after`, or `timeout`. */
             timer: string;
@@ -3871,7 +4008,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "committed";
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -3931,7 +4071,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "created";
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -3991,7 +4134,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "defined";
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -4051,7 +4197,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "deleted";
             /**
              * @description Whether the instance was purged. Its earlier events have then left the feed, and a
@@ -4116,7 +4265,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "forced";
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -4187,7 +4339,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "incident";
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -4247,7 +4402,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "migrated";
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -4311,7 +4469,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -4375,7 +4536,10 @@ export interface components {
              * @description If the record was imported, when it happened in the system that it came from.
              */
             original_time_ms?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "timed_out";
             /** @description The request id, if the request had one. */
             request_id?: string | null;
@@ -4650,6 +4814,14 @@ export interface components {
             /** @description The oldest 20 pieces of its work that are waiting; absent if there are none. */
             waiting?: components["schemas"]["WaitingWork"][];
         };
+        /** @description An instance to read. */
+        InstanceRead: {
+            /** @description The instance id. */
+            id: string;
+            /** @description The machine name. */
+            machine: string;
+            trace?: components["schemas"]["TraceContext"] | null;
+        };
         /** @description One instance in a list. */
         InstanceSummary: {
             /**
@@ -4688,6 +4860,23 @@ export interface components {
              * @description The definition version that the instance uses.
              */
             version: number;
+        };
+        /** @description What one caller waits for. */
+        InstanceWait: {
+            /**
+             * @description Makes earlier changes count too: those after a position in the feed, those since a UTC time,
+             *     or the change with this etag and those after it.
+             */
+            from?: string | null;
+            /** @description The instance id. */
+            id: string;
+            /** @description Whether to keep waiting although the instance or a descendant has an incident. */
+            ignore_incidents?: boolean;
+            /** @description The machine name. */
+            machine: string;
+            /** @description At most 64 states. By default, any final state. */
+            states?: string[];
+            trace?: components["schemas"]["TraceContext"] | null;
         };
         /** @description One run of an `invoke`. */
         Invocation: {
@@ -5737,6 +5926,14 @@ export interface components {
          *     `complete` it completes a task; otherwise it creates an instance.
          */
         Mutation: {
+            /** @description Batches only: the user behind this line. It replaces the `Quorate-Actor` header. */
+            actor?: string | null;
+            /**
+             * Format: int64
+             * @description Batches only: on a retry, the milliseconds since the first attempt of this line. It replaces
+             *     the `Quorate-Age-Ms` header.
+             */
+            age_ms?: number | null;
             complete?: components["schemas"]["CompleteTask"] | null;
             /**
              * @description Only for creating an instance: initial values for the fields of the instance (its context).
@@ -5754,7 +5951,10 @@ export interface components {
             /** @description The name of the proposed event. */
             event?: string | null;
             expect?: components["schemas"]["Expect"] | null;
-            /** @description The instance id. Required, except with `complete`. */
+            /**
+             * @description The instance id. Required, except with `complete`, and for a creation in a batch that has a
+             *     `key` or a `request`: the server then derives the id from that.
+             */
             id?: string;
             /**
              * @description Operators only: this repeats what has happened in another system, so it sends no messages.
@@ -5777,6 +5977,7 @@ export interface components {
             state?: string | null;
             /** @description The requested target state. */
             to?: string | null;
+            trace?: components["schemas"]["TraceContext"] | null;
         };
         /** @description The response to `GET /v1/config`. */
         NodeConfig: {
@@ -5901,7 +6102,10 @@ export interface components {
              * @description The log index of the proposal.
              */
             index: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "committed";
             /**
              * Format: int64
@@ -5935,7 +6139,10 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "created";
             /**
              * Format: int64
@@ -5967,7 +6174,10 @@ export interface components {
              * @description The log index of the proposal.
              */
             index: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "deferred";
             /**
              * Format: int64
@@ -5999,7 +6209,10 @@ export interface components {
              * @description The log index of the proposal.
              */
             index: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "ignored";
             /**
              * Format: int64
@@ -6031,7 +6244,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -6250,7 +6466,10 @@ export interface components {
              * @description The log index of the proposal.
              */
             index: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "committed";
             /**
              * Format: int64
@@ -6289,7 +6508,10 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "created";
             /**
              * Format: int64
@@ -6326,7 +6548,10 @@ export interface components {
              * @description The log index of the proposal.
              */
             index: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "deferred";
             /**
              * Format: int64
@@ -6363,7 +6588,10 @@ export interface components {
              * @description The log index of the proposal.
              */
             index: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "ignored";
             /**
              * Format: int64
@@ -6400,7 +6628,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -6477,6 +6708,26 @@ export interface components {
              * @description The length of the sliding window, in milliseconds.
              */
             per_ms: number;
+        };
+        /** @description The result of one read. Exactly one field is set. */
+        ReadResult: {
+            error?: components["schemas"]["Problem"] | null;
+            instance?: components["schemas"]["Instance"] | null;
+            /**
+             * @description The instances before this one have filled the response, so send this read again. The first read
+             *     of a request is always processed.
+             */
+            unprocessed?: boolean;
+        };
+        /** @description The response to `POST /v1/reads`. */
+        ReadResults: {
+            /** @description One result for each read, in order. All show the cluster at the same moment. */
+            results: components["schemas"]["ReadResult"][];
+        };
+        /** @description The body of `POST /v1/reads`. */
+        Reads: {
+            /** @description At most 1,000 instances, of any machines. An invalid item fails by itself. */
+            reads: components["schemas"]["InstanceRead"][];
         };
         /** @description The response to `GET /v1/events`: the newest events that match a filter. */
         RecentEvents: {
@@ -6673,7 +6924,10 @@ export interface components {
         };
         /** @description The handler succeeded. */
         Report_complete: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             action: "complete";
             /** @description The lease of the attempt. */
             lease: components["schemas"]["Lease"];
@@ -6685,7 +6939,10 @@ export interface components {
         };
         /** @description The handler failed. */
         Report_fail: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             action: "fail";
             /**
              * Format: int64
@@ -6701,7 +6958,10 @@ export interface components {
         };
         /** @description The worker gives the task back, without using up an attempt. */
         Report_release: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             action: "release";
             /**
              * Format: int64
@@ -6946,7 +7206,10 @@ export interface components {
         StepKind: components["schemas"]["StepKind_accepted"] | components["schemas"]["StepKind_forwarded"] | components["schemas"]["StepKind_appended"] | components["schemas"]["StepKind_acknowledged"] | components["schemas"]["StepKind_committed"] | components["schemas"]["StepKind_applied"];
         /** @description A node received the proposal from a client. */
         StepKind_accepted: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "accepted";
         };
         /** @description A node has the entry on its disk. */
@@ -6956,7 +7219,10 @@ export interface components {
              * @description The id of the node that has persisted the entry.
              */
             by: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "acknowledged";
         };
         /** @description The leader appended the proposal to its log. */
@@ -6966,7 +7232,10 @@ export interface components {
              * @description The log index of the proposal.
              */
             index: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "appended";
             /**
              * Format: int64
@@ -6976,12 +7245,18 @@ export interface components {
         };
         /** @description The state machine has applied the entry. */
         StepKind_applied: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "applied";
         };
         /** @description A quorum has the entry on disk. */
         StepKind_committed: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "committed";
         };
         /** @description The node forwarded the proposal to the leader. */
@@ -6991,7 +7266,10 @@ export interface components {
              * @description The node id of the leader.
              */
             leader: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             step: "forwarded";
         };
         /** @description A step of a simulation that was rejected. */
@@ -7312,7 +7590,10 @@ export interface components {
         TaskResponse_Cancellations_ok: {
             /** @description The leases of all cancelled tasks that the worker has not reported yet. */
             leases: components["schemas"]["Lease"][];
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "ok";
         };
         TaskResponse_Cancellations_rejected: {
@@ -7327,7 +7608,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -7350,7 +7634,10 @@ export interface components {
         /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
         TaskResponse_Polled: components["schemas"]["TaskResponse_Polled_ok"] | components["schemas"]["TaskResponse_Polled_rejected"];
         TaskResponse_Polled_ok: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "ok";
             /** @description Only for a poll with a `max` of 0: whether a task could start now. It is not reserved. */
             ready?: boolean;
@@ -7376,7 +7663,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -7401,7 +7691,10 @@ export interface components {
         TaskResponse_Renewed_ok: {
             /** @description One result for each lease of the request, in the same order. */
             leases: components["schemas"]["RenewalResult"][];
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "ok";
         };
         TaskResponse_Renewed_rejected: {
@@ -7416,7 +7709,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -7451,7 +7747,10 @@ export interface components {
              *     changed its expressions. They keep their ids.
              */
             new_inputs: number;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "ok";
             /**
              * Format: int64
@@ -7471,7 +7770,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -7494,7 +7796,10 @@ export interface components {
         /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
         TaskResponse_Reported: components["schemas"]["TaskResponse_Reported_ok"] | components["schemas"]["TaskResponse_Reported_rejected"];
         TaskResponse_Reported_ok: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "ok";
             /** @description One result for each report, in the same order. */
             results: components["schemas"]["ReportResult"][];
@@ -7511,7 +7816,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -7534,7 +7842,10 @@ export interface components {
         /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
         TaskResponse_TaskQueueUpdated: components["schemas"]["TaskResponse_TaskQueueUpdated_ok"] | components["schemas"]["TaskResponse_TaskQueueUpdated_rejected"];
         TaskResponse_TaskQueueUpdated_ok: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "ok";
         };
         TaskResponse_TaskQueueUpdated_rejected: {
@@ -7549,7 +7860,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -7619,6 +7933,19 @@ export interface components {
             /** @description The state that declares it; absent for the top level of the definition. */
             state?: string | null;
         };
+        /**
+         * @description The trace of one call in a request that carries several. The fields have the values of the headers
+         *     with the same names (W3C Trace Context and W3C Baggage). As with headers, invalid values and unknown
+         *     names are ignored.
+         */
+        TraceContext: {
+            /** @description Key-value pairs that are added to the spans of a sampled call. */
+            baggage?: string | null;
+            /** @description The id of the trace, the caller's span, and whether the trace is sampled. */
+            traceparent?: string | null;
+            /** @description The data of tracing vendors. */
+            tracestate?: string | null;
+        };
         /** @description The body of `POST /v1/transactions`: steps that are applied atomically. */
         Transaction: {
             /**
@@ -7632,7 +7959,10 @@ export interface components {
         TransactionOutcome: components["schemas"]["TransactionOutcome_committed"] | components["schemas"]["TransactionOutcome_rejected"];
         /** @description All steps of the transaction were applied. */
         TransactionOutcome_committed: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "committed";
             /** @description The outcome of each step: created, committed or ignored. */
             steps: components["schemas"]["Outcome"][];
@@ -7649,7 +7979,10 @@ export interface components {
              * @description The log index of the command.
              */
             index?: number | null;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "rejected";
             /**
              * Format: int64
@@ -7734,7 +8067,10 @@ export interface components {
         WaitOutcome: components["schemas"]["WaitOutcome_reached"] | components["schemas"]["WaitOutcome_ended"] | components["schemas"]["WaitOutcome_deleted"] | components["schemas"]["WaitOutcome_incident"] | components["schemas"]["WaitOutcome_timed_out"];
         /** @description The instance was deleted first. */
         WaitOutcome_deleted: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "deleted";
             /** @description Its last state. */
             state: string;
@@ -7746,7 +8082,10 @@ export interface components {
             };
             /** @description Whether the state is final. */
             final: boolean;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "ended";
             /**
              * Format: int64
@@ -7763,7 +8102,10 @@ export interface components {
         WaitOutcome_incident: {
             /** @description The `incidents` of the instance. There is at least one. */
             incidents: components["schemas"]["Incident"][];
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "incident";
             /** @description The present state of the instance. */
             state: string;
@@ -7775,7 +8117,10 @@ export interface components {
             };
             /** @description Whether the state is final. */
             final: boolean;
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "reached";
             /**
              * Format: int64
@@ -7787,7 +8132,10 @@ export interface components {
         };
         /** @description The time was up first. */
         WaitOutcome_timed_out: {
-            /** @enum {string} */
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
             outcome: "timed_out";
             /** @description Send this as `from` to continue waiting, on any node, without missing a change. */
             position: components["schemas"]["Position"];
@@ -7797,6 +8145,22 @@ export interface components {
          * @enum {string}
          */
         WaitReason: "quota" | "limit" | "suspended" | "busy" | "invocation" | "cancel_rejected";
+        /**
+         * @description One line of the response to `POST /v1/waits`. With an `index`, it is the last line about that wait.
+         *     Without one, it is about all waits that have no such line yet.
+         */
+        WaitUpdate: {
+            /** @description Set on the last line, unless that is an error: the time is up, or all waits have ended. */
+            complete?: boolean;
+            error?: components["schemas"]["Problem"] | null;
+            /**
+             * Format: int32
+             * @description The index of a wait in the request, from 0.
+             */
+            index?: number | null;
+            position?: components["schemas"]["Position"] | null;
+            result?: components["schemas"]["WaitOutcome"] | null;
+        };
         /** @description A page of the waiting work of a machine. */
         WaitingList: {
             /** @description The value of `?cursor=` for the next page; absent on the last page. */
@@ -7837,6 +8201,11 @@ export interface components {
             state?: string | null;
             /** @description The id of the task, or `MACHINE/ID` of the child or of the receiver of the message. */
             target?: string | null;
+        };
+        /** @description The body of `POST /v1/waits`. */
+        Waits: {
+            /** @description At most 1,000 waits, which are independent. An invalid one fails by itself. */
+            waits: components["schemas"]["InstanceWait"][];
         };
         /**
          * @description Whether a failed request was applied.
@@ -10184,7 +10553,10 @@ export interface operations {
                 state?: string;
                 /** @description How long to wait, such as `5m`. Defaults to 30 seconds. */
                 wait?: string;
-                /** @description Also count the changes since this position in the feed, or since this RFC 3339 time. */
+                /**
+                 * @description Also count the changes since this position in the feed, or since this RFC 3339 time. With
+                 *     the etag of a write, the wait begins with the state in which that write has left the instance.
+                 */
                 from?: string;
                 /** @description Keep waiting although the instance or one of its descendants has an incident. */
                 ignore_incidents?: boolean;
@@ -10359,8 +10731,6 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
-                    /** @description Whether the responding node is the leader. */
-                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -10602,8 +10972,6 @@ export interface operations {
             /** @description The cancelled leases. */
             200: {
                 headers: {
-                    /** @description Whether the responding node is the leader. */
-                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -11481,6 +11849,55 @@ export interface operations {
             };
         };
     };
+    get_instances: {
+        parameters: {
+            query?: {
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Reads"];
+            };
+        };
+        responses: {
+            /** @description One result for each read. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReadResults"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     open_session: {
         parameters: {
             query?: {
@@ -11929,6 +12346,46 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    wait_for_instances: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `5s`. Defaults to 30 seconds. */
+                wait?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Waits"];
+            };
+        };
+        responses: {
+            /** @description The schema describes one line. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/x-ndjson": components["schemas"]["WaitUpdate"];
                 };
             };
             /** @description An error. */

@@ -12,6 +12,7 @@ use quorate_api::feed::EventFilter;
 use quorate_api::header::QUORATE_SIGNATURE;
 use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::Propose;
+use quorate_api::read::InstanceRead;
 use quorate_api::task::{Poll, Renew, ReportTasks, WaitForCancellations};
 use quorate_api::transaction::Transaction;
 use quorate_api::wait::InstanceWait;
@@ -206,6 +207,15 @@ impl Quorate for GrpcApi {
         let (context, message) = split(request)?;
         let context = context.with_options(message.timeout, message.consistency)?;
         read_reply(self.0.get_instance(&context, message.machine, message.id).await?)
+    }
+
+    async fn get_many(&self, request: Request<pb::GetManyRequest>) -> Reply<pb::GetManyResponse> {
+        let (context, pb::GetManyRequest { reads, consistency, timeout }) = split(request)?;
+        let context = context.with_options(timeout, consistency)?;
+        let reads = reads.into_iter().map(|pb::get_many_request::Read { machine, id }| {
+            Ok(InstanceRead { machine, id, trace: None })
+        });
+        read_reply(self.0.get_instances(&context, reads.collect()).await?)
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Reply<pb::InstanceList> {

@@ -16,6 +16,7 @@ use quorate_api::outcome::{
     StepKind,
 };
 use quorate_api::proposal::Expect;
+use quorate_api::read::{ReadResult, ReadResults};
 use quorate_api::signed::Proof;
 use quorate_api::token::TokenError;
 use quorate_api::transaction::TransactionOutcome;
@@ -415,6 +416,23 @@ impl From<Instance> for pb::Instance {
             index,
             etag: etag.to_string(),
         }
+    }
+}
+
+impl From<ReadResults> for pb::GetManyResponse {
+    fn from(ReadResults { results }: ReadResults) -> Self {
+        pb::GetManyResponse { results: convert_all(results) }
+    }
+}
+
+impl From<ReadResult> for pb::ReadResult {
+    fn from(ReadResult { instance, error, unprocessed }: ReadResult) -> Self {
+        let error = error.map(|problem| pb::read_result::Error {
+            code: name_of(&problem.code),
+            detail: problem.detail,
+            hint: problem.hint,
+        });
+        pb::ReadResult { instance: instance.map(Into::into), error, unprocessed }
     }
 }
 

@@ -197,7 +197,7 @@ async fn draw_machine(
     post, path = "/v1/machines/{machine}/simulate", tag = "machines",
     params(MachinePath, VersionParams, ReadParams), request_body = Simulate,
     responses((status = 200, description = "What happened. Steps may have been rejected.", body = Simulated)),
-    extensions(("x-role" = json!("reader"))),
+    extensions(("x-role" = json!("reader")), ("x-read-only" = json!(true))),
 )]
 async fn simulate(
     State(service): State<Service>,

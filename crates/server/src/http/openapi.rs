@@ -20,6 +20,9 @@ use super::extract::Json;
 use crate::error::Result;
 use crate::service::{RequestContext, Service};
 
+/// The properties that tell the variants of a union apart.
+const TAG_PROPERTIES: [&str; 3] = ["outcome", "step", "action"];
+
 #[derive(OpenApi)]
 #[openapi(
     info(title = "Quorate", description = "Replicated state machines. Upload the definition of a machine, create instances of it, and propose events to them."),
@@ -127,6 +130,12 @@ pub(crate) fn operations() -> impl Iterator<Item = (Method, &'static str, &'stat
     })
 }
 
+/// Whether an operation has no side effects. A read that needs a body is a POST with `x-read-only`.
+pub(crate) fn is_read(method: &Method, operation: &Operation) -> bool {
+    method == Method::GET
+        || operation.extensions.as_ref().is_some_and(|it| it.contains_key("x-read-only"))
+}
+
 pub(crate) fn parameters(operation: &Operation) -> impl Iterator<Item = &Parameter> {
     operation.parameters.iter().flatten().filter_map(inline)
 }
@@ -200,7 +209,7 @@ impl IntoResponses for Rejections {
 fn add_common_responses(method: &Method, operation: &Operation, target: &mut Value) {
     let header = |kind: &str, description: &str| json!({ "schema": { "type": kind }, "description": description });
     let mut headers = serde_json::Map::new();
-    if method != Method::GET {
+    if !is_read(method, operation) {
         headers.insert(
             "Quorate-Is-Leader".into(),
             header("boolean", "Whether the responding node is the leader."),
@@ -268,15 +277,10 @@ fn flatten_schemas(schemas: &mut Value) {
         *schema = if variants.len() == 1 {
             variants.remove(0)
         } else {
-            // Each variant becomes a component. openapi-python-client 0.29 drops an inline variant
-            // that has an inline object as a property.
-            let references = variants.into_iter().map(|variant| {
-                let name = format!("{name}_{}", variant_name(&variant));
-                let reference = json!({ "$ref": format!("#/components/schemas/{name}") });
-                named_variants.push((name, variant));
-                reference
-            });
-            json!({ "oneOf": references.collect::<Vec<_>>() })
+            // Each variant becomes a component, because a discriminator can only map to those.
+            let union = union_of(name, &variants);
+            named_variants.extend(variants.into_iter().map(|it| (variant_name(name, &it), it)));
+            union
         };
         if let Some(description) = description {
             schema["description"] = description;
@@ -288,12 +292,33 @@ fn flatten_schemas(schemas: &mut Value) {
     }
 }
 
+/// Returns a `oneOf` that refers to the variants, with a discriminator if they all have a tag.
+///
+/// Without one, the Go code of OpenAPI Generator 7.26 ignores the value of the tag, and fails if the
+/// names of the fields fit several variants.
+fn union_of(name: &str, variants: &[Value]) -> Value {
+    let path = |variant| format!("#/components/schemas/{}", variant_name(name, variant));
+    let references: Vec<_> = variants.iter().map(|it| json!({ "$ref": path(it) })).collect();
+    let mut union = json!({ "oneOf": references });
+    for property in TAG_PROPERTIES {
+        let mapping: Option<BTreeMap<_, _>> =
+            variants.iter().map(|it| Some((tag(it, property)?, path(it)))).collect();
+        if let Some(mapping) = mapping {
+            union["discriminator"] = json!({ "propertyName": property, "mapping": mapping });
+        }
+    }
+    union
+}
+
 /// A variant is named after its tag. Only errors and the end line of a batch have none.
-fn variant_name(variant: &Value) -> &str {
-    let properties = &variant["properties"];
-    let tag =
-        ["outcome", "step", "action"].iter().find_map(|tag| properties[tag]["enum"][0].as_str());
-    tag.unwrap_or(if properties.get("complete").is_some() { "end" } else { "error" })
+fn variant_name(union: &str, variant: &Value) -> String {
+    let untagged = if variant["properties"].get("complete").is_some() { "end" } else { "error" };
+    let tag = TAG_PROPERTIES.iter().find_map(|property| tag(variant, property));
+    format!("{union}_{}", tag.unwrap_or(untagged))
+}
+
+fn tag<'a>(variant: &'a Value, property: &str) -> Option<&'a str> {
+    variant["properties"][property]["enum"][0].as_str()
 }
 
 /// Expands an object schema into its alternatives, none of which uses `$ref`, `oneOf` or `allOf` at

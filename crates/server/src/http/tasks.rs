@@ -110,7 +110,10 @@ async fn renew_leases(
     post, path = "/v1/machines/{machine}/tasks/cancellations", tag = "tasks",
     params(MachinePath, WaitParams, Timeout), request_body = WaitForCancellations,
     responses((status = 200, description = "The cancelled leases.", body = TaskResponse<Cancellations>), Rejections),
-    extensions(("x-role" = json!("worker")), ("x-grpc" = json!(["WaitForCancellations"]))),
+    extensions(
+        ("x-role" = json!("worker")), ("x-read-only" = json!(true)),
+        ("x-grpc" = json!(["WaitForCancellations"])),
+    ),
 )]
 async fn wait_for_cancellations(
     State(service): State<Service>,

@@ -56,11 +56,10 @@ struct PathRoutes {
 /// axum uses `matchit` too, and has the same patterns, so both select the same route.
 static ROUTES: LazyLock<matchit::Router<PathRoutes>> = LazyLock::new(|| {
     let http = openapi::operations()
-        .map(|(method, path, operation)| (method, Route::http(path, operation)));
+        .map(|(method, path, operation)| (method.clone(), Route::http(&method, path, operation)));
     let grpc = grpc::methods().iter().map(|method| (Method::POST, Route::grpc(method)));
     let mut routes = HashMap::new();
-    for (method, mut route) in http.chain(grpc) {
-        route.is_read |= method == Method::GET;
+    for (method, route) in http.chain(grpc) {
         let empty =
             PathRoutes { by_method: Vec::new(), other_methods: Route::unmatched(route.path) };
         routes.entry(route.path).or_insert(empty).by_method.push((method, route));
@@ -85,7 +84,7 @@ impl Route {
         found.map_or(&routes.other_methods, |(_, route)| route)
     }
 
-    fn http(path: &'static str, operation: &'static Operation) -> Route {
+    fn http(method: &Method, path: &'static str, operation: &'static Operation) -> Route {
         let has_tag = |tag| operation.tags.iter().flatten().any(|candidate| candidate == tag);
         let parameters = openapi::parameters(operation);
         let query = parameters.filter(|parameter| parameter.parameter_in == ParameterIn::Query);
@@ -101,7 +100,7 @@ impl Route {
             kind: RouteKind::Http { parameters, body },
             is_public: operation.security.as_deref() == Some(&[SecurityRequirement::default()]),
             is_probe: has_tag("probes"),
-            is_read: operation.extensions.as_ref().is_some_and(|it| it.contains_key("x-read-only")),
+            is_read: openapi::is_read(method, operation),
         }
     }
 

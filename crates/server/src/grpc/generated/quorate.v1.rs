@@ -682,6 +682,56 @@ pub struct InstanceRequest {
     pub timeout: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetManyRequest {
+    /// At most 1,000 instances, of any machines.
+    #[prost(message, repeated, tag = "1")]
+    pub reads: ::prost::alloc::vec::Vec<get_many_request::Read>,
+    #[prost(string, optional, tag = "2")]
+    pub consistency: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub timeout: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `GetManyRequest`.
+pub mod get_many_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Read {
+        #[prost(string, tag = "1")]
+        pub machine: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub id: ::prost::alloc::string::String,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetManyResponse {
+    /// One result for each read, in order.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<ReadResult>,
+}
+/// The result of one read. Exactly one field is set.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadResult {
+    #[prost(message, optional, tag = "1")]
+    pub instance: ::core::option::Option<Instance>,
+    /// The error that `Get` would have returned, such as `instance_not_found`.
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<read_result::Error>,
+    /// The instances before this one have filled the response, so send this read again.
+    #[prost(bool, tag = "3")]
+    pub unprocessed: bool,
+}
+/// Nested message and enum types in `ReadResult`.
+pub mod read_result {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Error {
+        #[prost(string, tag = "1")]
+        pub code: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub detail: ::prost::alloc::string::String,
+        #[prost(string, tag = "3")]
+        pub hint: ::prost::alloc::string::String,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Instance {
     #[prost(string, tag = "1")]
     pub machine: ::prost::alloc::string::String,
@@ -1642,6 +1692,31 @@ pub mod quorate_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Quorate", "Get"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns many instances as of one moment, with one confirmation of the leader.
+        pub async fn get_many(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetManyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetManyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Quorate/GetMany",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Quorate", "GetMany"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns one page of instances.
         pub async fn list(
             &mut self,
@@ -1904,6 +1979,11 @@ pub mod quorate_server {
             &self,
             request: tonic::Request<super::InstanceRequest>,
         ) -> std::result::Result<tonic::Response<super::Instance>, tonic::Status>;
+        /// Returns many instances as of one moment, with one confirmation of the leader.
+        async fn get_many(
+            &self,
+            request: tonic::Request<super::GetManyRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetManyResponse>, tonic::Status>;
         /// Returns one page of instances.
         async fn list(
             &self,
@@ -2575,6 +2655,49 @@ pub mod quorate_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Quorate/GetMany" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetManySvc<T: Quorate>(pub Arc<T>);
+                    impl<T: Quorate> tonic::server::UnaryService<super::GetManyRequest>
+                    for GetManySvc<T> {
+                        type Response = super::GetManyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetManyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Quorate>::get_many(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetManySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -5,6 +5,7 @@ use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
 use crate::proto as pb;
+use crate::proto::get_many_request::Read;
 use crate::proto::quorate_client::QuorateClient;
 use crate::proto::report::{Action, Complete, Fail, Release};
 use crate::tests::support::h2::{Channel, H2, REFLECTION};
@@ -82,6 +83,24 @@ async fn imported_records_keep_their_original_times() {
     assert_eq!(times, [5, 6, 7]);
     let first = first_event(&mut stub, "created").await;
     assert_eq!(first.original_time_ms, Some(5));
+}
+
+#[tokio::test]
+async fn each_of_many_reads_has_its_own_result() {
+    let (_cluster, mut stub) = start().await;
+    stub.create(create("lifecycle", "a")).await.unwrap();
+    let request = |ids: &[&str]| {
+        let read = |id: &str| Read { machine: "lifecycle".into(), id: id.into() };
+        pb::GetManyRequest { reads: ids.iter().copied().map(read).collect(), ..Default::default() }
+    };
+    let results = stub.get_many(request(&["b", "a"])).await.unwrap().into_inner().results;
+    assert_eq!(results[0].error.as_ref().unwrap().code, "instance_not_found");
+    assert_eq!(results[1].instance.as_ref().unwrap().id, "a");
+
+    let results = stub.get_many(request(&["a"; 1_000])).await.unwrap().into_inner().results;
+    assert_eq!(results.len(), 1_000);
+    let status = stub.get_many(request(&["a"; 1_001])).await.unwrap_err();
+    assert_eq!(status.code(), Code::InvalidArgument, "{status}");
 }
 
 #[tokio::test]

@@ -156,6 +156,7 @@ async fn each_response_matches_the_schema_of_its_status() {
     let batch = get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson");
     let webhook = r#"{"url":"http://127.0.0.1:9/","paused":true,"filter":{"machine":"job"}}"#;
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() * 1_000;
+    let several = ["4", "5", "9"].map(|id| json!({ "machine": "job", "id": id }));
     let calls = [
         (201, put_toml(&job(""), JOB)),
         (200, put_toml(&job(""), JOB)),
@@ -220,6 +221,8 @@ async fn each_response_matches_the_schema_of_its_status() {
             ),
         ),
         (200, post(&job("/instances/5/proposals"), r#"{"event":"go","create":true}"#)),
+        (200, post("/v1/reads", &json!({ "reads": several }).to_string())),
+        (200, post("/v1/waits?wait=20ms", &json!({ "waits": several }).to_string())),
         (200, get(&job("/instances/5/wait"))),
         (200, get(&job("/instances/5/wait?state=A,C"))),
         (200, get(&job("/instances/4/wait?wait=1ms"))),
@@ -310,6 +313,29 @@ fn the_document_suits_code_generators() {
         let in_path = parameters.filter(|parameter| parameter["in"] == "path").count();
         assert_eq!(in_path, path.matches('{').count(), "{method} {path}");
     }
+}
+
+/// Regression test: the Go client of OpenAPI Generator 7.26 could not decode a history.
+#[test]
+fn every_tagged_union_has_a_discriminator() {
+    let mut untagged = Vec::new();
+    for (name, schema) in DOCUMENT["components"]["schemas"].as_object().unwrap() {
+        let Some(variants) = schema["oneOf"].as_array() else { continue };
+        let Some(property) = schema["discriminator"]["propertyName"].as_str() else {
+            untagged.push(name.as_str());
+            continue;
+        };
+        let mapping = schema["discriminator"]["mapping"].as_object().unwrap();
+        assert_eq!(mapping.len(), variants.len(), "{name}");
+        for (tag, path) in mapping {
+            assert!(variants.contains(&json!({ "$ref": path })), "{path}");
+            let variant = DOCUMENT.pointer(&path.as_str().unwrap()[1..]).unwrap();
+            assert_eq!(variant["properties"][property]["enum"], json!([tag]), "{path}");
+            assert!(variant["required"].as_array().unwrap().contains(&json!(property)), "{path}");
+        }
+    }
+    // A discriminator must be present in every variant, and the error of a line has no `outcome`.
+    assert_eq!(untagged, ["BatchResponseLine", "LineResponse", "LineResult"]);
 }
 
 #[test]

@@ -147,8 +147,11 @@ impl Database {
     /// abandoned children that it has yet to create.
     pub(crate) fn check_unneeded(&self, machine: &str) -> Result<(), Reason> {
         let versions = self.dependents(machine).len() as u64;
-        let on_their_way = self.jobs.open_work.iter().chain(self.blocked.waiting_work.iter());
+        let on_their_way =
+            [&self.jobs.open_work, &self.jobs.deferred_work, &self.blocked.waiting_work];
         let messages = on_their_way
+            .into_iter()
+            .flat_map(|work| work.iter())
             .filter(|(it, _)| {
                 *it.machine == *machine && it.kind != DependencyKind::ClosedRun { abandons: false }
             })

@@ -461,6 +461,10 @@ fn a_deferred_message_keeps_the_version_of_its_sender_in_use() {
     machines.deploys(&[("payment", 2, BOX)]);
     machines.restart();
     machines.refuses(&[("bill", 2, BOX)]);
+    machines.delete("payment/a");
+    let deletion = Command::Drop { machine: "payment".into(), force: false };
+    assert_ne!(machines.apply(&deletion), "dropped");
     machines.propose("bill/a resume");
     machines.deploys(&[("bill", 2, BOX)]);
+    assert_eq!(machines.apply(&deletion), "dropped");
 }

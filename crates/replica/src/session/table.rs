@@ -64,7 +64,7 @@ impl Default for SessionLimits {
             max_session_bytes: 64 << 20,
             max_sessions_bytes: 256 << 20,
             max_keys_len: 524_288,
-            max_keys_bytes: 128 << 20,
+            max_keys_bytes: 192 << 20,
             max_principals_len: 2_048,
         }
     }

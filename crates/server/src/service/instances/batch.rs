@@ -33,6 +33,7 @@ use tracing::Span;
 
 use crate::error::{ApiError, Result};
 use crate::net::connection::Reservation;
+use crate::service::request::read::with_timeout;
 use crate::service::request::write::{Submitted, WriteOptions, validate};
 use crate::service::{Interrupt, RequestContext, Service, parse_actor, parse_request_id};
 use crate::telemetry::{ProposalContext, record_status};
@@ -219,18 +220,22 @@ impl Batch {
         })
     }
 
-    async fn read<E>(
+    async fn read<E: From<ApiError>>(
         &self,
         input: impl Stream<Item = Result<BatchLine, E>>,
         open_lines: mpsc::Sender<OpenLine>,
     ) -> Result<(), E> {
+        let opened = Instant::now();
         let mut chunks = pin!(input.ready_chunks(MAX_CHUNK_LEN));
         while let Some(chunk) = chunks.next().await {
             let Ok(permits) = open_lines.reserve_many(chunk.len()).await else { return Ok(()) };
-            let arrived = Instant::now();
+            let arrived = if self.kind == BatchKind::Request { opened } else { Instant::now() };
             let mutations = chunk.iter().flatten().flat_map(|line| &line.mutation);
             let keys = mutations.filter(|mutation| mutation.key.is_some()).count();
-            self.service.key_rate.admit(&self.context.client, keys).await;
+            let admitted = self.service.key_rate.admit(&self.context.client, keys);
+            if with_timeout(self.context.timeout, admitted).await.is_none() {
+                return Err(ApiError::from(ProposeError::Overloaded).into());
+            }
             let mut end = Ok(());
             let mut valid = Vec::new();
             let mut open = Vec::new();

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 
 use quorate_api::access::Role;
+use quorate_api::problem::ProblemCode;
 use quorate_api::read::{InstanceRead, MAX_READS, ReadResult, ReadResults};
 use quorate_machine::{QueryError, View};
 
@@ -10,6 +11,9 @@ use crate::error::{ApiError, Result};
 use crate::service::request::read::{ResponseSize, check_len};
 use crate::service::{Read, RequestContext, Service, incidents};
 use crate::telemetry::record_status;
+
+/// The error for an unknown machine suggests a name, which takes as long as many reads.
+const MAX_UNKNOWN_MACHINES: usize = 8;
 
 impl Service {
     /// An error in `reads` is that of an item which the transport could not decode.
@@ -40,12 +44,15 @@ impl Service {
 
 fn read_all(view: &View, reads: &[Result<InstanceRead>]) -> Result<ReadResults, QueryError> {
     let mut size = ResponseSize::default();
+    let mut unknown_machines = 0;
     let mut results = Vec::with_capacity(reads.len());
     for read in reads {
         let mut result = ReadResult::default();
         match read {
             Err(error) => result.error = Some(error.clone().into_problem()),
-            Ok(_) if size.is_full() => result.unprocessed = true,
+            Ok(_) if size.is_full() || unknown_machines == MAX_UNKNOWN_MACHINES => {
+                result.unprocessed = true
+            }
             Ok(read) => match view.instance(&read.machine, &read.id) {
                 Ok(instance) => result.instance = Some(instance),
                 // The caller starts again, on a thread that may wait for the disk.
@@ -56,6 +63,9 @@ fn read_all(view: &View, reads: &[Result<InstanceRead>]) -> Result<ReadResults, 
             },
         }
         size.add(&result);
+        if result.error.as_ref().is_some_and(|error| error.code == ProblemCode::MachineNotFound) {
+            unknown_machines += 1;
+        }
         results.push(result);
     }
     Ok(ReadResults { results })

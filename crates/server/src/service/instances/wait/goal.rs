@@ -6,12 +6,13 @@ use quorate_api::instance::Instance;
 use quorate_api::token::Etag;
 use quorate_api::wait::{Arrival, InstanceWait, WaitOutcome};
 use quorate_machine::{FeedEvent, QueryError, View, is_within_path};
+use tokio::time::Instant;
 
 use crate::error::{ApiError, Result};
 use crate::feed::{self, InstanceKey};
 
 const MAX_STATES: usize = 64;
-/// The maximum number of past events in one read.
+/// The maximum number of events that are read from a history.
 const PAGE_LEN: usize = 256;
 
 pub(super) struct Goal {
@@ -73,40 +74,63 @@ impl Goal {
         }
     }
 
-    /// Examines one page of past events, and the instance if that is the last page.
-    pub(super) fn examine(&self, view: &View, since: Since) -> Result<Finding, QueryError> {
+    /// Examines the past events, and then the instance. A search of the feed is interrupted at
+    /// `search_until`, and without that time it is put off altogether.
+    pub(super) fn examine(
+        &self,
+        view: &View,
+        since: Since,
+        search_until: Option<Instant>,
+    ) -> Result<Finding, QueryError> {
         for state in &self.states {
             let filter = EventFilter { state: Some(state.clone()), ..self.filter() };
             view.check_filter(&filter, |_| true)?;
         }
-        let after = match since {
+        let position = match since {
             Since::Now => return self.examine_instance(view),
-            Since::Change(Etag(position)) => {
-                view.check_position(position)?;
-                position.log.previous()
-            }
             // The feed need not reach back this far, because the history may.
-            Since::Start(Start::After(position)) => {
+            Since::Change(Etag(position)) | Since::Start(Start::After(position)) => {
                 view.check_position(position)?;
-                position.log
+                position
             }
-            Since::Start(start) => feed::resolve(view, &self.filter(), Some(start))?.log,
+            Since::Start(start) => feed::resolve(view, &self.filter(), Some(start))?,
         };
-        self.examine_past(view, after)?.map_or_else(|| self.examine_instance(view), Ok)
+        let is_inclusive = matches!(since, Since::Change(_));
+        let after = if is_inclusive { position.log.previous() } else { position.log };
+        // The feed has the events of all instances, so the history is much quicker to search.
+        let finding = match view.revisions_after(&self.machine, &self.id, after, PAGE_LEN)? {
+            Some(events) => self.find_end(view, &events),
+            None if search_until.is_none() && !is_inclusive => Some(Finding::Behind(position)),
+            // The change with an etag is the very next event, so there is always time for it.
+            None => self.search_feed(view, after, search_until)?,
+        };
+        finding.map_or_else(|| self.examine_instance(view), Ok)
     }
 
     /// Returns `None` if no event after `after` ends the wait.
-    fn examine_past(&self, view: &View, after: LogPosition) -> Result<Option<Finding>, QueryError> {
-        let find_end = |events: &[FeedEvent]| {
-            events.iter().find_map(|event| self.after_event(view, event)).map(Finding::Ended)
-        };
-        // The feed has the events of all instances, so the history is much quicker to search.
-        if let Some(events) = view.revisions_after(&self.machine, &self.id, after, PAGE_LEN)? {
-            return Ok(find_end(&events));
+    fn search_feed(
+        &self,
+        view: &View,
+        mut after: LogPosition,
+        until: Option<Instant>,
+    ) -> Result<Option<Finding>, QueryError> {
+        let filter = self.filter();
+        loop {
+            // A longer page would be searched far beyond the event that ends the wait.
+            let page = view.feed_after(after, &filter, 1)?;
+            after = page.through.log;
+            let end = self.find_end(view, &page.events);
+            if end.is_some() || view.feed_end().is_none_or(|end| after >= end.log) {
+                return Ok(end);
+            }
+            if until.is_none_or(|until| Instant::now() >= until) {
+                return Ok(Some(Finding::Behind(page.through)));
+            }
         }
-        let page = view.feed_after(after, &self.filter(), PAGE_LEN)?;
-        let has_more = view.feed_end().is_some_and(|end| page.through.log < end.log);
-        Ok(find_end(&page.events).or(has_more.then_some(Finding::Behind(page.through))))
+    }
+
+    fn find_end(&self, view: &View, events: &[FeedEvent]) -> Option<Finding> {
+        events.iter().find_map(|event| self.after_event(view, event)).map(Finding::Ended)
     }
 
     fn examine_instance(&self, view: &View) -> Result<Finding, QueryError> {

@@ -35,6 +35,8 @@ use crate::telemetry::record_status;
 const DEFAULT_WAIT: Duration = Duration::from_secs(30);
 /// The least time between two reads that the incidents of other instances cause for one wait.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often idle waits move their position on. If they have to catch up, the feed must still have it.
+const ADVANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long waits may catch up before the live ones, and other requests, get their turn.
 const CATCH_UP_SLICE: Duration = Duration::from_millis(10);
 /// The estimated memory of a wait, without its names.
@@ -193,13 +195,15 @@ impl WaitSet {
 
     /// Gives the waits that are behind one slice of time.
     async fn catch_up(&mut self) -> Result<()> {
+        // The first slice always searches, so that even the shortest request makes progress.
+        let may_search = self.events.is_none() || self.has_time_to_catch_up();
         if self.events.is_none() {
             let instances: HashSet<_> =
                 self.behind.iter().map(|(it, _)| it.goal.instance()).collect();
             self.events = Some(self.service.feed.follow(Vec::from_iter(instances)).await);
         }
         let mut behind = std::mem::take(&mut self.behind);
-        let examine = move |view: &View| Ok((examine_some(view, &mut behind), behind));
+        let examine = move |view: &View| Ok((examine_some(view, &mut behind, may_search), behind));
         let (findings, behind) = self.service.look_up(&self.context, examine).await?.value;
         self.behind = behind;
         // This node now has all that the caller can know of, so later reads need not ask the leader.
@@ -211,9 +215,7 @@ impl WaitSet {
                     let waits = self.live.entry(wait.goal.instance()).or_default();
                     waits.push(LiveWait { wait, position, follows_descendants });
                 }
-                Ok(Finding::Behind(position))
-                    if self.may_overrun || Instant::now() < self.deadline =>
-                {
+                Ok(Finding::Behind(position)) if self.has_time_to_catch_up() => {
                     self.behind.push_back((wait, Since::Start(Start::After(position))));
                 }
                 Ok(Finding::Behind(position)) => {
@@ -226,6 +228,10 @@ impl WaitSet {
         Ok(())
     }
 
+    fn has_time_to_catch_up(&self) -> bool {
+        self.may_overrun || Instant::now() < self.deadline
+    }
+
     /// Waits for news for the live waits, unless others have to catch up.
     async fn follow(&mut self) -> Result<()> {
         // After the deadline, no wait may fall behind any more, or the request might never end.
@@ -236,6 +242,7 @@ impl WaitSet {
             sleep_until(self.recheck_at).await;
             self.any_incident.changed().await
         };
+        let wake_at = self.deadline.min(Instant::now() + ADVANCE_INTERVAL);
         tokio::select! {
             biased;
             Ok(()) = other_incident => {
@@ -251,7 +258,7 @@ impl WaitSet {
                 }
             },
             () = std::future::ready(()), if !self.behind.is_empty() => {}
-            () = sleep_until(self.deadline) => self.shown = events.through().or(self.shown),
+            () = sleep_until(wake_at) => self.shown = events.through().or(self.shown),
         }
         Ok(())
     }
@@ -323,17 +330,18 @@ impl LiveWait {
 fn examine_some(
     view: &View,
     behind: &mut VecDeque<(Wait, Since)>,
+    may_search: bool,
 ) -> Vec<(Wait, Result<Finding, QueryError>)> {
-    let started = Instant::now();
+    let until = Instant::now() + CATCH_UP_SLICE;
     let mut size = ResponseSize::default();
     let mut findings = Vec::new();
     while let Some((wait, since)) = behind.pop_front() {
-        let finding = wait.goal.examine(view, since);
+        let finding = wait.goal.examine(view, since, may_search.then_some(until));
         if let Ok(Finding::Ended(outcome)) = &finding {
             size.add(outcome);
         }
         findings.push((wait, finding));
-        if size.is_full() || started.elapsed() >= CATCH_UP_SLICE {
+        if size.is_full() || Instant::now() >= until {
             break;
         }
     }

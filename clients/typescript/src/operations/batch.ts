@@ -54,13 +54,17 @@ export function isRepeatable({ key, request }: { key?: unknown; request?: unknow
   return key != null || request != null;
 }
 
+function lacksId(step: AnyStep): boolean {
+  const isCreation = step.event == null && step.to == null && step.complete == null;
+  return isCreation && step.id == null;
+}
+
 /** Names the machine, and gives a creation a random id if it has none. */
 export function toMutation(step: AnyStep, repeatable: boolean): Schemas["Mutation"] {
-  const isCreation = step.event == null && step.to == null && step.complete == null;
-  if (isCreation && step.id == null && repeatable) {
+  if (lacksId(step) && repeatable) {
     throw new TypeError("a creation with `key` or `request` needs an `id`, to be repeatable");
   }
-  const id = step.id ?? (isCreation ? randomId() : undefined);
+  const id = lacksId(step) ? randomId() : (step.id ?? undefined);
   return { ...step, machine: nameOf(step.machine), id } as Schemas["Mutation"];
 }
 
@@ -118,11 +122,10 @@ class BatchLine {
 
 /** Returns one result per line. Throws only if no line has received a response. */
 export async function proposeAll(transport: Transport, steps: AnyStep[], options: WriteOptions) {
-  const lines = steps.map((step, index) => {
-    // The server would take an empty id for an absent one, which it derives from the key.
-    if (step.id === "") throw new TypeError(`the line at index ${index} has an empty id`);
-    const mutation: Schemas["Mutation"] = isRepeatable({ key: step.key, request: step.request })
-      ? { ...step, machine: nameOf(step.machine) }
+  const lines = steps.map((step) => {
+    // A repeated line must be the same, so the server derives its id from the key.
+    const mutation: Schemas["Mutation"] = lacksId(step) && isRepeatable({ key: step.key, request: step.request })
+      ? { ...step, machine: nameOf(step.machine), generate_id: true }
       : toMutation(step, false);
     if (mutation.request == null) mutation.key ??= newKey();
     return new BatchLine(mutation);

@@ -38,10 +38,9 @@ export class Writes {
     const fields = pickFields(options, CREATION_FIELDS);
     // A repeated call must have the same body, so the server chooses the id of such a call.
     const id = options.id ?? (isRepeatable(options) ? undefined : randomId());
-    // In a line, an empty id would be taken for an absent one.
-    if (!fields || id === "") return this.#api.write("POST", url, options, { id });
+    if (!fields) return this.#api.write("POST", url, options, { id });
     fields.id = id;
-    return this.#add(url, { machine: nameOf(machine) }, fields, options);
+    return this.#add(url, { machine: nameOf(machine), needsId: id === undefined }, fields, options);
   }
 
   propose(
@@ -72,12 +71,13 @@ export class Writes {
   }
 }
 
-type Target = { machine: string; id?: string };
+type Target = { machine: string; id?: string; needsId?: boolean };
 
 /** Adds to the body of a single request what that has in its path and its headers. */
-function encodeLine({ machine, id }: Target, { key, request, actor, trace }: Caller, body: string) {
+function encodeLine({ machine, id, needsId }: Target, { key, request, actor, trace }: Caller, body: string) {
   let head = `{"machine":${quote(machine)}`;
   if (id !== undefined) head += `,"id":${quote(id)}`;
+  if (needsId) head += ',"generate_id":true';
   if (key !== undefined) head += `,"key":${quote(key)}`;
   if (request !== undefined) head += `,"request":${quote(request)}`;
   if (actor !== undefined) head += `,"actor":${quote(actor)}`;

@@ -53,7 +53,7 @@ pub struct ReadResult {
     /// The error that a single read would have got, such as `instance_not_found`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Problem>,
-    /// The instances before this one have filled the response, so send this read again. The first read
+    /// The reads before this one have used up the request, so send this one again. The first read
     /// of a request is always processed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unprocessed: bool,

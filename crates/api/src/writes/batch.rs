@@ -18,8 +18,7 @@ use crate::task::CompleteTask;
 pub struct Mutation {
     /// The machine name.
     pub machine: String,
-    /// The instance id. Required, except with `complete`, and for a creation in a batch that has a
-    /// `key` or a `request`: the server then derives the id from that.
+    /// The instance id. Required, except with `complete` or `generate_id`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
     /// The name of the proposed event.
@@ -61,6 +60,9 @@ pub struct Mutation {
     /// Batches only: the request id of this line, as in the `Quorate-Request` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
+    /// Batches only: for a creation without `id`, has the server choose one, as for a single creation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub generate_id: bool,
     /// Batches only: on a retry, the milliseconds since the first attempt of this line. It replaces
     /// the `Quorate-Age-Ms` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]

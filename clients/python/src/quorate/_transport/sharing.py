@@ -46,11 +46,12 @@ class Write(Shareable):
     queue = "writes"
 
     def __init__(
-        self, machine: str, id: str | None, body: object, key: str, headers: Mapping[str, str]
+        self, machine: str, id: str | None, body: Mapping[str, Any], key: str, headers: Mapping[str, str]
     ) -> None:
         self._machine = machine
         self._id = id
         self._body = encode(body)
+        self._needs_id = id is None and "id" not in body
         self._key = key
         self._headers = headers
         self._trace = trace_context()
@@ -64,6 +65,8 @@ class Write(Shareable):
     def item(self) -> bytes:
         fields = item_fields(self._machine, self._id, self._trace)
         fields += f',"key":{json_string(self._key)}'
+        if self._needs_id:
+            fields += ',"generate_id":true'
         if actor := self._headers.get("Quorate-Actor"):
             fields += f',"actor":{json_string(actor)}'
         return add_fields(self._body, fields)

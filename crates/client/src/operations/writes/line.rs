@@ -3,6 +3,7 @@
 use quorate_api::header::{
     BAGGAGE, IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_REQUEST, TRACEPARENT, TraceContext,
 };
+use quorate_api::instance::CreateInstance;
 use quorate_api::problem::WasApplied;
 use quorate_api::proposal::Propose;
 use serde::Serialize;
@@ -29,6 +30,13 @@ struct Line<'a, F> {
     actor: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     trace: Option<TraceContext>,
+}
+
+#[derive(Serialize)]
+pub(super) struct CreationFields {
+    pub(super) generate_id: bool,
+    #[serde(flatten)]
+    pub(super) body: CreateInstance,
 }
 
 #[derive(Serialize)]

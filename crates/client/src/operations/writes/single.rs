@@ -268,9 +268,8 @@ impl<M> IntoFuture for Create<M> {
 async fn create(draft: Draft, body: CreateInstance) -> Result<Created, ClientError> {
     let operation = Operation::post(&["v1", "machines", &draft.machine, "instances"]);
     let operation = draft.prepare(operation.json(&body)?)?;
-    // In a line, an empty id would ask for a generated one.
-    let can_share = body.id.as_deref() != Some("");
-    match line::send(&draft, operation, can_share.then_some(body)).await? {
+    let fields = line::CreationFields { generate_id: body.id.is_none(), body };
+    match line::send(&draft, operation, Some(fields)).await? {
         Outcome::Created(created) => Ok(created),
         Outcome::Rejected(rejection) => Err(rejection.into()),
         other @ (Outcome::Committed(_) | Outcome::Ignored(_) | Outcome::Deferred(_)) => {

@@ -72,16 +72,22 @@ impl From<Mutation> for Write {
 }
 
 impl<M> From<Create<M>> for Write {
-    fn from(Create { mut draft, body, .. }: Create<M>) -> Write {
+    fn from(Create { draft, body, .. }: Create<M>) -> Write {
         let CreateInstance { id, context, state, imported, original_time_ms } = body;
-        if id.as_deref() == Some("") {
-            draft.fail("the id of an instance cannot be empty".to_owned());
-        }
+
         // From a request id, the server derives the same id as for a single creation.
-        let has_random_id = id.is_none() && draft.request_id.is_none();
+        let generate_id = id.is_none() && draft.request_id.is_some();
+        let has_random_id = id.is_none() && !generate_id;
         let id = if has_random_id { random_key() } else { id.unwrap_or_default() };
-        let line =
-            Mutation { id, context, state, imported, original_time_ms, ..Mutation::default() };
+        let line = Mutation {
+            id,
+            generate_id,
+            context,
+            state,
+            imported,
+            original_time_ms,
+            ..Mutation::default()
+        };
         Write { has_random_id, ..Write::new(draft, line) }
     }
 }

@@ -282,7 +282,7 @@ impl Batch {
             parse_request_id(mutation.key.take().as_deref(), mutation.request.take().as_deref())?;
         let request_id = request_id.map(|id| self.context.scope_request_id(id));
         let is_creation = mutation.event.is_none() && mutation.to.is_none();
-        if is_creation && mutation.id.is_empty() && request_id.is_some() {
+        if is_creation && mutation.id.is_empty() && std::mem::take(&mut mutation.generate_id) {
             mutation.id = super::generate_id(&mutation.machine, request_id.as_ref())?;
         }
         let overrides = Overrides {

@@ -173,6 +173,7 @@ impl Service {
             complete,
             key,
             request,
+            generate_id,
             age_ms,
             actor,
             trace,
@@ -181,6 +182,10 @@ impl Service {
         if complete.is_some() {
             let hint = "use a transaction, or `POST /v1/machines/{machine}/tasks/report`";
             return Err(ApiError::invalid_argument("a batch cannot complete a task", hint));
+        }
+        if generate_id {
+            let detail = "`generate_id` is only for a creation in a batch that has no `id`";
+            return Err(ApiError::invalid_argument(detail, "set `id` instead"));
         }
         if id.is_empty() {
             let hint = "set `id` to the instance to create or to propose to";

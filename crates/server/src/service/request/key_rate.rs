@@ -58,7 +58,8 @@ mod tests {
     async fn only_writes_with_keys_wait_for_their_turn() {
         let cluster = Cluster::one().await;
         let turn = cluster.service().key_rate.turn.acquire(ClientId::Anonymous).await;
-        let keyed = cluster.run_batch(0, batch(&[json!({ "machine": "lifecycle", "key": "a" })]));
+        let keyed = cluster
+            .run_batch(0, batch(&[json!({ "machine": "lifecycle", "id": "2", "key": "a" })]));
         let others = async {
             let single = post("/v1/machines/lifecycle/instances?timeout=200ms", "{}");
             cluster.fails(single.header("Idempotency-Key", "b"), 429, "overloaded").await;

@@ -51,8 +51,10 @@ impl Cluster {
 
 #[tokio::test]
 async fn a_creation_is_the_same_write_alone_and_in_a_batch() {
-    let line = json!({ "machine": "note", "context": {}, "key": "k" });
-    let (cluster, mut outcomes) = Cluster::with_notes(&[line]).await;
+    let line = json!({ "machine": "note", "generate_id": true, "context": {}, "key": "k" });
+    let (cluster, mut outcomes) =
+        Cluster::with_notes(&[line, note("", json!({ "key": "l" }))]).await;
+    assert_eq!(outcomes[1]["code"], "invalid_argument");
     outcomes[0].as_object_mut().unwrap().remove("line");
     let alone = post("/v1/machines/note/instances", r#"{"context":{}}"#);
     assert_eq!(cluster.check(alone.header("Idempotency-Key", "k")).await.1, outcomes[0]);

@@ -32,7 +32,8 @@ use crate::sharing::Sharing;
 /// Each call keeps its own key, actor, trace, timeout and error, and concurrent calls have no order
 /// among each other. A write that is forced, signed or explained, or has no request id, goes alone.
 ///
-/// The requests run as tasks on the Tokio runtime of one of their callers.
+/// The requests run as tasks on the Tokio runtime of one of their callers. So do not share a client
+/// between `current_thread` runtimes, which run their tasks only during `block_on`.
 ///
 /// # Errors
 ///

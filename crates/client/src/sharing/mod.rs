@@ -15,7 +15,6 @@ use self::capacity::Capacity;
 use self::format::Format;
 use self::queue::Queue;
 use self::waits::Lanes;
-use crate::MAX_BATCH_BYTES;
 
 /// The queues of a client and its clones.
 #[derive(Debug)]
@@ -48,11 +47,15 @@ pub(crate) const ITEM_OVERHEAD_BYTES: usize = 80;
 
 /// How many of the first items, which have these sizes, fit into one request. An oversized item
 /// fits by itself.
-pub(crate) fn fitting(sizes: impl Iterator<Item = usize>, max_len: usize) -> usize {
+pub(crate) fn fitting(
+    sizes: impl Iterator<Item = usize>,
+    max_len: usize,
+    max_bytes: usize,
+) -> usize {
     let mut bytes = 0;
     let fitting = sizes.take(max_len).enumerate().take_while(|(index, size)| {
         bytes += size;
-        *index == 0 || bytes <= MAX_BATCH_BYTES
+        *index == 0 || bytes <= max_bytes
     });
     fitting.count()
 }

@@ -106,7 +106,7 @@ impl Queue {
             max_len = max_len.div_ceil(2);
         }
         let sizes = state.waiting.values().map(|(member, _)| member.call.bytes());
-        let len = fitting(sizes, max_len.min(MAX_REQUEST_CALLS));
+        let len = fitting(sizes, max_len.min(MAX_REQUEST_CALLS), MAX_BATCH_BYTES);
         let oldest = std::iter::from_fn(|| state.waiting.pop_first()).take(len);
         let members: Vec<_> = oldest.map(|(_, (member, _))| member).collect();
         state.waiting_bytes -= members.iter().map(|member| member.call.bytes()).sum::<usize>();

@@ -139,6 +139,13 @@ impl Request<'_> {
         let mut main_failure = None;
         for (call, answer) in sent.iter().zip(answers) {
             let (kind, verdict) = match answer {
+                // A line is longer than the body of the same call, which may still be within the limit.
+                Answer::Final(RawResponse { status: 413, is_problem: true, .. })
+                    if sent.len() > 1 =>
+                {
+                    lock(&call.attempts).on_response(&call.operation, position);
+                    (None, Some(Verdict::Alone))
+                }
                 Answer::Final(response) => (None, Some(Verdict::Answered(position, response))),
                 Answer::Unprocessed => (None, Some(Verdict::Requeue)),
                 Answer::Missing(AttemptErrorKind::ResponseTooLarge(_)) => {

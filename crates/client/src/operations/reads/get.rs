@@ -9,7 +9,7 @@ use quorate_api::read::{InstanceRead, MAX_READS};
 use serde::de::DeserializeOwned;
 
 use crate::client::{decode_typed, final_response};
-use crate::http::{Operation, trace};
+use crate::http::{Operation, RawResponse, trace};
 use crate::sharing::format::{Answer, Format, Item};
 use crate::sharing::{ITEM_OVERHEAD_BYTES, fitting};
 use crate::{AttemptError, Client, ClientError, Machine};
@@ -80,14 +80,27 @@ impl Client {
         let mut instances: Vec<_> = items.iter().map(|_| None).collect();
         let mut unread: VecDeque<_> = (0..items.len()).collect();
         let mut attempts = self.begin_call();
+        let mut max_len = MAX_READS;
         while !unread.is_empty() {
             let unread_before = unread.len();
             let sizes = unread.iter().map(|index| items[*index].bytes() + ITEM_OVERHEAD_BYTES);
-            let len = fitting(sizes, MAX_READS);
+            let len = fitting(sizes, max_len, crate::MAX_BATCH_BYTES);
             let sent: Vec<_> = unread.drain(..len).collect();
             let reads = sent.iter().map(|index| (&items[*index], Duration::ZERO));
             let call = Operation { inherits_trace: true, ..Format::Reads.operation(reads) };
-            let mut response = self.send_with_retry(&call, &mut attempts).await?;
+            let result = self.send_with_retry(&call, &mut attempts).await;
+            // A node or a proxy may have a lower limit than this client.
+            let is_too_large = matches!(
+                result,
+                Ok(RawResponse { status: 413, .. }) | Err(ClientError::Refused { status: 413, .. })
+            );
+            if is_too_large && len > 1 {
+                max_len = len / 2;
+                unread.extend(sent);
+                attempts = self.begin_call();
+                continue;
+            }
+            let mut response = result?;
             let answers = Format::Reads.split(&mut response, len).map_err(|detail| {
                 let endpoint = response.endpoint.clone();
                 ClientError::InvalidResponse { endpoint, detail, applied: WasApplied::No }

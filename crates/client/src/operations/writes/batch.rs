@@ -100,7 +100,8 @@ impl Client {
         let mut rest = &mut lines[..];
         let mut has_response = false;
         while !rest.is_empty() {
-            let len = fitting(rest.iter().map(|line| line.json.len()), MAX_BATCH_LEN);
+            let len =
+                fitting(rest.iter().map(|line| line.json.len()), MAX_BATCH_LEN, MAX_BATCH_BYTES);
             let (part, later) = rest.split_at_mut(len);
             let age = first_sent.map_or(Duration::ZERO, |sent| sent.elapsed());
             let mut batch = Batch { lines: part, has_response, age };

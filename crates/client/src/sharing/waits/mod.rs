@@ -18,9 +18,9 @@ use self::request::Request;
 use self::waiter::Waiter;
 use super::capacity::Capacity;
 use super::fitting;
-use crate::Client;
 use crate::http::lock;
 use crate::retry::attempts::Failures;
+use crate::{Client, MAX_BATCH_BYTES};
 
 /// How long the requests of each lane last, unless all their waits end.
 const DURATIONS: [Duration; LANES] =
@@ -41,8 +41,8 @@ struct State {
     waiters: [BTreeMap<u64, Arc<Waiter>>; LANES + 1],
     open_requests: [usize; LANES],
     next_number: u64,
-    /// The most waits in a request, if one was refused as too large. It holds while there are waits.
-    reduced_len: Option<usize>,
+    /// The most bytes in a request, if one was refused as too large. It holds while there are waits.
+    reduced_bytes: Option<usize>,
     /// The errors since a request last made progress, for the callers that give up.
     failures: Failures,
 }
@@ -56,14 +56,21 @@ impl Lanes {
     fn start_requests(&self, client: &Client) {
         let mut state = lock(&self.state);
         let Some(lane) = state.open_requests.iter().position(|open| *open == 0) else { return };
-        let taken = state.waiters[lane + 1..].iter_mut().flat_map(std::mem::take).collect();
+        let mut taken = std::mem::take(&mut state.waiters[UNCOVERED]);
+        for shorter in &mut state.waiters[lane + 1..UNCOVERED] {
+            // Without a `from`, a second request would begin later than the first, and could leave a gap.
+            let (movable, rest): (BTreeMap<_, _>, _) =
+                std::mem::take(shorter).into_iter().partition(|(_, waiter)| waiter.has_start());
+            taken.extend(movable);
+            *shorter = rest;
+        }
         state.waiters[lane] = taken;
 
-        let max_len = state.reduced_len.unwrap_or(MAX_WAITS);
+        let max_bytes = state.reduced_bytes.unwrap_or(MAX_BATCH_BYTES);
         let mut rest = state.waiters[lane].values();
         let mut parts = Vec::new();
         while rest.len() > 0 {
-            let len = fitting(rest.clone().map(|waiter| waiter.bytes()), max_len);
+            let len = fitting(rest.clone().map(|waiter| waiter.bytes()), MAX_WAITS, max_bytes);
             parts.push(rest.by_ref().take(len).cloned().collect());
         }
         state.open_requests[lane] = parts.len();
@@ -87,7 +94,7 @@ impl State {
             waiters.remove(&waiter.number);
         }
         if self.waiters.iter().all(BTreeMap::is_empty) {
-            self.reduced_len = None;
+            self.reduced_bytes = None;
             self.failures.clear();
         }
     }

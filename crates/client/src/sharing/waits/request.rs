@@ -217,7 +217,8 @@ impl Reader<'_> {
 
     fn on_end(&mut self, response: &RawResponse) {
         if response.status == StatusCode::PAYLOAD_TOO_LARGE && self.open.len() > 1 {
-            lock(&self.request.lanes().state).reduced_len = Some(self.open.len() / 2);
+            let bytes: usize = self.open.iter().flatten().map(|waiter| waiter.bytes()).sum();
+            lock(&self.request.lanes().state).reduced_bytes = Some(bytes / 2);
         } else if response.status != StatusCode::OK {
             match serde_json::from_slice(&response.body) {
                 Ok(problem) => self.fail_all(&self.refusal(problem)),

@@ -103,6 +103,10 @@ impl Waiter {
         self.item.bytes() + ITEM_OVERHEAD_BYTES
     }
 
+    pub(super) fn has_start(&self) -> bool {
+        self.start.is_some() || self.was_examined()
+    }
+
     pub(super) fn was_examined(&self) -> bool {
         lock(&self.progress).position.is_some()
     }

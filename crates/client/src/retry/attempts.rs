@@ -99,8 +99,8 @@ impl Attempts {
 
     /// Starts an attempt at the endpoint with this index.
     ///
-    /// The age of the key leaves out attempts that were refused. The cluster refuses writes while
-    /// its table of keys is full, and must not take their retries for ones that it has forgotten.
+    /// The age of the key leaves out attempts that were refused. They have left no key that the
+    /// cluster could have forgotten.
     pub(crate) fn begin(&mut self, call: &Operation, position: usize) -> CallTime {
         let now = Instant::now();
         let oldest_open = self.open.first().map(|(_, started)| *started);

@@ -131,7 +131,7 @@ test("a creation with a key and no id is replayed, or refused before it is sent"
   assert.deepEqual(await client.proposeAll([{ machine, key: "again" }]), [first]);
   const { client: spied, requests } = spy();
   await assert.rejects(spied.transact([{ machine }], { key: "steps" }), /needs an `id`/);
-  
+
   assert.equal(requests.length, 0);
 });
 

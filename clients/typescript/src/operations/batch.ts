@@ -124,9 +124,10 @@ class BatchLine {
 export async function proposeAll(transport: Transport, steps: AnyStep[], options: WriteOptions) {
   const lines = steps.map((step) => {
     // A repeated line must be the same, so the server derives its id from the key.
-    const mutation: Schemas["Mutation"] = lacksId(step) && isRepeatable({ key: step.key, request: step.request })
-      ? { ...step, machine: nameOf(step.machine), generate_id: true }
-      : toMutation(step, false);
+    const mutation: Schemas["Mutation"] =
+      lacksId(step) && isRepeatable({ key: step.key, request: step.request })
+        ? { ...step, machine: nameOf(step.machine), generate_id: true }
+        : toMutation(step, false);
     if (mutation.request == null) mutation.key ??= newKey();
     return new BatchLine(mutation);
   });

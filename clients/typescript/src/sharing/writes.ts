@@ -74,7 +74,11 @@ export class Writes {
 type Target = { machine: string; id?: string; needsId?: boolean };
 
 /** Adds to the body of a single request what that has in its path and its headers. */
-function encodeLine({ machine, id, needsId }: Target, { key, request, actor, trace }: Caller, body: string) {
+function encodeLine(
+  { machine, id, needsId }: Target,
+  { key, request, actor, trace }: Caller,
+  body: string,
+) {
   let head = `{"machine":${quote(machine)}`;
   if (id !== undefined) head += `,"id":${quote(id)}`;
   if (needsId) head += ',"generate_id":true';

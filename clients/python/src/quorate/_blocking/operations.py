@@ -91,13 +91,8 @@ class Operations(Generated):
             imported=imported or None,
             original_time_ms=original_time_ms,
         )
-        if id == "":
-            # In a shared request, the server would take this for a missing id, and not refuse it.
-            result = self._write("POST", _machine(machine, "instances"), body, key)
-        else:
-            write = Write(name_of(machine), None, body, key_or_random(key), self._headers)
-            result = self._sharing.send(write, self._timeout)
-        return cast(types.OutcomeCreated, result)
+        write = Write(name_of(machine), None, body, key_or_random(key), self._headers)
+        return cast(types.OutcomeCreated, self._sharing.send(write, self._timeout))
 
     def propose(
         self,

@@ -46,7 +46,12 @@ class Write(Shareable):
     queue = "writes"
 
     def __init__(
-        self, machine: str, id: str | None, body: Mapping[str, Any], key: str, headers: Mapping[str, str]
+        self,
+        machine: str,
+        id: str | None,
+        body: Mapping[str, Any],
+        key: str,
+        headers: Mapping[str, str],
     ) -> None:
         self._machine = machine
         self._id = id

@@ -15,9 +15,12 @@ use crate::query;
 
 /// The maximum number of events in one read.
 const PAGE_LEN: usize = 1_000;
-/// The pause between two reads, so that events are read in batches. A caller that waits for a result
-/// sees it as latency.
-pub(super) const BATCH_DELAY: Duration = Duration::from_millis(1);
+/// The pause between two reads, so that events are read in batches.
+pub(super) const BATCH_DELAY: Duration = Duration::from_millis(10);
+/// A caller that waits for an instance would feel that delay. While there is one, the hub only makes a
+/// short pause after this many events, which keeps it from spinning on a busy node.
+const EVENTS_PER_SHORT_PAUSE: usize = 16;
+const SHORT_PAUSE: Duration = Duration::from_millis(1);
 /// A reader with more queued events is unsubscribed and has to catch up.
 const MAX_QUEUE_LEN: usize = 256;
 /// How often the subscriptions of dropped readers are removed.
@@ -194,6 +197,7 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
     let mut after = None;
     let incidents = EventFilter { incidents: true, ..EventFilter::default() };
     let mut last_cleanup = Instant::now();
+    let mut unpaused_events = 0;
     loop {
         let Ok(Some(Update { page, has_gap, is_last })) = read(&node, after).await else {
             // The node is stopping or cannot read an event, or the feed has not started. The readers
@@ -221,8 +225,15 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
             }
         }
         after = Some(page.through);
+        // A read without events is work too.
+        unpaused_events += page.events.len().max(1);
         if is_last {
-            tokio::time::sleep(BATCH_DELAY).await;
+            if hub.subscribers().narrow.is_empty() {
+                tokio::time::sleep(BATCH_DELAY).await;
+            } else if unpaused_events >= EVENTS_PER_SHORT_PAUSE {
+                unpaused_events = 0;
+                tokio::time::sleep(SHORT_PAUSE).await;
+            }
             tokio::select! {
                 () = hub.changed.notified() => {}
                 () = tokio::time::sleep(CLEANUP_INTERVAL) => {}

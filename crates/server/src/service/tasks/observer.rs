@@ -19,6 +19,8 @@ use tokio::sync::{Notify, oneshot};
 pub(crate) struct TaskObserver {
     /// Tells [`dispatch`](super::dispatch) that the state or the waiters have changed.
     pub(super) changed: Notify,
+    /// Like `changed`, for a write that is not from a worker.
+    pub(super) written: Notify,
     /// An id has several subscribers if a retry arrives before its first attempt has ended.
     polls: Mutex<HashMap<RequestId, Vec<Subscriber>>>,
     /// The number of purges, for the readers of the feed. A registry has only one observer.
@@ -67,7 +69,8 @@ impl TaskObserver {
 
 impl StateObserver for TaskObserver {
     fn applied(&self, view: &View, context: &Context, reply: &Reply) {
-        self.changed.notify_one();
+        let signal = if matches!(reply, Reply::Task(_)) { &self.changed } else { &self.written };
+        signal.notify_one();
         self.feed_changed.notify_one();
         self.purges.store(view.purge_count(), Ordering::Release);
         let Reply::Task(TaskReply::Polled { leases, .. }) = reply else { return };

@@ -16,7 +16,7 @@ use std::time::Duration;
 use quorate_api::task::{Lease, MAX_POLL_TASKS};
 use quorate_machine::task::{LeaseRequest, TaskChanges, Turn};
 use quorate_machine::{QueryError, Registry, View};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::Tasks;
@@ -259,11 +259,25 @@ impl Round {
 
 /// Wakes the waiters. Leaves the node alone while there are none, or while nothing is applied.
 pub(in crate::service) async fn dispatch(service: Service) {
-    let changed = &service.tasks.observer.changed;
+    // A worker's report seldom leaves a task for others, because the same request takes the next one.
+    // A caller's write often does, so it has its own pause, and does not wait for that after a report.
+    let observer = &service.tasks.observer;
+    let one_at_a_time = tokio::sync::Mutex::new(());
+    tokio::join!(
+        dispatch_after(&observer.changed, &service, &one_at_a_time),
+        dispatch_after(&observer.written, &service, &one_at_a_time),
+    );
+}
+
+async fn dispatch_after(changed: &Notify, service: &Service, turn: &tokio::sync::Mutex<()>) {
     loop {
         changed.notified().await;
         let started = Instant::now();
-        if run_rounds(&service).await.is_ok() {
+        let result = {
+            let _turn = turn.lock().await;
+            run_rounds(service).await
+        };
+        if result.is_ok() {
             sleep(started.elapsed().clamp(MIN_PAUSE, MAX_PAUSE)).await;
         } else {
             // If the node stays unreadable, the interrupts of the requests end them.

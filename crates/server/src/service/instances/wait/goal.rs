@@ -1,11 +1,13 @@
 //! What one caller waits for, and whether an event or the present state ends that wait.
 
+use std::sync::Arc;
+
 use quorate_api::feed::{EventFilter, LogPosition, Position, Start};
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::instance::Instance;
 use quorate_api::token::Etag;
 use quorate_api::wait::{Arrival, InstanceWait, WaitOutcome};
-use quorate_machine::{FeedEvent, QueryError, View, is_within_path};
+use quorate_machine::{Definition, FeedEvent, QueryError, View, is_within_path};
 use tokio::time::Instant;
 
 use crate::error::{ApiError, Result};
@@ -38,11 +40,16 @@ pub(super) enum Finding {
     /// Nothing up to here ends the wait, but there are more events to look at.
     Behind(Position),
     /// Nothing in the view ends the wait.
-    Pending {
-        position: Position,
-        /// Whether an incident of another instance can end it.
-        follows_descendants: bool,
-    },
+    Pending(Pending),
+}
+
+/// What a wait has to know of its instance to follow the events.
+pub(super) struct Pending {
+    /// Where it has caught up to.
+    pub(super) position: Position,
+    pub(super) definition: Arc<Definition>,
+    /// Whether an incident of another instance can end it.
+    pub(super) follows_descendants: bool,
 }
 
 impl Goal {
@@ -130,7 +137,11 @@ impl Goal {
     }
 
     fn find_end(&self, view: &View, events: &[FeedEvent]) -> Option<Finding> {
-        events.iter().find_map(|event| self.after_event(view, event)).map(Finding::Ended)
+        events.iter().map(FeedEvent::record).find_map(|record| {
+            // If the whole machine is gone, the deletion of the instance follows.
+            let definition = view.definition(&self.machine, Some(record.version)).ok();
+            self.after_change(definition.as_deref(), record).map(Finding::Ended)
+        })
     }
 
     fn examine_instance(&self, view: &View) -> Result<Finding, QueryError> {
@@ -144,27 +155,30 @@ impl Goal {
         if !self.ignore_incidents && !incidents.is_empty() {
             return Ok(Finding::Ended(WaitOutcome::Incident { state, incidents }));
         }
+        let definition = view.definition(&self.machine, Some(version))?;
         // Children can be left over from an earlier version.
         let can_have_children = invocations.iter().any(|it| it.machine.is_some())
-            || !view.definition(&self.machine, Some(version))?.reached_machines().is_empty();
-        Ok(Finding::Pending {
+            || !definition.reached_machines().is_empty();
+        Ok(Finding::Pending(Pending {
+            definition,
             position: view.feed_end().ok_or(QueryError::UnknownPosition)?,
             follows_descendants: can_have_children && !self.ignore_incidents,
-        })
+        }))
     }
 
-    /// Whether the instance may have an incident after this event, or a version that has children.
-    pub(super) fn needs_recheck(&self, event: &FeedEvent) -> bool {
-        !self.ignore_incidents
-            && matches!(
-                event.record().kind,
-                HistoryKind::Incident { .. } | HistoryKind::Migrated { .. }
-            )
+    /// Whether the instance may have an incident after this event, or another definition.
+    pub(super) fn needs_recheck(&self, kind: &HistoryKind) -> bool {
+        matches!(kind, HistoryKind::Migrated { .. })
+            || matches!(kind, HistoryKind::Incident { .. }) && !self.ignore_incidents
     }
 
-    /// `view` must be at least as new as the event.
-    pub(super) fn after_event(&self, view: &View, event: &FeedEvent) -> Option<WaitOutcome> {
-        let HistoryRecord { kind, revision, version, context, .. } = event.record();
+    /// `definition` is that of the instance after the change.
+    pub(super) fn after_change(
+        &self,
+        definition: Option<&Definition>,
+        record: HistoryRecord<String>,
+    ) -> Option<WaitOutcome> {
+        let HistoryRecord { kind, revision, context, .. } = record;
         let state = match kind {
             HistoryKind::Created { to }
             | HistoryKind::Committed { to, .. }
@@ -179,8 +193,7 @@ impl Goal {
                 return None;
             }
         };
-        // If the whole machine is gone, the deletion of the instance follows.
-        let is_final = view.definition(&self.machine, Some(version)).is_ok_and(|definition| {
+        let is_final = definition.is_some_and(|definition| {
             definition.state(&state).is_some_and(|state| definition.is_final(state))
         });
         self.outcome(Arrival { state, is_final, revision, context: context.unwrap_or_default() })

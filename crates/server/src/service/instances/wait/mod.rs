@@ -22,11 +22,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::Span;
 
-use self::goal::{Finding, Goal, Since};
+use self::goal::{Finding, Goal, Pending, Since};
 use crate::error::{ApiError, Result};
 use crate::feed::{InstanceKey, LiveEvents};
 use crate::net::connection::Reservation;
-use crate::query;
+
 use crate::service::request::context::{MAX_TIMEOUT, parse_duration};
 use crate::service::request::read::{ResponseSize, check_len};
 use crate::service::{Consistency, Interrupt, RequestContext, Service, incidents};
@@ -60,9 +60,7 @@ struct Wait {
 
 struct LiveWait {
     wait: Wait,
-    /// Where it has caught up to. It skips the events up to here.
-    position: Position,
-    follows_descendants: bool,
+    pending: Pending,
 }
 
 /// The open waits of one request.
@@ -176,7 +174,7 @@ impl WaitSet {
 
     async fn step(&mut self) -> Result<()> {
         if !self.live.is_empty() {
-            self.follow().await?;
+            self.follow().await;
         }
         if !self.behind.is_empty() {
             self.catch_up().await?;
@@ -211,9 +209,9 @@ impl WaitSet {
 
         for (wait, finding) in findings {
             match finding {
-                Ok(Finding::Pending { position, follows_descendants }) => {
+                Ok(Finding::Pending(pending)) => {
                     let waits = self.live.entry(wait.goal.instance()).or_default();
-                    waits.push(LiveWait { wait, position, follows_descendants });
+                    waits.push(LiveWait { wait, pending });
                 }
                 Ok(Finding::Behind(position)) if self.has_time_to_catch_up() => {
                     self.behind.push_back((wait, Since::Start(Start::After(position))));
@@ -233,10 +231,10 @@ impl WaitSet {
     }
 
     /// Waits for news for the live waits, unless others have to catch up.
-    async fn follow(&mut self) -> Result<()> {
+    async fn follow(&mut self) {
         // After the deadline, no wait may fall behind any more, or the request might never end.
         let Some(events) = self.events.as_mut().filter(|_| Instant::now() < self.deadline) else {
-            return Ok(());
+            return;
         };
         let other_incident = async {
             sleep_until(self.recheck_at).await;
@@ -248,10 +246,10 @@ impl WaitSet {
             Ok(()) = other_incident => {
                 self.shown = events.through().or(self.shown);
                 self.recheck_at = Instant::now() + RECHECK_INTERVAL;
-                self.fall_behind(|wait| wait.follows_descendants);
+                self.fall_behind(|live| live.pending.follows_descendants);
             }
             next = events.next() => match next {
-                Some(next) => self.show(&query::local_view(&self.service.node).await?, &next),
+                Some(next) => self.show(&next),
                 None => {
                     self.events = None;
                     self.fall_behind(|_| true);
@@ -260,23 +258,26 @@ impl WaitSet {
             () = std::future::ready(()), if !self.behind.is_empty() => {}
             () = sleep_until(wake_at) => self.shown = events.through().or(self.shown),
         }
-        Ok(())
     }
 
-    /// Shows new events to the live waits. `view` must be at least as new as they are.
-    fn show(&mut self, view: &View, events: &[FeedEvent]) {
+    /// Shows new events to the live waits.
+    fn show(&mut self, events: &[FeedEvent]) {
         let mut size = ResponseSize::default();
         for event in events {
             let instance = (event.machine.clone(), event.id.clone());
+            let record = event.record();
             let mut rest = Vec::new();
             for live in self.live.remove(&instance).unwrap_or_default() {
-                if event.position.log <= live.position.log {
+                let LiveWait { wait, pending } = &live;
+                if event.position.log <= pending.position.log {
                     rest.push(live);
-                } else if size.is_full() || live.wait.goal.needs_recheck(event) {
+                } else if size.is_full() || wait.goal.needs_recheck(&record.kind) {
                     self.behind.push_back(live.into_behind(self.shown));
-                } else if let Some(outcome) = live.wait.goal.after_event(view, event) {
+                } else if let Some(outcome) =
+                    wait.goal.after_change(Some(&pending.definition), record.clone())
+                {
                     size.add(&outcome);
-                    self.end(&live.wait, Ok(outcome));
+                    self.end(wait, Ok(outcome));
                 } else {
                     rest.push(live);
                 }
@@ -317,7 +318,8 @@ impl WaitSet {
 
 impl LiveWait {
     fn reached(&self, shown: Option<Position>) -> Position {
-        shown.filter(|shown| shown.log > self.position.log).unwrap_or(self.position)
+        let caught_up = self.pending.position;
+        shown.filter(|shown| shown.log > caught_up.log).unwrap_or(caught_up)
     }
 
     fn into_behind(self, shown: Option<Position>) -> (Wait, Since) {

@@ -5951,10 +5951,9 @@ export interface components {
             /** @description The name of the proposed event. */
             event?: string | null;
             expect?: components["schemas"]["Expect"] | null;
-            /**
-             * @description The instance id. Required, except with `complete`, and for a creation in a batch that has a
-             *     `key` or a `request`: the server then derives the id from that.
-             */
+            /** @description Batches only: for a creation without `id`, has the server choose one, as for a single creation. */
+            generate_id?: boolean;
+            /** @description The instance id. Required, except with `complete` or `generate_id`. */
             id?: string;
             /**
              * @description Operators only: this repeats what has happened in another system, so it sends no messages.
@@ -6714,7 +6713,7 @@ export interface components {
             error?: components["schemas"]["Problem"] | null;
             instance?: components["schemas"]["Instance"] | null;
             /**
-             * @description The instances before this one have filled the response, so send this read again. The first read
+             * @description The reads before this one have used up the request, so send this one again. The first read
              *     of a request is always processed.
              */
             unprocessed?: boolean;

@@ -6043,10 +6043,13 @@ class Mutation(TypedDict):
     The name of the proposed event.
     """
     expect: NotRequired[Expect | None]
+    generate_id: NotRequired[bool]
+    """
+    Batches only: for a creation without `id`, has the server choose one, as for a single creation.
+    """
     id: NotRequired[str]
     """
-    The instance id. Required, except with `complete`, and for a creation in a batch that has a
-    `key` or a `request`: the server then derives the id from that.
+    The instance id. Required, except with `complete` or `generate_id`.
     """
     imported: NotRequired[bool]
     """
@@ -7580,7 +7583,7 @@ class ReadResult(TypedDict):
     instance: NotRequired[Instance | None]
     unprocessed: NotRequired[bool]
     """
-    The instances before this one have filled the response, so send this read again. The first read
+    The reads before this one have used up the request, so send this one again. The first read
     of a request is always processed.
     """
 

@@ -18,7 +18,7 @@ import {
 } from "../errors.js";
 import { fitting, MAX_BATCH_BYTES } from "../operations/batch.js";
 import type { Attempt } from "../transport/attempt.js";
-import { backoffMs, Call, type Caller, type Transport } from "../transport/transport.js";
+import { backoffMs, Call, type Caller, NEVER, type Transport } from "../transport/transport.js";
 import type { Schemas } from "../types.js";
 import {
   after,
@@ -130,6 +130,8 @@ class Wait {
   readonly bytes: number;
   /** When the caller's limit is reached, on the clock of `performance.now`. */
   readonly until: number;
+  /** Whether a node has run out of time before it had examined all past changes. */
+  isBehind = false;
   readonly #shared: Shared;
   readonly #caller: Caller;
   /** Without `from`. */
@@ -187,7 +189,8 @@ class Wait {
     this.update();
   }
 
-  advance(position: string): void {
+  advance(position: string, isPresent: boolean): void {
+    this.isBehind = !isPresent && (this.isBehind || this.#position === undefined);
     this.#position = position;
     this.#failure = undefined;
     this.#failures = 0;
@@ -207,7 +210,7 @@ class Wait {
   /** Draws the consequences from a change of this wait, or of one of its requests. */
   update(): void {
     if (this.#hasEnded) return;
-    if (this.#isOverdue && this.#position !== undefined) {
+    if (this.#isOverdue && !this.isBehind && this.#position !== undefined) {
       this.resolve({ outcome: "timed_out", position: this.#position });
       return;
     }
@@ -305,7 +308,8 @@ class WaitRequest {
   /** Gets one response, and follows it to its end. */
   async #exchange(): Promise<void> {
     const { transport } = this.#shared;
-    const neededMs = Math.max(...Array.from(this.#waits, (wait) => wait.until)) - performance.now();
+    const ends = Array.from(this.#waits, (wait) => (wait.isBehind ? NEVER : wait.until));
+    const neededMs = Math.max(...ends) - performance.now();
     const durationMs = Math.max(1, Math.min(this.lane.durationMs, Math.ceil(neededMs)));
     // The response begins as soon as the waits are examined, so it is hedged like any other.
     const attempt = await transport.send(this.call, {
@@ -364,7 +368,7 @@ class WaitRequest {
       if (complete && !position && this.#waits.size > 0) throw unexpected();
       if (position) {
         this.isLive = true;
-        for (const wait of this.#waits) wait.advance(position);
+        for (const wait of this.#waits) wait.advance(position, true);
       }
       if (complete) this.#leaveLane();
       return;
@@ -374,7 +378,7 @@ class WaitRequest {
     if (!wait) throw unexpected();
     if (!this.#waits.has(wait)) return;
     if (result?.outcome === "timed_out") {
-      wait.advance(result.position);
+      wait.advance(result.position, false);
       wait.leave(this);
     } else if (result) {
       wait.resolve(result);

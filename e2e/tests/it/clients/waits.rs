@@ -18,6 +18,7 @@ for_all_clients!(
     a_write_and_its_wait_have_one_result,
     a_wait_begins_at_its_write_and_a_retry_attaches_to_that,
     a_wait_goes_on_from_its_position_after_a_cut,
+    a_wait_does_not_time_out_before_it_has_caught_up,
     waits_outlast_their_node,
     each_wait_ends_by_itself_and_their_number_is_bounded,
     many_waits_share_a_few_connections,
@@ -139,6 +140,28 @@ fn a_wait_goes_on_from_its_position_after_a_cut(clients: &[&'static str]) {
             respond(stream, 200, "content-type: application/x-ndjson\r\n", &body)
         });
         assert_stopped(&gate.driver.call("wait", until_stopped(client)).unwrap(), 3);
+    });
+}
+
+fn a_wait_does_not_time_out_before_it_has_caught_up(clients: &[&'static str]) {
+    let cluster = Cluster::start(1).unwrap();
+    each(clients, |&client| {
+        let observer = Driver::connected("rust", &cluster.endpoints());
+        let mut args = until_stopped(client);
+        args["wait_ms"] = json!(0);
+        advance(&observer, &[client], &["start"]);
+        let behind = observer.call("wait", args.clone()).unwrap();
+        advance(&observer, &[client], &["stop", "reset"]);
+        let node = cluster.api(0).to_owned();
+        let gate = Gate::start(client, move |request, stream| {
+            if request.items()[0]["from"].is_string() {
+                return proxy::pass(&node, request, stream);
+            }
+            let line = json!({ "index": 0, "result": behind });
+            let body = format!("{line}\n{}\n", json!({ "complete": true }));
+            respond(stream, 200, "content-type: application/x-ndjson\r\n", &body)
+        });
+        assert_stopped(&gate.driver.call("wait", args).unwrap(), 3);
     });
 }
 

@@ -47,6 +47,8 @@ class Wait:
         self._timeout = timeout
         self._move_to(position)
         self._is_examined = False
+        #: Whether a node has run out of time before it had examined all past changes.
+        self.is_behind = False
         self.last_progress = monotonic()
         self.until = self.last_progress + (math.inf if limit is None else limit)
         #: The open requests that have it, by lane.
@@ -63,12 +65,19 @@ class Wait:
         if position is not None:
             self.item = add_fields(self.json, f'"from":{json_string(position)}')
 
+    def fall_behind(self, position: str, now: float) -> None:
+        """Like `advance`, but later changes may have ended the wait, so it cannot time out yet."""
+        self._move_to(position)
+        self.is_behind = not self._is_examined
+        self.last_progress = now
+
     def advance(self, position: str, now: float) -> None:
         """Records that nothing up to this position ends the wait."""
         if not self._is_examined and self.until < math.inf:
             self.wake()
         self._move_to(position)
         self._is_examined = True
+        self.is_behind = False
         self.last_progress = now
         self.failure = None
         if now >= self.until:
@@ -124,7 +133,7 @@ class WaitRequest(Call):
         self.request = Request(
             "POST", "/v1/waits", {}, body, JSON_HEADERS, is_read=True, response="stream", trace={}
         )
-        self._until = max(wait.until for wait in waits)
+        self._until = max(math.inf if wait.is_behind else wait.until for wait in waits)
         #: When the response should end, once it has begun.
         self.ends_at = math.inf
         #: Once the node has examined the waits, it need say nothing until this time.
@@ -264,7 +273,7 @@ class Lanes:
         result = update.get("result")
         error = update.get("error") or {}
         if result and result.get("outcome") == "timed_out":
-            wait.advance(result["position"], now)
+            wait.fall_behind(result["position"], now)
         elif is_temporary(error):
             wait.failure = request.failure = error_of(error)
             wait.last_progress = max(wait.last_progress, min(request.quiet_until, now))

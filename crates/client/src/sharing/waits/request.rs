@@ -178,7 +178,7 @@ impl Reader<'_> {
         }
         if let Some(position) = position {
             let news_due = self.ends_at.max(Instant::now());
-            self.open.iter().flatten().for_each(|waiter| waiter.advance(position, news_due));
+            self.open.iter().flatten().for_each(|waiter| waiter.advance(position, true, news_due));
             self.has_progressed = true;
             self.request.signals.active_until(news_due);
             self.request.client.expect_silence_until(news_due);
@@ -198,7 +198,9 @@ impl Reader<'_> {
         let Request { client, lane, .. } = self.request;
         let lanes = self.request.lanes();
         match result {
-            Ok(WaitOutcome::TimedOut { position }) => waiter.advance(position, Instant::now()),
+            Ok(WaitOutcome::TimedOut { position }) => {
+                waiter.advance(position, false, Instant::now())
+            }
             Ok(outcome) => {
                 self.has_progressed = true;
                 return waiter.finish(lanes, Ok(outcome));

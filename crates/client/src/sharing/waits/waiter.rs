@@ -34,6 +34,8 @@ pub(super) struct Waiter {
 struct Progress {
     /// No change up to here ends the wait. `None` until a node has examined it.
     position: Option<Position>,
+    /// Whether a node has examined all past changes. Until then, one of them may end the wait.
+    has_caught_up: bool,
     /// From when a lack of news counts against the client's timeout.
     news_due: Instant,
     attempts: u32,
@@ -69,7 +71,7 @@ impl Client {
                 let elapsed = started.elapsed();
                 let patience =
                     (progress.news_due - started).saturating_add(self.reconnect_timeout());
-                match progress.position {
+                match progress.position.filter(|_| progress.has_caught_up) {
                     Some(position) if elapsed >= max_wait => {
                         return Ok(WaitOutcome::TimedOut { position });
                     }
@@ -119,9 +121,10 @@ impl Waiter {
     }
 
     /// Records a position from a node that need not say more until `news_due`.
-    pub(super) fn advance(&self, position: Position, news_due: Instant) {
+    pub(super) fn advance(&self, position: Position, is_present: bool, news_due: Instant) {
         let mut progress = lock(&self.progress);
-        if progress.position.is_none() {
+        if !progress.has_caught_up {
+            progress.has_caught_up = is_present;
             self.changed.notify_one();
         }
         // Another lane may be further.
@@ -153,8 +156,13 @@ impl Waiter {
 
 impl<'a> Registration<'a> {
     fn new(lanes: &'a Lanes, item: Item, start: Option<String>) -> Registration<'a> {
-        let progress =
-            Progress { position: None, news_due: Instant::now(), attempts: 0, result: None };
+        let progress = Progress {
+            position: None,
+            has_caught_up: false,
+            news_due: Instant::now(),
+            attempts: 0,
+            result: None,
+        };
         let mut state = lock(&lanes.state);
         state.next_number += 1;
         let waiter = Arc::new(Waiter {

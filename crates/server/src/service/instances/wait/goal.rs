@@ -89,10 +89,25 @@ impl Goal {
         since: Since,
         search_until: Option<Instant>,
     ) -> Result<Finding, QueryError> {
-        for state in &self.states {
-            let filter = EventFilter { state: Some(state.clone()), ..self.filter() };
-            view.check_filter(&filter, |_| true)?;
+        let finding = self.examine_changes(view, since, search_until);
+        // A state that was reached counts even if a migration has renamed it since.
+        if matches!(since, Since::Now)
+            || !matches!(finding, Ok(Finding::Ended(WaitOutcome::Reached(_)) | Finding::Behind(_)))
+        {
+            for state in &self.states {
+                let filter = EventFilter { state: Some(state.clone()), ..self.filter() };
+                view.check_filter(&filter, |_| true)?;
+            }
         }
+        finding
+    }
+
+    fn examine_changes(
+        &self,
+        view: &View,
+        since: Since,
+        search_until: Option<Instant>,
+    ) -> Result<Finding, QueryError> {
         let position = match since {
             Since::Now => return self.examine_instance(view),
             // The feed need not reach back this far, because the history may.

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use quorate_api::access::Role;
 use quorate_api::feed::{Position, Start};
+use quorate_api::problem::ProblemCode;
 use quorate_api::wait::{InstanceWait, MAX_WAITS, WaitOutcome};
 use quorate_machine::{FeedEvent, QueryError, View};
 use tokio::sync::watch;
@@ -220,6 +221,7 @@ impl WaitSet {
                     self.end(&wait, Ok(WaitOutcome::TimedOut { position }))
                 }
                 Ok(Finding::Ended(outcome)) => self.end(&wait, Ok(outcome)),
+                Err(QueryError::Gone) => self.end(&wait, Err(changes_are_gone())),
                 Err(error) => self.end(&wait, Err(error.into())),
             }
         }
@@ -348,4 +350,12 @@ fn examine_some(
         }
     }
     findings
+}
+
+fn changes_are_gone() -> ApiError {
+    ApiError::new(
+        ProblemCode::Compacted,
+        "neither the history nor the feed still has all changes since the start of the wait",
+        "read the instance; to repeat calls this late, keep instances and their histories for longer",
+    )
 }

@@ -166,12 +166,16 @@ async fn a_call_has_the_same_result_alone_and_among_others() {
     let batch = client.propose_all([create("a")]).await.unwrap();
     assert_eq!(batch, [Accepted::Created(created.clone())]);
 
+    for result in join_all(["f", "g"].map(|key| create(key).id("").into_future())).await {
+        assert_eq!(result.unwrap_err().applied(), WasApplied::No, "no id is generated");
+    }
+
     let long = "x".repeat(2_000);
     let calls = || {
         let creations = [
             create("a"),
             create("b").id(&created.id),
-            create("c").id(""),
+            create("c").id(" "),
             create("d").id(&long),
             create("e").actor(&long),
         ];

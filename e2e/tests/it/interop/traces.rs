@@ -263,3 +263,30 @@ fn mistakes_in_the_otel_variables_are_reported() {
     let cluster = start_cluster(1, &[endpoint, ("OTEL_TRACES_SAMPLER", "sometimes")]);
     cluster.wait_log(0, "sometimes").unwrap();
 }
+
+#[test]
+#[ignore = "needs opentelemetry-proto"]
+fn each_call_in_a_shared_request_continues_its_own_trace() {
+    let address = free_address().unwrap();
+    let receiver = Receiver::start(&address, &[]);
+    let cluster = start_cluster(1, &[("QUORATE_TRACES__ENDPOINT", &format!("http://{address}"))]);
+    create(&cluster, "a");
+    let call = |id: &str, trace: u128| {
+        let trace = json!({ "traceparent": format!("00-{trace:032x}-{CLIENT_SPAN}-01") });
+        json!({ "machine": "lifecycle", "id": id, "trace": trace })
+    };
+    let lines = format!("{}\n{}", call("b", 1), call("c", 2));
+    let headers = [("Content-Type", "application/x-ndjson")];
+    http::request(cluster.api(0), "POST", "/v1/proposals", &headers, &lines).unwrap();
+    post(&cluster, 0, "/v1/reads", &[], &json!({ "reads": [call("a", 3)] }).to_string());
+    post(&cluster, 0, "/v1/waits?wait=1ms", &[], &json!({ "waits": [call("a", 4)] }).to_string());
+
+    for (trace, route) in (1_u128..).zip(["proposals", "proposals", "reads", "waits"]) {
+        let trace = format!("{trace:032x}");
+        let own = receiver.wait_for(|span| span.trace == trace && span.parent == CLIENT_SPAN);
+        assert_eq!(own.name, format!("POST /v1/{route}"));
+        if route == "proposals" {
+            receiver.wait_for(|span| span.parent == own.id);
+        }
+    }
+}

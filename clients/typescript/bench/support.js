@@ -1,7 +1,5 @@
 // What both benchmarks need: options, alternating rounds, and the table of results.
 
-import { setTimeout } from "node:timers/promises";
-
 // Without these handlers, a signal would skip those for `exit`, which stop the servers.
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(130));
 
@@ -16,14 +14,11 @@ export function positiveInteger(text, usage) {
 
 export const format = (number) => Math.round(number).toLocaleString("en-US");
 
-/** A cluster accepts 17,000 idempotency keys a second; see "Retries" in docs/reference/http.md. */
-const MIN_MS_PER_1000_JOBS = 70;
-
 /** Enqueues `count` jobs, each with the data that `next` returns. */
 export async function fill(queue, count, next) {
   for (let left = count; left > 0; left -= 1000) {
     const jobs = Array.from({ length: Math.min(1000, left) }, next);
-    await Promise.all([queue.enqueue(jobs), left > 1000 && setTimeout(MIN_MS_PER_1000_JOBS)]);
+    await queue.enqueue(jobs);
   }
 }
 

@@ -95,7 +95,7 @@ fn a_row_whose_key_may_be_gone_is_never_sent_as_new() {
 /// takes 30 seconds, for which the cluster refuses both.
 fn evict_keys(setup: &Setup) {
     /// The size of the keys and replies that the cluster keeps.
-    const MAX_KEYS_BYTES: usize = 128 << 20;
+    const MAX_KEYS_BYTES: usize = 192 << 20;
     /// The most bytes of allowed events that the cluster keeps with a rejection.
     const MAX_ALLOWED_BYTES: usize = 4 << 10;
 

@@ -292,3 +292,9 @@ test("a transaction that completes a task waits for its instance", async () => {
   await assert.rejects(completion, LeaseLostError);
   assert.equal(new Set(requests.map(({ headers }) => headers.get("idempotency-key"))).size, 3);
 });
+
+test("an empty id is refused in a shared request, not replaced", async () => {
+  const create = (key: string) => client.create("lifecycle", { id: "", key });
+  const refusal = { code: "invalid_argument", applied: "no" };
+  await Promise.all(["empty-1", "empty-2"].map((key) => assert.rejects(create(key), refusal)));
+});

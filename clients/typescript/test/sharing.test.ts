@@ -65,7 +65,7 @@ test("a call has the same result in a shared request as alone", async () => {
   const calls: (() => Promise<unknown>)[] = [
     () => client.create(machine, { key: "generated" }),
     () => client.create(machine, { id, key: "exists" }),
-    () => client.create(machine, { id: "", key: "empty" }),
+    () => client.create(machine, { id: " ", key: "blank" }),
     () => client.create(machine, { id, event: "open" } as object),
     () => client.create(machine, { context: { note: 1n } }),
     () => client.propose(machine, id, "open", { key: "opens", actor: "ann" }),

@@ -6,8 +6,6 @@ from rounds import job, serve, serve_async
 
 import quorate
 
-DEFAULT_CONCURRENCY = 10
-
 
 async def with_quorate() -> None:
     """Measures callers and a worker that share a client."""
@@ -20,8 +18,7 @@ async def with_quorate() -> None:
         assert (result["outcome"], result["state"]) == ("reached", "Done")
 
     async with quorate.AsyncClient(job.address) as client:
-        # As in DBOS, the steps of all callers can run at once.
-        worker = client.worker("saga", concurrency=max(job.callers, DEFAULT_CONCURRENCY))
+        worker = client.worker("saga")
         for number in range(1, job.steps + 1):
             worker.task(f"step_{number}", step)
         running = asyncio.create_task(worker.run())

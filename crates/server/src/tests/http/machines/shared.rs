@@ -116,6 +116,14 @@ async fn a_read_or_wait_needs_the_role_for_its_own_machine() {
 }
 
 #[tokio::test]
+async fn reads_of_unknown_machines_come_in_parts() {
+    let body = json!({ "reads": vec![note("a", json!({})); 9] });
+    let (_, read) = Cluster::one().await.post("/v1/reads", &body.to_string()).await;
+    assert_eq!(read["results"][7]["error"]["code"], "machine_not_found");
+    assert_eq!(read["results"][8], json!({ "unprocessed": true }));
+}
+
+#[tokio::test]
 async fn large_results_come_in_parts() {
     let large = note("a", json!({ "context": { "text": "x".repeat(60_000) } }));
     let (cluster, outcomes) = Cluster::with_notes(&[large]).await;

@@ -375,6 +375,16 @@ impl<S: StateMachine> Node<S> {
         self.propose_internal::<Bytes>(command).await.map(drop)
     }
 
+    /// Returns how long `principal` should wait before it proposes with a [`RequestId::Key`], or
+    /// `None` if it need not wait.
+    ///
+    /// The cluster has to keep each key and its reply for 30 seconds, and has room for about 14,000
+    /// keys or 5 MiB a second, which the principals share. One that goes on writing faster, through any
+    /// nodes, gets [`ProposeError::RequestIdExpired`] even for new keys. Sessions have no such limit.
+    pub fn key_delay(&self, principal: PrincipalId) -> Option<Duration> {
+        self.inner.counters.key_delay(principal)
+    }
+
     /// Proposes a command that the applier handles itself.
     pub(super) async fn propose_internal<R: Codec>(
         &self,

@@ -3,12 +3,14 @@
 //! Anything that changes with every proposal is counted inside the replica instead, which needs no
 //! atomics, and is published together with the status.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::counter::Counter;
 use quorate_raft::types::EntryId;
+use quorate_replica::request::PrincipalId;
 use quorate_replica::status::{Histogram, ReplicaMetrics};
 
 use crate::status::StateChecksum;
@@ -56,6 +58,8 @@ pub(crate) struct Counters {
     pub(crate) repairs: Counter,
     pub(crate) scrubbed_bytes: Counter,
     state_checksum: Mutex<Option<StateChecksum>>,
+    /// Until when each principal should not propose another idempotency key.
+    keys_delayed_until: Mutex<BTreeMap<PrincipalId, Instant>>,
 }
 
 impl Counters {
@@ -84,6 +88,16 @@ impl Counters {
 
     pub(crate) fn state_checksum(&self) -> Option<StateChecksum> {
         *self.state_checksum.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn set_key_delays(&self, delays: impl Iterator<Item = (PrincipalId, Duration)>) {
+        let until = delays.map(|(principal, delay)| (principal, Instant::now() + delay)).collect();
+        *self.keys_delayed_until.lock().unwrap_or_else(PoisonError::into_inner) = until;
+    }
+
+    pub(crate) fn key_delay(&self, principal: PrincipalId) -> Option<Duration> {
+        let until = self.keys_delayed_until.lock().unwrap_or_else(PoisonError::into_inner);
+        until.get(&principal)?.checked_duration_since(Instant::now())
     }
 }
 

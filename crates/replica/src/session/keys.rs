@@ -384,7 +384,7 @@ impl<'a> Record<'a> {
     }
 
     /// The size that counts against `max_keys_bytes`. It covers the index entry too.
-    fn charged_bytes(&self) -> usize {
+    pub(crate) fn charged_bytes(&self) -> usize {
         RECORD_OVERHEAD_BYTES + 2 * self.key.len() + self.reply.map_or(0, <[u8]>::len)
     }
 

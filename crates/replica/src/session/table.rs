@@ -278,6 +278,13 @@ impl Sessions {
         first_ms < self.keys.complete_since_ms(principal)
     }
 
+    /// The part of the key table that a key takes, by the limit that such keys would reach first.
+    pub(crate) fn key_fraction(&self, key: &[u8], cached: &CachedReply) -> f64 {
+        let record = Record { uptime_ms: 0, command_hash: 0, key, reply: cached.reply() };
+        let of_bytes = record.charged_bytes() as f64 / self.limits.max_keys_bytes as f64;
+        of_bytes.max(1.0 / self.limits.max_keys_len as f64)
+    }
+
     /// Caches the reply to a request that was applied for the first time.
     ///
     /// # Panics

@@ -592,3 +592,32 @@ fn a_principal_that_floods_the_table_of_sessions_harms_only_itself() {
         "its closed sessions stay closed"
     );
 }
+
+#[test]
+fn principals_that_heed_their_delays_lose_no_key_too_early() {
+    // Both tables have room for 360 keys, and so can keep ten new ones a second.
+    for limits in [
+        SessionLimits { max_keys_len: 360, ..SessionLimits::default() },
+        SessionLimits { max_keys_bytes: 360 * 120, ..SessionLimits::default() },
+    ] {
+        let mut script = Script::new(limits);
+        let mut ready_at_ms = [0; 3];
+        let mut writes = [0; 3];
+        for now_ms in (0..100_000).step_by(10) {
+            // Two write as fast as they may, and the third once a second.
+            for writer in 0..if now_ms % 1_000 == 0 { 3 } else { 2 } {
+                if now_ms < ready_at_ms[writer] {
+                    continue;
+                }
+                let key = Key(format!("{writer}-{now_ms:06}").leak(), 1);
+                assert!(script.by(writer as u64).ask(now_ms, &key).is_ok(), "at {now_ms} ms");
+                writes[writer] += 1;
+                for (principal, delay) in script.applier.key_delays() {
+                    ready_at_ms[usize::try_from(principal.0).unwrap()] =
+                        now_ms + u64::try_from(delay.as_millis()).unwrap();
+                }
+            }
+        }
+        assert!(matches!(writes, [440..=480, 440..=480, 100]), "{writes:?}");
+    }
+}

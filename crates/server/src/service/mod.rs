@@ -41,7 +41,7 @@ pub(crate) use self::request::context::{
 };
 pub(crate) use self::request::interrupt::Interrupt;
 pub(crate) use self::request::read::{Consistency, Page, Read, now_ms};
-use self::request::{interrupt, key_rate, read_rounds};
+use self::request::{interrupt, read_rounds};
 pub(crate) use self::tasks::{TaskObserver, completion, parse_json_value};
 use crate::auth::{AuditLog, Authenticator, oidc};
 use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
@@ -86,7 +86,6 @@ pub(crate) struct ServiceState {
     pending_proposals: Arc<Quota>,
     pub(crate) scans: FairSemaphore,
     lookups: FairSemaphore,
-    key_rate: key_rate::KeyRate,
     read_rounds: read_rounds::ReadRounds,
     parses: FairSemaphore,
     simulations: FairSemaphore,
@@ -148,7 +147,6 @@ impl Service {
             pending_proposals: Quota::new(config.limits.queue_bytes()),
             scans: FairSemaphore::new(MAX_CONCURRENT_SCANS),
             lookups: FairSemaphore::new(MAX_CONCURRENT_LOOKUPS),
-            key_rate: key_rate::KeyRate::new(),
             parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
             simulations: FairSemaphore::new(MAX_CONCURRENT_SIMULATIONS),
             scrapes: FairSemaphore::new(1),

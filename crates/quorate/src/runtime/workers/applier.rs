@@ -178,6 +178,7 @@ impl<S: StateMachine> ApplierWorker<S> {
             let callers = callers.split_off(applied.responses.len());
             self.backlog.push_front(ApplierJob::Apply { batch, callers });
         }
+        self.counters.set_key_delays(self.applier.key_delays());
         let now_us = self.clock.monotonic_us();
         assert_eq!(applied.responses.len(), callers.len(), "each local caller gets one response");
         for (response, (ticket, caller)) in applied.responses.into_iter().zip(callers) {

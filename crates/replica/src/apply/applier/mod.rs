@@ -6,6 +6,7 @@ use std::any::Any;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::{Bytes, BytesMut};
@@ -24,8 +25,8 @@ use crate::error::{CommandError, ProposeError};
 use crate::hash::{mix, mix_bytes};
 use crate::input::{Input, Ticket};
 use crate::request::{CommandEnvelope, CommandKind, Maintenance, PrincipalId, RequestId};
-use crate::session::codec as session_codec;
 use crate::session::table::{CachedReply, SessionLimits, Sessions};
+use crate::session::{KeyRate, codec as session_codec};
 use crate::state_machine::{
     Codec, Context, DecodeError, Files, KeyValue, Snapshot, StateMachine, StorageFailure,
 };
@@ -44,6 +45,7 @@ pub struct Applier<S: StateMachine> {
     timestamp_ms: u64,
     /// The cluster uptime in the last applied entry.
     uptime_ms: u64,
+    key_rate: KeyRate,
     /// The epoch in the last no-op.
     epoch: u64,
     state_hash: u64,
@@ -123,6 +125,7 @@ impl<S: StateMachine> Applier<S> {
             applied: EntryId::ZERO,
             timestamp_ms: 0,
             uptime_ms: 0,
+            key_rate: KeyRate::default(),
             epoch: 0,
             state_hash: 0,
             compaction: Index(0),
@@ -229,6 +232,12 @@ impl<S: StateMachine> Applier<S> {
         &self.sessions
     }
 
+    /// The principals that add idempotency keys faster than the table can keep them, and how long
+    /// after the last applied entry each should wait before it proposes another.
+    pub fn key_delays(&self) -> impl Iterator<Item = (PrincipalId, Duration)> {
+        self.key_rate.delays()
+    }
+
     /// Whether `request` has been applied, and its reply is still cached for retries.
     pub fn has_reply(&mut self, request: &RequestId) -> bool {
         self.sessions.has_reply(request)
@@ -246,6 +255,7 @@ impl<S: StateMachine> Applier<S> {
         assert!(entry.uptime_ms >= self.uptime_ms, "the uptimestamps never decrease");
         self.applied = entry.id;
         self.timestamp_ms = entry.timestamp_ms;
+        self.key_rate.pay(Duration::from_millis(entry.uptime_ms - self.uptime_ms));
         self.uptime_ms = entry.uptime_ms;
         let applied = match &entry.payload {
             Payload::Noop { epoch } => {
@@ -353,6 +363,9 @@ impl<S: StateMachine> Applier<S> {
                     ) != Ok(None)
                 {
                     return result(&cached);
+                }
+                if let RequestId::Key(key) = &request {
+                    self.key_rate.charge(principal, self.sessions.key_fraction(key, &cached));
                 }
                 self.sessions.record(
                     &request,

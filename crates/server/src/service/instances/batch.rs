@@ -33,7 +33,6 @@ use tracing::Span;
 
 use crate::error::{ApiError, Result};
 use crate::net::connection::Reservation;
-use crate::service::request::read::with_timeout;
 use crate::service::request::write::{Submitted, WriteOptions, validate};
 use crate::service::{Interrupt, RequestContext, Service, parse_actor, parse_request_id};
 use crate::telemetry::{ProposalContext, record_status};
@@ -230,11 +229,10 @@ impl Batch {
         while let Some(chunk) = chunks.next().await {
             let Ok(permits) = open_lines.reserve_many(chunk.len()).await else { return Ok(()) };
             let arrived = if self.kind == BatchKind::Request { opened } else { Instant::now() };
-            let mutations = chunk.iter().flatten().flat_map(|line| &line.mutation);
-            let keys = mutations.filter(|mutation| mutation.key.is_some()).count();
-            let admitted = self.service.key_rate.admit(&self.context.client, keys);
-            if with_timeout(self.context.timeout, admitted).await.is_none() {
-                return Err(ApiError::from(ProposeError::Overloaded).into());
+            let has_key =
+                |line: &BatchLine| line.mutation.as_ref().is_ok_and(|it| it.key.is_some());
+            if chunk.iter().flatten().any(has_key) {
+                self.service.pace_keys(&self.options).await.map_err(ApiError::from)?;
             }
             let mut end = Ok(());
             let mut valid = Vec::new();

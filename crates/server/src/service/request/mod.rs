@@ -4,13 +4,11 @@
 //! - `read`, `read_rounds`: reading the state
 //! - `write`: proposing commands
 //! - `apply_time`: each principal's share of the thread that applies commands
-//! - `key_rate`: the rate at which writes may use idempotency keys
 //! - `interrupt`: ending requests that wait or stream
 
 pub(super) mod apply_time;
 pub(super) mod context;
 pub(super) mod interrupt;
-pub(super) mod key_rate;
 pub(super) mod read;
 pub(super) mod read_rounds;
 pub(super) mod write;

@@ -110,8 +110,7 @@ impl Service {
     ) -> Result<Proposed<Reply>, ProposeError> {
         if matches!(options.request_id, Some(RequestId::Key(_))) {
             let arrived = Instant::now();
-            let admitted = Box::pin(self.key_rate.admit(&options.client, 1));
-            with_timeout(options.timeout, admitted).await.ok_or(ProposeError::Overloaded)?;
+            Box::pin(self.pace_keys(&options)).await?;
             options.age = options.age.saturating_add(arrived.elapsed());
         }
         // Let other requests be parsed first, so that their proposals share one disk write.
@@ -120,6 +119,17 @@ impl Service {
         let timeout = options.timeout.map(|timeout| timeout + TIMEOUT_SLACK);
         let mut submitted = self.submit(options, command)?;
         with_timeout(timeout, &mut submitted.pending).await.unwrap_or(Err(ProposeError::TimedOut))
+    }
+
+    /// Holds back a caller that uses idempotency keys faster than the cluster can keep them.
+    pub(in crate::service) async fn pace_keys(
+        &self,
+        options: &WriteOptions,
+    ) -> Result<(), ProposeError> {
+        let Some(delay) = self.node.key_delay(options.principal) else { return Ok(()) };
+        with_timeout(options.timeout, tokio::time::sleep(delay))
+            .await
+            .ok_or(ProposeError::Overloaded)
     }
 
     /// Hands a validated command to the node.

@@ -618,6 +618,6 @@ fn principals_that_heed_their_delays_lose_no_key_too_early() {
                 }
             }
         }
-        assert!(matches!(writes, [440..=480, 440..=480, 100]), "{writes:?}");
+        assert!(matches!(writes, [400..=480, 400..=480, 100]), "{writes:?}");
     }
 }

@@ -235,7 +235,7 @@ impl<S: StateMachine> Applier<S> {
     /// The principals that add idempotency keys faster than the table can keep them, and how long
     /// after the last applied entry each should wait before it proposes another.
     pub fn key_delays(&self) -> impl Iterator<Item = (PrincipalId, Duration)> {
-        self.key_rate.delays()
+        self.key_rate.delays(&self.sessions.keys, self.uptime_ms).into_iter()
     }
 
     /// Whether `request` has been applied, and its reply is still cached for retries.

@@ -22,6 +22,9 @@ const TIMEOUT_SLACK: Duration = Duration::from_millis(500);
 /// How long to wait for the suggestions in a rejection.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A longer wait could make a new key so old that the cluster takes it for an evicted one.
+const MAX_KEY_DELAY: Duration = Duration::from_secs(2);
+
 /// How to propose one command.
 #[derive(Clone)]
 pub(in crate::service) struct WriteOptions {
@@ -111,7 +114,9 @@ impl Service {
         if matches!(options.request_id, Some(RequestId::Key(_))) {
             let arrived = Instant::now();
             Box::pin(self.pace_keys(&options)).await?;
-            options.age = options.age.saturating_add(arrived.elapsed());
+            let waited = arrived.elapsed();
+            options.age = options.age.saturating_add(waited);
+            options.timeout = options.timeout.map(|timeout| timeout.saturating_sub(waited));
         }
         // Let other requests be parsed first, so that their proposals share one disk write.
         tokio::task::yield_now().await;
@@ -127,9 +132,11 @@ impl Service {
         options: &WriteOptions,
     ) -> Result<(), ProposeError> {
         let Some(delay) = self.node.key_delay(options.principal) else { return Ok(()) };
-        with_timeout(options.timeout, tokio::time::sleep(delay))
-            .await
-            .ok_or(ProposeError::Overloaded)
+        if delay > MAX_KEY_DELAY || options.timeout.is_some_and(|timeout| delay > timeout / 2) {
+            return Err(ProposeError::Overloaded);
+        }
+        tokio::time::sleep(delay).await;
+        Ok(())
     }
 
     /// Hands a validated command to the node.

@@ -142,6 +142,9 @@ impl Checked {
             }
             (_, _, None) => {}
         }
+        if let Command::SetBackupLocation { hash } = command {
+            assert_eq!(self.registry.backup_location(), Some(*hash));
+        }
         if has_created(&reply) && self.registry.storage_usage().watermark_reached {
             return Err(Violation::safety(
                 "nothing is created above the watermark",

@@ -32,6 +32,7 @@ impl View {
         storage.put(Feature::Access.key(), to_slice(&self.access));
         storage.put(Feature::Webhooks.key(), to_slice(&self.webhooks));
         storage.put(Feature::Upgrade.key(), to_slice(&self.upgrade));
+        storage.put(Feature::Backup.key(), to_slice(&self.backup_location));
     }
 
     /// Loads the metadata that was saved last, or that of an empty registry.
@@ -44,6 +45,7 @@ impl View {
         self.scheduler = storage.load_metadata(&Feature::Scheduler.key())?;
         self.access = storage.load_metadata(&Feature::Access.key())?;
         self.webhooks = storage.load_metadata(&Feature::Webhooks.key())?;
+        self.backup_location = storage.load_metadata(&Feature::Backup.key())?;
         self.db.load_metadata()
     }
 

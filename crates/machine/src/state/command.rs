@@ -133,6 +133,11 @@ pub enum Command {
     },
     /// Retries, resolves or discards incidents.
     Repair(Box<RepairCommand>),
+    /// Records where the continuous backup is, so that every leader notices if it has vanished.
+    SetBackupLocation {
+        /// Identifies the location. [`View::backup_location`](crate::View::backup_location) returns it.
+        hash: u64,
+    },
 }
 
 /// The stored form of a change. Its JSON leaves out fields, which a format without names cannot.
@@ -226,7 +231,10 @@ impl Command {
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
             Command::Webhook { name, change } => change.check(name),
             Command::UpdateTimeZones(zones) => zones.check(),
-            Command::Configure(_) | Command::Compact | Command::Watermark { .. } => Ok(()),
+            Command::Configure(_)
+            | Command::Compact
+            | Command::Watermark { .. }
+            | Command::SetBackupLocation { .. } => Ok(()),
         }
     }
 
@@ -267,6 +275,7 @@ impl Command {
             | Command::UpdateTimeZones(_)
             | Command::Compact
             | Command::Watermark { .. }
+            | Command::SetBackupLocation { .. }
             | Command::Resume { .. } => None,
         }
     }

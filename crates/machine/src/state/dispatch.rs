@@ -102,6 +102,10 @@ impl Registry {
                 self.view.db.quota.is_watermark_reached = is_reached;
                 table_reply(entry, TableOutcome::Done)
             }
+            Command::SetBackupLocation { hash } => {
+                self.view.backup_location = Some(hash);
+                table_reply(entry, TableOutcome::Done)
+            }
             Command::Resume { machine } => table_reply(entry, self.resume(&machine)),
         }
     }
@@ -163,6 +167,7 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         | Command::Configure(_)
         | Command::Compact
         | Command::Watermark { .. }
+        | Command::SetBackupLocation { .. }
         | Command::Resume { .. }
         | Command::UpdateTimeZones(_) => table_reply(entry, TableOutcome::Invalid),
         Command::Create { .. }

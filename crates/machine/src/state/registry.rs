@@ -156,6 +156,7 @@ impl Registry {
                 access: Access::default(),
                 webhooks: Webhooks::default(),
                 upgrade: Upgrade::default(),
+                backup_location: None,
             },
             migrations: MIGRATIONS,
             dropped: Vec::new(),

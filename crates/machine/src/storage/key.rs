@@ -70,6 +70,7 @@ pub(crate) enum Feature {
     Blocked = 11,
     Suspensions = 12,
     Scheduler = 13,
+    Backup = 14,
 }
 
 impl Feature {

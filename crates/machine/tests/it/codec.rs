@@ -107,6 +107,7 @@ fn commands() -> Vec<Command> {
         Command::Purge { machine: "job".into(), id: "1".into(), force: true, etag: None },
         Command::Compact,
         Command::Watermark { is_reached: true },
+        Command::SetBackupLocation { hash: 7 },
         Command::Resume { machine: "order".into() },
         bulk(BulkAction::Purge { force: true }),
         Command::Configure(quorate_machine::StorageChange {

@@ -59,6 +59,7 @@ pub enum Kind {
     Compact,
     Watermark,
     Resume,
+    SetBackupLocation,
 }
 
 impl Kind {
@@ -113,6 +114,7 @@ impl Kind {
             Command::UpdateTimeZones(_) => Kind::UpdateTimeZones,
             Command::Compact => Kind::Compact,
             Command::Watermark { .. } => Kind::Watermark,
+            Command::SetBackupLocation { .. } => Kind::SetBackupLocation,
             Command::Resume { .. } => Kind::Resume,
         }
     }

@@ -314,6 +314,9 @@ impl Draft<'_> {
             Kind::Resume => Command::Resume {
                 machine: self.rng.pick(&self.view.suspended_machines()).cloned().unwrap_or(machine),
             },
+            Kind::SetBackupLocation => {
+                Command::SetBackupLocation { hash: self.one_of(&[0, 1, u64::MAX]) }
+            }
             Kind::Watermark => Command::Watermark { is_reached: self.rng.chance(200) },
         }
     }

@@ -46,6 +46,7 @@ pub struct View {
     pub(super) access: Access,
     pub(super) webhooks: Webhooks,
     pub(super) upgrade: Upgrade,
+    pub(super) backup_location: Option<u64>,
 }
 
 impl View {
@@ -65,6 +66,11 @@ impl View {
         let mut view = self.clone();
         view.db.storage.table.set_nonblocking();
         view
+    }
+
+    /// The hash in the last [`Command::SetBackupLocation`](crate::Command::SetBackupLocation).
+    pub fn backup_location(&self) -> Option<u64> {
+        self.backup_location
     }
 
     /// All machines in byte order of their names.

@@ -505,7 +505,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "19e38a7d4f9802d8bf884b443a918d5d638304ccd15c44fd6322b31093845a7b",
+        "79ffc43782b09f621490fafa390154b57ee20e6b108cd7b38cbcb317dfaaa425",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

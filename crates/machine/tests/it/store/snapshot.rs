@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "754a1eadc21db72fcd1e861943e00a1110dae1dd27e2a99e9302169eae7226a0",
+        "d84668f362f0af05b9c4f326751c7482622debefa9b55aca0b085b5894d4bff0",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

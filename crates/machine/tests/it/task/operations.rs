@@ -274,7 +274,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "93bff5f6a1f1b352e4650e15555e5c4c88198b6bc7460c2d785f499ce7e0b517",
+        "79c385422f8675ba250ae9fa248295da8bbfbbf3392ad493c44ad08936b9440a",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

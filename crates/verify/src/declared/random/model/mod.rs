@@ -302,6 +302,7 @@ impl Model {
             | Command::Configure(_)
             | Command::UpdateTimeZones { .. }
             | Command::Watermark { .. }
+            | Command::SetBackupLocation { .. }
             | Command::Resume { .. }
             | Command::Drop { .. } => unreachable!("clients do not send {command:?}"),
         };

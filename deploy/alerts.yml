@@ -52,9 +52,18 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "The continuous backup is more than five minutes old. A restore would lose the writes since then."
-          cause: "The bucket is unreachable, the credentials are wrong, or a base is still being uploaded."
-          action: "`quorate doctor` shows the error. The upload resumes by itself."
+          summary: "The newest moment that the continuous backup can restore is more than five minutes old."
+          cause: "The bucket is unreachable, the archive is damaged or gone, or a base is still being uploaded."
+          action: "`quorate doctor` shows the error and that moment. The upload resumes by itself."
+
+      - alert: QuorateBackupFailing
+        expr: "min by (job) (quorate_backup_failing) == 1 or min by (job) (quorate_backup_check_age_seconds) > 86400"
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "A part of the continuous backup keeps failing, or it has not been checked for a day."
+          cause: "The nodes may not list, read, replace or delete objects, or a base cannot be completed."
+          action: "`quorate doctor` shows the error, and the time of the last check."
 
       - alert: QuorateStorageQuotaNear
         expr: "max by (job) (quorate_storage_used_bytes / quorate_storage_quota_bytes) >= 0.8"

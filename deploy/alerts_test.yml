@@ -12,6 +12,7 @@ tests:
       - { series: 'quorate_disk_available_bytes{job="a", instance="1"}', values: "9000-20x60" }
       - { series: 'quorate_disk_reserved_bytes{job="a", instance="1"}', values: "1000x60" }
       - { series: 'quorate_backup_age_seconds{job="a", instance="1"}', values: "0+60x60" }
+      - { series: 'quorate_backup_failing{job="a", instance="1"}', values: "1x60" }
       - { series: 'quorate_storage_used_bytes{job="a", instance="1"}', values: "800x60" }
       - { series: 'quorate_storage_quota_bytes{job="a", instance="1"}', values: "1000x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="0.131072"}', values: "0+98x60" }
@@ -56,6 +57,7 @@ tests:
           - { labels: '{alertname="QuorateWatermarkReached"}', value: 1 }
           - { labels: '{alertname="QuorateDiskSpaceLow"}', value: 1 }
           - { labels: '{alertname="QuorateBackupStale"}', value: 1 }
+          - { labels: '{alertname="QuorateBackupFailing"}', value: 1 }
           - { labels: '{alertname="QuorateStorageQuotaNear"}', value: 1 }
           - { labels: '{alertname="QuorateDiskSlow"}', value: 1 }
           - { labels: '{alertname="QuorateNodeLagging"}', value: 1 }
@@ -95,6 +97,7 @@ tests:
       - { series: 'quorate_disk_available_bytes{job="a", instance="1"}', values: "9000-1x60" }
       - { series: 'quorate_disk_reserved_bytes{job="a", instance="1"}', values: "1000x60" }
       - { series: 'quorate_backup_age_seconds{job="a", instance="1"}', values: "5x60" }
+      - { series: 'quorate_backup_failing{job="a", instance="1"}', values: "0x60" }
       - { series: 'quorate_storage_used_bytes{job="a", instance="1"}', values: "799x60" }
       - { series: 'quorate_storage_quota_bytes{job="a", instance="1"}', values: "1000x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="0.131072"}', values: "0+100x60" }

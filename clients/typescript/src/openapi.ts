@@ -1744,7 +1744,13 @@ export interface components {
              * @description The index of the last log entry that was uploaded.
              */
             archived_index?: number | null;
-            /** @description Why the last upload has failed. */
+            /**
+             * Format: int64
+             * @description When the leader last found all objects that a restore of the newest moment needs, in
+             *     milliseconds since the Unix epoch.
+             */
+            checked_at_ms?: number | null;
+            /** @description Why the last check, upload or expiry has failed. */
             error?: string | null;
             /** @description Whether entries are missing from the archive, and no new base has been uploaded since. */
             has_gap?: boolean;
@@ -1752,10 +1758,26 @@ export interface components {
             nodes_without_url?: components["schemas"]["NodeId"][];
             /**
              * Format: int64
-             * @description The newest moment that can be restored, in milliseconds since the Unix epoch. Absent until
-             *     the first base is complete.
+             * @description The time since which each of those objects has been read back and found intact, in
+             *     milliseconds since the Unix epoch.
+             */
+            read_back_at_ms?: number | null;
+            /**
+             * Format: int64
+             * @description The newest moment whose state can be restored, in milliseconds since the Unix epoch. Absent
+             *     until the first base is complete, and if the archive has vanished or is forked.
              */
             restorable_until_ms?: number | null;
+            /**
+             * Format: int64
+             * @description How many bytes the running check has yet to read back.
+             */
+            unread_bytes?: number;
+            /**
+             * Format: int64
+             * @description How many bytes of a new base remain to be uploaded.
+             */
+            unsent_bytes?: number;
         };
         /**
          * @description The last line of a batch response. A response without it was cut, and the lines without a

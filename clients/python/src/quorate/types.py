@@ -3275,9 +3275,14 @@ class BackupStatus(TypedDict):
     """
     The index of the last log entry that was uploaded.
     """
+    checked_at_ms: NotRequired[int | None]
+    """
+    When the leader last found all objects that a restore of the newest moment needs, in
+    milliseconds since the Unix epoch.
+    """
     error: NotRequired[str | None]
     """
-    Why the last upload has failed.
+    Why the last check, upload or expiry has failed.
     """
     has_gap: NotRequired[bool]
     """
@@ -3287,10 +3292,23 @@ class BackupStatus(TypedDict):
     """
     The voters that have no `backup.url`. The backup stops while one of them is the leader.
     """
+    read_back_at_ms: NotRequired[int | None]
+    """
+    The time since which each of those objects has been read back and found intact, in
+    milliseconds since the Unix epoch.
+    """
     restorable_until_ms: NotRequired[int | None]
     """
-    The newest moment that can be restored, in milliseconds since the Unix epoch. Absent until
-    the first base is complete.
+    The newest moment whose state can be restored, in milliseconds since the Unix epoch. Absent
+    until the first base is complete, and if the archive has vanished or is forked.
+    """
+    unread_bytes: NotRequired[int]
+    """
+    How many bytes the running check has yet to read back.
+    """
+    unsent_bytes: NotRequired[int]
+    """
+    How many bytes of a new base remain to be uploaded.
     """
 
 

@@ -131,10 +131,24 @@ pub struct Verification {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct BackupStatus {
-    /// The newest moment that can be restored, in milliseconds since the Unix epoch. Absent until
-    /// the first base is complete.
+    /// The newest moment whose state can be restored, in milliseconds since the Unix epoch. Absent
+    /// until the first base is complete, and if the archive has vanished or is forked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_until_ms: Option<u64>,
+    /// When the leader last found all objects that a restore of the newest moment needs, in
+    /// milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checked_at_ms: Option<u64>,
+    /// The time since which each of those objects has been read back and found intact, in
+    /// milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_back_at_ms: Option<u64>,
+    /// How many bytes of a new base remain to be uploaded.
+    #[serde(default)]
+    pub unsent_bytes: u64,
+    /// How many bytes the running check has yet to read back.
+    #[serde(default)]
+    pub unread_bytes: u64,
     /// The index of the last log entry that was uploaded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archived_index: Option<u64>,
@@ -144,7 +158,7 @@ pub struct BackupStatus {
     /// The voters that have no `backup.url`. The backup stops while one of them is the leader.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes_without_url: Vec<NodeId>,
-    /// Why the last upload has failed.
+    /// Why the last check, upload or expiry has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

@@ -8,6 +8,7 @@ use quorate_api::cluster::{ClusterStatus, NodeId};
 use quorate_api::diagnosis;
 use quorate_api::diagnosis::{Finding, FindingCode};
 use quorate_api::status_codes::Exit;
+use quorate_api::storage::BackupStatus;
 use quorate_api::text::escape;
 use quorate_client::{ClientConfig, Endpoint};
 use serde::Serialize;
@@ -16,7 +17,7 @@ use tokio::task::JoinSet;
 use crate::error::CliError;
 use crate::options::GlobalArgs;
 use crate::output::stderr::warn;
-use crate::output::{Output, OutputFormat, number};
+use crate::output::{Output, OutputFormat, number, timestamp};
 use crate::status::{
     StatusResult, fetch_statuses, lookup_time, no_response, node_client, statuses,
 };
@@ -141,6 +142,9 @@ pub(crate) async fn run(output: &mut Output, global: &GlobalArgs) -> Result<Exit
             if let Some(status) = status.as_ref().filter(|_| *healthy) {
                 output.line(&healthy_summary(status))?;
             }
+            if let Some(backup) = status.as_ref().and_then(|status| status.backup.as_ref()) {
+                output.line(&backup_summary(backup))?;
+            }
         }
     }
     if status.is_some()
@@ -169,4 +173,19 @@ fn healthy_summary(status: &ClusterStatus) -> String {
         number(commit),
         number(p99)
     )
+}
+
+fn backup_summary(backup: &BackupStatus) -> String {
+    let mut facts = vec![match backup.restorable_until_ms {
+        Some(time_ms) => format!("can restore the state of {}", timestamp(time_ms)),
+        None => "no moment is known to be restorable".to_owned(),
+    }];
+    facts.extend(backup.checked_at_ms.map(|it| format!("checked at {}", timestamp(it))));
+    facts.extend(backup.read_back_at_ms.map(|it| format!("all read back since {}", timestamp(it))));
+    for (bytes, action) in [(backup.unsent_bytes, "upload"), (backup.unread_bytes, "read back")] {
+        if bytes > 0 {
+            facts.push(format!("{} MiB left to {action}", number(bytes.div_ceil(1 << 20))));
+        }
+    }
+    format!("backup: {}", facts.join("; "))
 }

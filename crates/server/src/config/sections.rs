@@ -226,7 +226,10 @@ pub struct BackupSettings {
     /// How often a new base is uploaded. A restore applies the log since the last base.
     #[serde(with = "Time")]
     pub base_interval: Duration,
-    /// How far back a restore can go. Older data is deleted after each new base.
+    /// How often the leader checks that a restore would work. Each check lists the whole archive.
+    #[serde(with = "Time")]
+    pub check_interval: Duration,
+    /// How far back a restore can go. Older data is deleted after each check.
     #[serde(with = "Time")]
     pub retention: Duration,
 }
@@ -234,7 +237,13 @@ pub struct BackupSettings {
 impl Default for BackupSettings {
     fn default() -> Self {
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-        Self { url: None, interval: Duration::from_secs(5), base_interval: DAY, retention: 7 * DAY }
+        Self {
+            url: None,
+            interval: Duration::from_secs(5),
+            base_interval: DAY,
+            check_interval: Duration::from_secs(600),
+            retention: 7 * DAY,
+        }
     }
 }
 

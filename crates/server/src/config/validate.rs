@@ -171,7 +171,7 @@ impl ServerConfig {
     }
 
     fn validate_backup(&self, errors: &mut Errors) {
-        let BackupSettings { url, interval, base_interval, .. } = &self.backup;
+        let BackupSettings { url, interval, base_interval, check_interval, .. } = &self.backup;
         errors.check("backup.url", url.as_deref().map(Location::parse).transpose());
         errors.require(
             (Duration::from_millis(100)..=Duration::from_secs(3_600)).contains(interval),
@@ -182,6 +182,11 @@ impl ServerConfig {
             base_interval >= interval,
             "backup.base_interval",
             "must be at least backup.interval",
+        );
+        errors.require(
+            (Duration::from_millis(100)..=Duration::from_secs(3_600)).contains(check_interval),
+            "backup.check_interval",
+            "must be between 100ms and 1h",
         );
     }
 

@@ -44,6 +44,8 @@ pub(crate) struct Telemetry {
     watermark_reached: Gauge,
     pending_purges: Gauge,
     backup_age: Gauge,
+    backup_check_age: Gauge,
+    backup_failing: Gauge,
     started_ms: u64,
     pub(crate) connections: Gauge,
     pub(crate) connections_refused: Counter,
@@ -100,13 +102,21 @@ impl Telemetry {
             registry.register_with_unit(name, help, Unit::Bytes, gauge.clone());
             gauge
         });
-        let backup_age = Gauge::default();
-        registry.register_with_unit(
-            "backup_age",
-            "Age of the newest moment that the continuous backup can restore; 0 without `backup.url`",
-            Unit::Seconds,
-            backup_age.clone(),
-        );
+        let [backup_age, backup_check_age] = [
+            (
+                "backup_age",
+                "Age of the newest moment that the continuous backup can restore; 0 without `backup.url`",
+            ),
+            (
+                "backup_check_age",
+                "Time since the leader last found all objects of that moment; 0 without `backup.url`",
+            ),
+        ]
+        .map(|(name, help)| {
+            let gauge = Gauge::default();
+            registry.register_with_unit(name, help, Unit::Seconds, gauge.clone());
+            gauge
+        });
         registry.register(
             "spans_dropped",
             "Sampled spans that could not be exported",
@@ -150,6 +160,12 @@ impl Telemetry {
                 "pending_purges",
                 "Purged instances whose data waits for the next compaction",
             ),
+            backup_failing: register(
+                registry,
+                "backup_failing",
+                "1 if the last upload, check or expiry of the continuous backup has failed",
+            ),
+            backup_check_age,
             backup_age,
             started_ms: now_ms(),
             durations,
@@ -196,8 +212,13 @@ impl Telemetry {
 
     /// Until a backup has succeeded, its age counts from the start of the node.
     pub(crate) fn set_backup(&self, backup: &BackupStatus) {
-        let age_ms = now_ms().saturating_sub(backup.restorable_until_ms.unwrap_or(self.started_ms));
-        self.backup_age.set(i64::try_from(age_ms / 1_000).unwrap_or(i64::MAX));
+        let age = |time_ms: Option<u64>| {
+            let age_ms = now_ms().saturating_sub(time_ms.unwrap_or(self.started_ms));
+            i64::try_from(age_ms / 1_000).unwrap_or(i64::MAX)
+        };
+        self.backup_age.set(age(backup.restorable_until_ms));
+        self.backup_check_age.set(age(backup.checked_at_ms));
+        self.backup_failing.set(backup.error.is_some().into());
     }
 
     /// Counts the outcome of a proposal or a creation.

@@ -178,7 +178,7 @@ async fn a_restore_never_applies_a_skipped_command() {
     let skip = follow_advice(&mut cluster).await;
     cluster.create("lifecycle", "after").await;
     let archive = archive(&cluster).await;
-    // Otherwise the leader could remove obsolete objects while they are being read.
+
     cluster.stop_node(1).await;
     archive.verify().await.unwrap();
     let restore = async |point, name: &str| {

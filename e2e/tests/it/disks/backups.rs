@@ -94,6 +94,8 @@ async fn restores_equal_the_feed_although_leaders_die_and_the_bucket_hangs() {
     kill_leader(&mut cluster).await;
     load.verify(&cluster).await;
     let last_ms = now_ms();
+    // An idle cluster uploads nothing, so only a later write lets the archive cover that moment.
+    create_documents(cluster.api(0), 10..11);
     wait_for_backup(&cluster);
 
     let events = feed(endpoints).await;
@@ -136,7 +138,7 @@ async fn restores_equal_the_feed_although_leaders_die_and_the_bucket_hangs() {
 }
 
 #[test]
-fn a_damaged_incomplete_or_foreign_archive_is_refused() {
+fn a_damaged_archive_is_salvaged_as_far_as_it_reaches() {
     let own = tempfile::tempdir().unwrap();
     let other = tempfile::tempdir().unwrap();
     for archive in [&own, &other] {
@@ -173,8 +175,7 @@ fn a_damaged_incomplete_or_foreign_archive_is_refused() {
     let file = super::support::files_with(&own.path().join("files"), &super::support::body_of(0))
         .pop()
         .unwrap();
-    let assert_unusable = |reason: &str| {
-        assert_refused(url, &[], reason);
+    let assert_reported = |reason: &str| {
         let verified = offline(&[], &["backup", "verify", url]);
         assert!(
             !verified.status.success() && text(&verified).contains(reason),
@@ -184,23 +185,30 @@ fn a_damaged_incomplete_or_foreign_archive_is_refused() {
     };
     let head = own.path().join("head");
     for path in [middle, last, &file, &head, &base] {
+        let name = path.strip_prefix(own.path()).unwrap().to_str().unwrap();
         let original = fs::read(path).unwrap();
         let mut flipped = original.clone();
         flipped[original.len() / 2] ^= 1;
         fs::write(path, flipped).unwrap();
-        assert_unusable("checksum");
-        // Without its newest base, an archive is merely slower to restore.
-        if *path != base {
+        assert_reported(&format!("{name} does not match its checksum"));
+        if let Some(numbers) = name.strip_prefix("log/") {
+            let before = numbers.split('-').next().unwrap().trim_start_matches('0');
+            assert_refused(url, &[], &format!("--to {before}"));
             fs::remove_file(path).unwrap();
-            assert_unusable("incomplete");
+            assert_reported("is missing");
+            assert_refused(url, &[], &format!("--to {before}"));
+            run(
+                &Server::restore(&[], url, &["--to", before]).unwrap().api,
+                &["get", "doc/document-4"],
+            );
+        } else {
+            run(&Server::restore(&[], url, &[]).unwrap().api, &["get", "doc/document-7"]);
         }
         fs::write(path, original).unwrap();
     }
     let original = fs::read(&head).unwrap();
     fs::copy(other.path().join("head"), &head).unwrap();
-    let verified = offline(&[], &["backup", "verify", url]);
-    assert!(!verified.status.success(), "{}", text(&verified));
-    assert_refused(url, &["--to", &range["first_index"].to_string()], "belongs to the cluster");
+    assert_reported("belongs to the cluster");
     fs::write(&head, &original).unwrap();
 
     // A restored cluster that still has the old setting leaves the archive alone.
@@ -213,10 +221,32 @@ fn a_damaged_incomplete_or_foreign_archive_is_refused() {
 }
 
 #[test]
+fn a_vanished_archive_is_reported_until_an_operator_starts_anew() {
+    let share = tempfile::tempdir().unwrap();
+    let location = share.path().join("orders");
+    let url = location.to_str().unwrap();
+    let mut cluster = Cluster::start_with(options(1, url, &[])).unwrap();
+    define_documents(cluster.api(0));
+    wait_for_backup(&cluster);
+    cluster.stop(0).unwrap();
+    fs::remove_dir_all(&location).unwrap();
+    cluster.start_node(0).unwrap();
+    wait_for_doctor(&cluster, "quorate backup init");
+    assert_eq!(cluster.metric(0, "quorate_backup_failing").unwrap(), 1);
+    assert!(!location.exists());
+
+    create_documents(cluster.api(0), 0..1);
+    run(&cluster.endpoints(), &["backup", "init", url]);
+    wait_for_backup(&cluster);
+    wait_for_doctor(&cluster, "all read back since");
+    run(&Server::restore(&[], url, &[]).unwrap().api, &["get", "doc/document-0"]);
+}
+
+#[test]
 fn bases_share_their_files_and_expire() {
     let archive = tempfile::tempdir().unwrap();
     let url = archive.path().to_str().unwrap();
-    let more = [("QUORATE_BACKUP__BASE_INTERVAL", "500ms"), ("QUORATE_BACKUP__RETENTION", "2s")];
+    let more = [("QUORATE_BACKUP__BASE_INTERVAL", "500ms"), ("QUORATE_BACKUP__RETENTION", "5s")];
     let mut cluster = Cluster::start_with(options(1, url, &more)).unwrap();
     define_documents(cluster.api(0));
     create_documents(cluster.api(0), 0..100);
@@ -225,12 +255,12 @@ fn bases_share_their_files_and_expire() {
     let bytes = |path: &Path| -> u64 {
         files_below(path).iter().filter_map(|it| it.metadata().ok()).map(|it| it.len()).sum()
     };
-    wait_until("only bases of the same files are left", || {
+    wait_until("only two copies of the same files are left", || {
         let listed = list(&[], url);
         listed["ranges"][0]["first_index"].as_u64() >= Some(index)
-            && listed["bases"].as_u64() > Some(1)
+            && listed["bases"].as_u64() > Some(2)
             && files_below(&archive.path().join("log")).is_empty()
-            && bytes(archive.path()) < bytes(&cluster.data_dir(0).join("state/tables")) * 11 / 10
+            && bytes(archive.path()) < bytes(&cluster.data_dir(0).join("state/tables")) * 22 / 10
     });
     cluster.stop(0).unwrap();
     let restored = Server::restore(&[], url, &[]).unwrap();
@@ -250,10 +280,12 @@ fn a_long_outage_fills_no_disk_and_a_new_base_heals_the_gap() {
     create_documents(cluster.api(0), 0..1);
     wait_for_backup(&cluster);
     let before_ms = now_ms();
+    create_documents(cluster.api(0), 2..3);
     wait_for_backup(&cluster);
 
     wait_until("the archive is full", || {
         bucket.fill().unwrap();
+        create_large_document(cluster.api(0), 0);
         status(&cluster).and_then(|it| it.backup?.error).is_some()
     });
     // These rejected creations make twice as much log as the disk holds, and no state.

@@ -91,7 +91,7 @@ fn backup(status: &BackupStatus) -> Option<Finding> {
     let (problem, action) = match &status.error {
         Some(error) => (
             format!("the backup fails: {error}"),
-            "check backup.url, the credentials and the network of the leader. The nodes keep their log while they have room, and the upload resumes by itself",
+            "the leader keeps trying, and replaces damaged objects by itself. If it cannot reach the store, check backup.url, the credentials and the network. After a fork, stop the copy, and choose a new backup.url",
         ),
         None if status.has_gap => (
             "the backup has a gap, because the nodes have skipped an entry, or could not keep their log until it was uploaded"

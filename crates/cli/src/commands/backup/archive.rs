@@ -1,11 +1,15 @@
-//! The commands for the archive of a continuous backup. They need no running cluster.
+//! The commands for the archive of a continuous backup. Only `init` needs a running cluster.
 
 use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
 
 use quorate::recovery::{Recovered, RestoreOptions};
 use quorate_api::status_codes::Exit;
 use quorate_server::{Archive, ArchiveError, ArchiveSummary, RestorableRange, RestorePoint};
 
+use super::ByteProgress;
+use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::{note, warn};
 use crate::output::{Output, pluralize, timestamp};
@@ -21,13 +25,27 @@ pub(super) fn parse_point(text: &str) -> Result<RestorePoint, String> {
     text.parse().map(RestorePoint::Index).or_else(|_| utc_ms(text).map(RestorePoint::Time))
 }
 
+pub(super) async fn init(context: &Context, url: &str) -> Result<Exit, CliError> {
+    let status = context.client.cluster().await?;
+    let cluster = status.cluster.and_then(|id| id.parse().ok());
+    let cluster = cluster.ok_or_else(|| {
+        CliError::new(Exit::Unavailable, "the node does not belong to a cluster yet")
+    })?;
+    Archive::init(url, cluster).await.map_err(failure)?;
+    note(&format!(
+        "the location belongs to the cluster {cluster}; `quorate doctor` shows when it can be restored"
+    ));
+    Ok(Exit::Ok)
+}
+
 pub(super) async fn list(output: &mut Output, url: &str) -> Result<Exit, CliError> {
     let summary = Archive::open(url).map_err(failure)?.list().await.map_err(failure)?;
     show(output, &summary)
 }
 
 pub(super) async fn verify(output: &mut Output, url: &str) -> Result<Exit, CliError> {
-    let summary = Archive::open(url).map_err(failure)?.verify().await.map_err(failure)?;
+    let archive = Archive::open(url).map_err(failure)?;
+    let summary = with_progress("checking", &archive, archive.verify()).await?;
     note("all objects are intact");
     show(output, &summary)
 }
@@ -35,12 +53,18 @@ pub(super) async fn verify(output: &mut Output, url: &str) -> Result<Exit, CliEr
 pub(super) async fn restore(
     url: &str,
     to: Option<RestorePoint>,
+    branch: Option<String>,
     data_dir: &Path,
     options: RestoreOptions,
 ) -> Result<Recovered, CliError> {
-    let archive = Archive::open(url).map_err(failure)?;
+    let mut archive = Archive::open(url).map_err(failure)?;
+    if let Some(branch) = branch {
+        archive = archive.with_branch(branch);
+    }
     let point = to.unwrap_or(RestorePoint::Latest);
-    let restored = archive.restore(point, data_dir, options).await.map_err(failure)?;
+    let restored =
+        with_progress("restoring", &archive, archive.restore(point, data_dir, options)).await?;
+    restored.warnings.iter().for_each(|warning| warn(warning));
     let time = timestamp(restored.time_ms);
     note(&format!("restored the log up to index {}, which was written at {time}", restored.index));
     if restored.purges > 0 {
@@ -48,11 +72,35 @@ pub(super) async fn restore(
         note(&format!("the new cluster repeats {purges} when it starts"));
     }
     note("set a new backup.url on every node of the new cluster; it refuses to write to this one");
+    note(&format!(
+        "{url} still holds the old data, which only the old cluster expires or purges. Once that is gone for good and the new one has a backup, delete everything there with the provider's tools"
+    ));
     Ok(restored.cluster)
 }
 
+/// Shows how much of the archive `work` has read.
+async fn with_progress<T>(
+    action: &'static str,
+    archive: &Archive,
+    work: impl Future<Output = Result<T, ArchiveError>>,
+) -> Result<T, CliError> {
+    let mut progress = ByteProgress::new(action, None);
+    let mut work = pin!(work);
+    loop {
+        if let Ok(result) = tokio::time::timeout(Duration::from_millis(200), &mut work).await {
+            return result.map_err(failure);
+        }
+        let (bytes, total) = archive.progress();
+        progress.set(bytes, (total > 0).then_some(total));
+    }
+}
+
 fn show(output: &mut Output, summary: &ArchiveSummary) -> Result<Exit, CliError> {
-    if summary.ranges.len() > 1 {
+    if let Some(index) = summary.fork_index {
+        warn(&format!(
+            "the archive is forked at index {index}; to restore a later moment, choose a history with --branch"
+        ));
+    } else if summary.ranges.len() > 1 {
         warn("the log has gaps; the moments between these ranges cannot be restored");
     }
     if !output.is_table() {
@@ -62,9 +110,9 @@ fn show(output: &mut Output, summary: &ArchiveSummary) -> Result<Exit, CliError>
     let row = |range: &RestorableRange| {
         let times = [range.first_ms, range.last_ms].map(timestamp);
         let indexes = [range.first_index, range.last_index].map(|index| index.to_string());
-        [times, indexes].concat()
+        [&times[..], &indexes, std::slice::from_ref(&range.branch)].concat()
     };
-    let head = ["FROM", "TO", "FIRST INDEX", "LAST INDEX"];
+    let head = ["FROM", "TO", "FIRST INDEX", "LAST INDEX", "BRANCH"];
     output.table(&head, summary.ranges.iter().map(row).collect())?;
     note(&format!("cluster {}, {}", summary.cluster, pluralize(summary.bases, "base", "bases")));
     Ok(Exit::Ok)
@@ -82,8 +130,15 @@ fn failure(error: ArchiveError) -> CliError {
         ArchiveError::Store(_) => failure.hint(
             "check the URL, and the provider's environment variables, such as AWS_ACCESS_KEY_ID, AWS_ENDPOINT_URL and AWS_ALLOW_HTTP",
         ),
-        ArchiveError::Damaged { .. } | ArchiveError::Incomplete(_) => {
-            failure.hint("a restore needs only the last base before its moment, the log in between, and all later purges; so another --to may still work")
+        ArchiveError::NotCovered { .. } => failure.hint(
+            "an idle cluster uploads nothing, so the last range ends with its last change. Omit --to for the newest state",
+        ),
+        ArchiveError::Broken { cause, reachable: Some(range) } => {
+            let mut hint = format!("to restore that moment, pass --to {}", range.last_index);
+            if matches!(*cause, ArchiveError::Forked { .. }) {
+                hint += ". To follow one history further, pass a --branch from `quorate backup list`";
+            }
+            failure.hint(hint)
         }
         _ => failure,
     }

@@ -37,6 +37,11 @@ pub(crate) enum BackupCommand {
         #[arg(long)]
         overwrite: bool,
     },
+    /// Start a continuous backup anew, after its archive was lost or emptied
+    Init {
+        /// The backup.url of the running cluster, e.g. s3://backups/orders
+        url: String,
+    },
     /// Show which moments a continuous backup can restore
     List {
         /// Its backup.url, e.g. s3://backups/orders
@@ -57,6 +62,9 @@ pub(crate) enum BackupCommand {
         /// 2026-01-31T08:00:00Z or 41873. UTC unless it has an offset [default: the newest]
         #[arg(long, value_name = "TIME|INDEX", value_parser = archive::parse_point)]
         to: Option<RestorePoint>,
+        /// For a forked archive: the history to follow, as `backup list` shows it
+        #[arg(long)]
+        branch: Option<String>,
         /// Data directory for the new cluster's first node; must be empty or absent
         #[arg(long, value_name = "NEW-DIR")]
         data_dir: PathBuf,
@@ -83,13 +91,14 @@ pub(crate) async fn run(
         BackupCommand::Create { file, overwrite } => {
             create(&mut Context::new(global)?, global, file, overwrite).await
         }
+        BackupCommand::Init { url } => archive::init(&Context::new(global)?, &url).await,
         BackupCommand::List { url } => archive::list(output, &url).await,
         BackupCommand::Verify { file } => match archive::url_of(&file) {
             Some(url) => archive::verify(output, url).await,
             None => verify(output, &file),
         },
-        BackupCommand::Restore { file, to, data_dir, id, reset_time } => {
-            restore(output, &file, to, &data_dir, id, reset_time).await
+        BackupCommand::Restore { file, to, branch, data_dir, id, reset_time } => {
+            restore(output, &file, to, branch, &data_dir, id, reset_time).await
         }
     }
 }
@@ -172,6 +181,7 @@ async fn restore(
     output: &mut Output,
     path: &Path,
     to: Option<RestorePoint>,
+    branch: Option<String>,
     data_dir: &Path,
     id: Option<u64>,
     reset_time: bool,
@@ -185,7 +195,10 @@ async fn restore(
     options.max_feature_level = MAX_FEATURE_LEVEL;
     options.reset_time = reset_time;
     let restored = match (archive::url_of(path), to) {
-        (Some(url), _) => archive::restore(url, to, data_dir, options).await?,
+        (Some(url), _) => archive::restore(url, to, branch, data_dir, options).await?,
+        (None, _) if branch.is_some() => {
+            return Err(CliError::usage("--branch needs a continuous backup"));
+        }
         (None, Some(_)) => {
             let error = CliError::usage("--to needs a continuous backup; a file holds one moment");
             return Err(error.hint("pass the backup.url of the cluster, or omit --to"));
@@ -399,8 +412,14 @@ impl ByteProgress {
     }
 
     fn add(&mut self, bytes: usize) {
-        self.bytes += bytes as u64;
+        self.set(self.bytes + bytes as u64, self.total);
+    }
+
+    fn set(&mut self, bytes: u64, total: Option<u64>) {
+        self.bytes = bytes;
+        self.total = total;
         if let Some(bar) = &self.bar {
+            bar.set_length(total.unwrap_or_default());
             bar.set_position(self.bytes);
         } else if self.reported_at.elapsed() >= REPORT_INTERVAL {
             self.reported_at = Instant::now();

@@ -27,9 +27,7 @@ async fn a_continuous_backup_deletes_only_its_own_objects() {
         std::fs::write(&path, "the only copy").unwrap();
         path
     };
-    let foreign =
-        ["files/invoice-1.pdf", "files/contracts/lease.txt", "base/2024-01-31", "log/2024-01-31"]
-            .map(put);
+
     let url = location.path().display().to_string();
     let _cluster = Cluster::one_with(|config| {
         config.backup.url = Some(url.clone());
@@ -37,9 +35,13 @@ async fn a_continuous_backup_deletes_only_its_own_objects() {
         config.backup.base_interval = Duration::from_secs(1);
     })
     .await;
+    until(async || location.path().join("owner").exists()).await;
+    let foreign =
+        ["files/invoice-1.pdf", "files/contracts/lease.txt", "base/2024-01-31", "log/2024-01-31"]
+            .map(put);
     // Once a second leftover has gone, the expiry that has deleted the first is complete.
     for part in 0..2 {
-        let leftover = put(&format!("files/{:032x}-{part}.quorate", 1));
+        let leftover = put(&format!("files/{0:015}-{0:015}-{0:015}-{0:015}-{part:015}", 1));
         until(async || !leftover.exists()).await;
     }
     for path in foreign {

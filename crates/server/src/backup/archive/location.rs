@@ -1,0 +1,161 @@
+//! Connects to the object store that a URL names.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{ClientConfigKey, ObjectStore, RetryConfig};
+use url::Url;
+
+use crate::backup::{ArchiveError, Result};
+
+/// A checked `backup.url`.
+pub(crate) enum Location {
+    Directory(PathBuf),
+    S3(Url),
+    Google(Url),
+    Azure(Url),
+}
+
+impl Location {
+    pub(crate) fn parse(text: &str) -> Result<Location> {
+        let invalid = |reason: &str| ArchiveError::InvalidUrl(reason.to_owned());
+        if !text.contains("://") {
+            return Ok(Location::Directory(text.into()));
+        }
+        // The messages do not quote the URL, because it may contain a secret.
+        let url = Url::parse(text).map_err(|error| invalid(&error.to_string()))?;
+        if url.authority().contains('@') || url.query().is_some() || url.fragment().is_some() {
+            return Err(invalid(
+                "it must not have credentials or a query; set them in the environment, such as AWS_ACCESS_KEY_ID",
+            ));
+        }
+        match url.scheme() {
+            "file" => (url.to_file_path().map(Location::Directory))
+                .map_err(|()| invalid("a file URL needs an absolute path, as in file:///backups")),
+            _ if url.host_str().is_none_or(str::is_empty) => Err(invalid("it names no bucket")),
+            "s3" => Ok(Location::S3(url)),
+            "gs" => Ok(Location::Google(url)),
+            "az" => Ok(Location::Azure(url)),
+            _ => Err(invalid("expected s3://BUCKET/PREFIX, gs://…, az://… or a directory")),
+        }
+    }
+
+    /// Whether this is a directory that does not exist.
+    pub(in crate::backup) fn is_absent(&self) -> bool {
+        matches!(self, Location::Directory(path) if path.try_exists().is_ok_and(|exists| !exists))
+    }
+
+    /// Creates the directory, if this is one.
+    pub(in crate::backup) fn create(&self) -> Result<()> {
+        let Location::Directory(path) = self else { return Ok(()) };
+        std::fs::create_dir_all(path).map_err(|error| {
+            ArchiveError::Store(format!("cannot create {}: {error}", path.display()))
+        })
+    }
+
+    pub(in crate::backup) fn connect(&self, max_retries: usize) -> Result<Arc<dyn ObjectStore>> {
+        const TIMEOUT: ClientConfigKey = ClientConfigKey::Timeout;
+        quorate_tls::install_default_provider();
+        let retry_timeout = Duration::from_secs(60);
+        let retry = RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() };
+        // The default of object_store 0.14 allows a request 30 s, however large it is. So it is lifted
+        // here, and `Archive` has timeouts that a slow link can meet.
+        let timeout = |variable| std::env::var(variable).unwrap_or_else(|_| "1h".to_owned());
+        match self {
+            Location::Directory(path) => {
+                Ok(Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true)))
+            }
+            Location::S3(url) => {
+                let builder = AmazonS3Builder::from_env()
+                    .with_url(url.as_str())
+                    .with_config(AmazonS3ConfigKey::Client(TIMEOUT), timeout("AWS_TIMEOUT"));
+                under(builder.with_retry(retry).build()?, url)
+            }
+            Location::Google(url) => {
+                let builder = GoogleCloudStorageBuilder::from_env()
+                    .with_url(url.as_str())
+                    .with_config(GoogleConfigKey::Client(TIMEOUT), timeout("GOOGLE_TIMEOUT"));
+                under(builder.with_retry(retry).build()?, url)
+            }
+            Location::Azure(url) => {
+                let builder = MicrosoftAzureBuilder::from_env()
+                    .with_url(url.as_str())
+                    .with_config(AzureConfigKey::Client(TIMEOUT), timeout("AZURE_TIMEOUT"));
+                under(builder.with_retry(retry).build()?, url)
+            }
+        }
+    }
+}
+
+fn under(bucket: impl ObjectStore, url: &Url) -> Result<Arc<dyn ObjectStore>> {
+    let prefix = Path::from_url_path(url.path())
+        .map_err(|error| ArchiveError::InvalidUrl(error.to_string()))?;
+    Ok(Arc::new(PrefixStore::new(bucket, prefix)))
+}
+
+impl From<object_store::Error> for ArchiveError {
+    fn from(error: object_store::Error) -> ArchiveError {
+        let mut message = error.to_string();
+        // Only the innermost error says why a connection has failed.
+        let causes = std::iter::successors(std::error::Error::source(&error), |it| it.source());
+        if let Some(cause) = causes.last().map(ToString::to_string)
+            && !message.contains(&cause)
+        {
+            message = format!("{message}: {cause}");
+        }
+        let variables = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
+        ArchiveError::Store(without_secrets(&message, variables))
+    }
+}
+
+/// Removes what may be a credential from the message of an object store. The XML body of an error
+/// can repeat the access key and the signed request, and a query can hold a signature.
+fn without_secrets(message: &str, variables: impl Iterator<Item = (String, String)>) -> String {
+    let (text, body) = message.split_once('<').unwrap_or((message, ""));
+    let code = body.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
+    let words = text.split_whitespace().map(|word| word.split_once('?').map_or(word, |it| it.0));
+    let mut text = words.chain(code.map(|(code, _)| code)).collect::<Vec<_>>().join(" ");
+    for (name, value) in variables {
+        let is_of_store = ["AWS_", "AZURE_", "GOOGLE_"].iter().any(|it| name.starts_with(it));
+        let is_secret = ["KEY", "SECRET", "TOKEN"].iter().any(|it| name.contains(it));
+        // Masking a short value, such as that of a development server, would garble the message.
+        if is_of_store && is_secret && value.len() >= 8 {
+            text = text.replace(&value, "***");
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Location, without_secrets};
+
+    #[test]
+    fn a_message_keeps_its_cause_and_loses_its_credentials() {
+        let message = "PUT https://host/head?sig=abc failed for hunter2hunter2: 403 Forbidden: \
+            <?xml?><Error><Code>InvalidAccessKeyId</Code><AWSAccessKeyId>AKIA</AWSAccessKeyId>";
+        let variables = [("AWS_SECRET_ACCESS_KEY", "hunter2hunter2"), ("AWS_ACCESS_KEY_ID", "a")];
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+        assert_eq!(
+            without_secrets(message, variables),
+            "PUT https://host/head failed for ***: 403 Forbidden: InvalidAccessKeyId"
+        );
+    }
+
+    #[test]
+    fn a_url_with_credentials_is_refused_without_quoting_it() {
+        for url in ["s3://key:hunter2@bucket/a", "az://c/a?sig=hunter2", "ftp://hunter2", "s3://"] {
+            let error = Location::parse(url).err().expect(url).to_string();
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+    }
+}

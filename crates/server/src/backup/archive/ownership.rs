@@ -1,0 +1,94 @@
+//! Whose archive a location holds.
+
+use quorate::ClusterId;
+
+use super::names::{BaseName, DISPUTED, HEAD, Name, OWNER, PartName, PurgesName, SegmentName};
+use super::objects::{Objects, if_intact, unseal};
+use super::{Archive, Location};
+use crate::backup::{ArchiveError, Result};
+
+impl Archive {
+    /// Starts a new archive for `cluster` at `url`, which has a form that [`open`](Self::open) accepts.
+    /// A cluster does this by itself, except where it has had an archive before. Nothing changes if
+    /// that archive is still there.
+    ///
+    /// # Errors
+    /// [`ArchiveError::NotEmpty`] or [`ArchiveError::OtherCluster`] if the location is in use, or if
+    /// the store fails.
+    pub async fn init(url: &str, cluster: ClusterId) -> Result<()> {
+        Location::parse(url)?.create()?;
+        Objects { archive: Archive::open(url)?, cluster }.claim().await
+    }
+
+    /// Returns the first intact object among the marker and the bases, and the cluster that it names.
+    /// The end mark proves nothing: a leader may just have written it where a share is not mounted.
+    pub(super) async fn find_owner(&self) -> Result<Option<(String, ClusterId)>> {
+        let marker = self.writer_of(OWNER).await;
+        if let Ok(Some(cluster)) = marker {
+            return Ok(Some((OWNER.to_owned(), cluster)));
+        }
+        if let Err(error @ ArchiveError::Store(_)) = marker {
+            return Err(error);
+        }
+        let mut failure = marker.err();
+        for base in self.names::<_, BaseName>().await?.into_keys() {
+            match self.writer_of(&base.name()).await {
+                Ok(Some(cluster)) => return Ok(Some((base.name(), cluster))),
+                other => failure = failure.or(other.err()),
+            }
+        }
+        // All formats have the same frame and an end mark, so an older archive gets a clear error.
+        failure.or(self.writer_of(HEAD).await.err()).map_or(Ok(None), Err)
+    }
+
+    async fn writer_of(&self, name: &str) -> Result<Option<ClusterId>> {
+        let Some(object) = self.get(name).await? else { return Ok(None) };
+        if_intact(unseal(name, &object).map(|(cluster, _)| cluster))
+    }
+}
+
+impl Objects {
+    /// Checks that the location holds this cluster's archive, and repairs the marker if only a base
+    /// proves that.
+    pub(in crate::backup) async fn check_owner(&self) -> Result<()> {
+        let (object, found) = self.archive.find_owner().await?.ok_or(ArchiveError::Vanished)?;
+        if found != self.cluster {
+            return Err(ArchiveError::OtherCluster { object, found, expected: self.cluster });
+        }
+        if object != OWNER {
+            tracing::warn!("the marker of the backup is missing or damaged, and is written again");
+            self.write_body(OWNER, &[]).await?;
+        }
+        Ok(())
+    }
+
+    /// Like [`check_owner`](Self::check_owner), but takes an empty location.
+    pub(in crate::backup) async fn claim(&self) -> Result<()> {
+        match self.check_owner().await {
+            Err(ArchiveError::Vanished) => {}
+            result => return result,
+        }
+        // A location that was emptied during an upload can hold leftovers of this cluster.
+        if let Some(name) = self.archive.find(|name| !is_archive_name(name)).await? {
+            return Err(ArchiveError::NotEmpty(name));
+        }
+        if let Some(name) = self.archive.find(|_| true).await?
+            && self.archive.writer_of(&name).await? != Some(self.cluster)
+        {
+            return Err(ArchiveError::NotEmpty(name));
+        }
+        if self.archive.get(OWNER).await?.is_some_and(|marker| unseal(OWNER, &marker).is_err()) {
+            self.archive.delete(vec![OWNER.to_owned()]).await?;
+        }
+        self.archive.put_if_absent(OWNER, self.seal(OWNER, &[])).await?;
+        self.check_owner().await
+    }
+}
+
+fn is_archive_name(name: &str) -> bool {
+    [OWNER, HEAD, DISPUTED].contains(&name)
+        || BaseName::parse(name).is_some()
+        || PartName::parse(name).is_some()
+        || SegmentName::parse(name).is_some()
+        || PurgesName::parse(name).is_some()
+}

@@ -1,0 +1,215 @@
+//! Runs the upload while this node leads. A follower only keeps the entries that the next leader may
+//! have to upload.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::{
+    ClusterId, Entry, Export, FileInfo, LogError, Node, NodeStatus, SkippedEntry, SnapshotMeta,
+};
+use quorate_api::feed::Position;
+use quorate_api::storage::BackupStatus;
+use quorate_machine::{Command, Purge, Registry};
+use tokio::time::timeout;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::archive::names::PartName;
+use super::upload::{self, Checkpoint, Present, Source, publish_error};
+use super::{Archive, ArchiveError, Location, Result, blocking};
+use crate::config::BackupSettings;
+use crate::service::{Service, published_backup};
+
+/// About how much of the log goes into one object.
+const SEGMENT_BYTES: usize = 2 << 20;
+const MAX_PURGES_PER_OBJECT: usize = 10_000;
+/// How long a follower waits for the status of the other members.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often the leader repeats a request that the store has refused, before it gives up the round.
+const RETRIES: usize = 2;
+
+/// Runs on every node that has a `backup.url`.
+pub(crate) async fn run(
+    service: Service,
+    url: String,
+    settings: BackupSettings,
+    skipped: Vec<SkippedEntry>,
+) {
+    let node = &service.node;
+    let status = &service.backup;
+    loop {
+        let change = if let Some(term) = node.inspect(|it| it.is_leader().then_some(it.term)) {
+            let source = Leader { node, term, url: &url, skipped: &skipped };
+            tokio::select! {
+                Err(error) = lead(&service, &source, &settings) => {
+                    publish_error(status, &error);
+                    // Looking at a fork again takes a whole listing, and only an operator ends one.
+                    let is_forked = matches!(error, ArchiveError::Forked { .. });
+                    let pause = if is_forked { settings.check_interval } else { settings.interval };
+                    timeout(pause, node.wait(|it| it.term != term)).await.ok()
+                }
+                change = node.wait(|it| !it.is_leader() || it.term != term) => Some(change),
+            }
+        } else {
+            follow(&service).await;
+            timeout(settings.interval, node.wait(NodeStatus::is_leader)).await.ok()
+        };
+        if let Some(Err(_stopped)) = change {
+            return;
+        }
+    }
+}
+
+/// Copies the status of the backup from the leader, and keeps the entries that are not uploaded.
+async fn follow(service: &Service) {
+    let members = service.node.cluster_status(STATUS_TIMEOUT).await;
+    let mut statuses = members.iter().filter_map(|member| member.status.as_ref().ok());
+    let Some(leader) = statuses.find(|status| status.is_leader()) else { return };
+    let status = published_backup(leader).unwrap_or_else(|| BackupStatus {
+        error: Some(format!("the leader, node {}, has no backup.url", leader.node.get())),
+        ..service.backup.borrow().clone().unwrap_or_default()
+    });
+    if let Some(index) = status.archived_index {
+        service.node.retain_log(Some(index)).await;
+    }
+    service.backup.send_replace(Some(status));
+}
+
+async fn lead(
+    service: &Service,
+    source: &Leader<'_>,
+    settings: &BackupSettings,
+) -> Result<Infallible> {
+    let location = Location::parse(source.url)?;
+    if !source.present().await?.knows_location {
+        location.create()?;
+    } else if location.is_absent() {
+        return Err(ArchiveError::Vanished);
+    }
+    let archive = Archive::new(location.connect(RETRIES)?);
+    Box::pin(upload::lead(source, archive, settings, &service.backup)).await
+}
+
+/// The node during one term in which it leads.
+struct Leader<'a> {
+    node: &'a Node<Registry>,
+    term: u64,
+    url: &'a str,
+    skipped: &'a [SkippedEntry],
+}
+
+impl Leader<'_> {
+    fn cluster(&self) -> ClusterId {
+        self.node.cluster_id().expect("a leader has a cluster")
+    }
+
+    /// It covers the cluster's id, because a restored cluster inherits the state, but no archive.
+    fn location(&self) -> u64 {
+        xxh3_64(&[&self.cluster().0, self.url.trim_end_matches('/').as_bytes()].concat())
+    }
+}
+
+impl Source for Leader<'_> {
+    type Checkpoint = Export;
+
+    async fn present(&self) -> Result<Present> {
+        let now_ms =
+            self.node.read_with_time(|_, now_ms| now_ms).await.map_err(ArchiveError::node)?;
+        // Entries that are not committed yet can have an earlier timestamp than the read.
+        let last_index = self.node.inspect(|status| status.last_index);
+        let applied = self.node.wait(|status| status.applied_index >= last_index);
+        applied.await.map_err(ArchiveError::node)?;
+        let read = self.node.read_stale(Registry::view).await.map_err(ArchiveError::node)?;
+        let index = read.applied.index.0;
+        // The log can be read only as far as the status has got.
+        let status = self.node.wait(|status| status.applied_index >= index);
+        let status = status.await.map_err(ArchiveError::node)?;
+        if status.term != self.term {
+            return Err(ArchiveError::node("it no longer leads"));
+        }
+        Ok(Present {
+            cluster: self.cluster(),
+            index,
+            complete_ms: now_ms.saturating_sub(1),
+            position: read.value.feed_end(),
+            purges: read.value.purge_count(),
+            compacted_index: status.storage.compacted_index,
+            knows_location: read.value.backup_location() == Some(self.location()),
+        })
+    }
+
+    async fn has_position(&self, position: Position) -> Result<bool> {
+        let view = self.node.read(Registry::view).await.map_err(ArchiveError::node)?;
+        Ok(view.check_position(position).is_ok())
+    }
+
+    async fn remember_location(&self) -> Result<()> {
+        let command = Command::SetBackupLocation { hash: self.location() };
+        self.node.propose(command).await.map(drop).map_err(ArchiveError::node)
+    }
+
+    async fn entries(&self, from: u64) -> Result<Vec<Entry>> {
+        let entries =
+            match self.node.read_log(from, SEGMENT_BYTES).await.map_err(io::Error::downcast) {
+                Ok(Some(entries)) => entries,
+                Ok(None) => return Ok(Vec::new()),
+                // The state has those entries, so a new base gets the backup past them.
+                Err(Ok(error @ LogError::Corrupt { .. })) => {
+                    tracing::error!(%error, "the log cannot be read for the backup");
+                    return Ok(Vec::new());
+                }
+                Err(Ok(error)) => return Err(ArchiveError::node(error)),
+                Err(Err(error)) => return Err(ArchiveError::node(error)),
+            };
+        if entries.is_empty() {
+            return Err(ArchiveError::node("the log has ended early"));
+        }
+        // A restore would apply a skipped entry like any other, and get another history (ADR 92).
+        let is_skipped = |entry: &Entry| self.skipped.iter().any(|it| it.entry() == entry.id);
+        Ok(entries.into_iter().take_while(|entry| !is_skipped(entry)).collect())
+    }
+
+    async fn retain_log(&self, after: u64) {
+        self.node.retain_log(Some(after)).await;
+    }
+
+    async fn purges(&self, first: u64) -> Result<Vec<Purge>> {
+        let view = self.node.read(Registry::view).await.map_err(ArchiveError::node)?;
+        blocking(move || view.purges(first, MAX_PURGES_PER_OBJECT).map_err(ArchiveError::node))
+            .await
+    }
+
+    async fn checkpoint(&self) -> Result<Export> {
+        self.node.export().await.map_err(ArchiveError::node)
+    }
+}
+
+impl Checkpoint for Export {
+    fn meta(&self) -> &SnapshotMeta {
+        Export::meta(self)
+    }
+
+    fn state(&self) -> &[u8] {
+        Export::state(self)
+    }
+
+    fn files(&self) -> &[FileInfo] {
+        Export::files(self).list()
+    }
+
+    async fn verify(&self, file: usize) -> Result<()> {
+        let files = Arc::clone(Export::files(self));
+        blocking(move || files.verify(file).map_err(ArchiveError::node)).await
+    }
+
+    async fn read(&self, file: usize, part: PartName) -> Result<Vec<u8>> {
+        let files = Arc::clone(Export::files(self));
+        let mut bytes = vec![0; usize::try_from(part.bytes).expect("a part is small")];
+        blocking(move || {
+            files.read(file, part.offset, &mut bytes).map_err(ArchiveError::node)?;
+            Ok(bytes)
+        })
+        .await
+    }
+}

@@ -1,0 +1,136 @@
+//! Restores an archive. If an object turns out to be damaged, the restore is planned again without it,
+//! and so falls back on an older base.
+
+mod download;
+mod plan;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quorate::Entry;
+use quorate::recovery::{BackupContents, Recovered, RestoreOptions, restore_parts};
+use quorate_machine::Command;
+
+use self::download::Download;
+use super::archive::names::DISPUTED;
+use super::archive::{Catalog, timestamp};
+use super::{Archive, ArchiveError, Result, blocking};
+
+/// The number of objects that are downloaded at a time. Most segments are small.
+pub(super) const CONCURRENT_READS: usize = 8;
+const DISPUTE_WARNING: &str = "a leader has found another history than its own in this archive, so a copy of a node has been running. Check that the restored data is not the copy's";
+
+/// The state that a restore goes back to.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum RestorePoint {
+    /// The newest state that the archive has.
+    Latest,
+    /// The state after all entries with a timestamp up to this one, in milliseconds since the Unix
+    /// epoch. Those are the times that the history and the feed show.
+    Time(u64),
+    /// The state after the entry with this log index.
+    Index(u64),
+}
+
+impl fmt::Display for RestorePoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RestorePoint::Latest => f.write_str("the latest state"),
+            RestorePoint::Time(time_ms) => timestamp(*time_ms).fmt(f),
+            RestorePoint::Index(index) => write!(f, "index {index}"),
+        }
+    }
+}
+
+/// The result of [`Archive::restore`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Restored<C = Recovered> {
+    /// The new cluster.
+    pub cluster: C,
+    /// The index of the last entry that it has of the old one.
+    pub index: u64,
+    /// The timestamp of that entry, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// The number of later purges that it repeats before it serves a request.
+    pub purges: u64,
+    /// The damage that the restore has worked around, and what it could not prove. Show these to the
+    /// operator.
+    pub warnings: Vec<String>,
+}
+
+impl Archive {
+    /// Creates a new cluster with one node in the directory `into`, which must be empty or absent.
+    /// Instances that were purged after `point` are purged in it too. If a base is damaged, it starts
+    /// from an older one.
+    ///
+    /// # Errors
+    /// [`ArchiveError::NotCovered`] if the archive has never had `point`, or no longer keeps it.
+    /// [`ArchiveError::Broken`] if damage or a fork is in the way. It never restores another moment
+    /// instead, and leaves nothing in `into`.
+    pub async fn restore(
+        &self,
+        point: RestorePoint,
+        into: impl Into<PathBuf>,
+        options: RestoreOptions,
+    ) -> Result<Restored> {
+        let into = into.into();
+        self.restore_with(point, move |contents, last, commands| {
+            restore_parts(contents, last, commands, &into, &options)
+                .map_err(|error| ArchiveError::Recovery(error.into()))
+        })
+        .await
+    }
+
+    /// Calls `create` with the first arguments of [`restore_parts`], again after each damaged object.
+    pub(super) async fn restore_with<C: Send + 'static>(
+        &self,
+        point: RestorePoint,
+        create: impl Fn(BackupContents<'_>, Option<&Entry>, &[Command]) -> Result<C>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Result<Restored<C>> {
+        let create = Arc::new(create);
+        let mut catalog = Catalog::open(self).await?;
+        let fork = catalog.find_fork(&mut BTreeSet::new()).await?;
+        loop {
+            let Some(plan) = catalog.plan(point, fork.as_ref()).await? else { continue };
+            let (commands, mut warnings) = catalog.later_purges(&plan, fork.as_ref()).await?;
+            if fork.is_none() && self.get(DISPUTED).await?.is_some() {
+                warnings.push(DISPUTE_WARNING.to_owned());
+            }
+            let purges = commands.len() as u64;
+            let index = plan.index();
+            let time_ms = plan.last.as_ref().map_or(plan.route.base.time_ms, |it| it.timestamp_ms);
+
+            let parts = plan.base.parts(plan.route.base);
+            let log_bytes: u64 = plan.route.segments.iter().map(|it| catalog.segments[it]).sum();
+            self.expect_bytes(log_bytes + parts.iter().map(|part| part.bytes).sum::<u64>());
+            let objects = catalog.objects.clone();
+            let create = Arc::clone(&create);
+            let attempt = blocking(move || {
+                let download = Download::new(&objects, &plan);
+                let contents = BackupContents {
+                    meta: plan.base.meta(plan.route.base)?,
+                    state: &mut &*plan.base.state,
+                    files: &download,
+                    log: &mut download.log(),
+                };
+                let created = create(contents, plan.last.as_ref(), &commands);
+                download.take_failure().map_or(created.map(Ok), |failure| Ok(Err(failure)))
+            });
+            match attempt.await? {
+                Ok(cluster) => {
+                    let damage = catalog.damage.iter();
+                    warnings
+                        .extend(damage.map(|it| format!("{it}; the restore has done without it")));
+                    return Ok(Restored { cluster, index, time_ms, purges, warnings });
+                }
+                Err((name, error)) => drop(catalog.note::<()>(name, Err(error))?),
+            }
+        }
+    }
+}

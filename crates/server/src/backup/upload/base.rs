@@ -1,0 +1,123 @@
+//! Uploads bases.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+
+use super::progress::random_number;
+use super::{Checkpoint, Present, Source, Uploader};
+use crate::backup::Result;
+use crate::backup::archive::Link;
+use crate::backup::archive::names::{BaseName, Name, PartName};
+use crate::backup::archive::objects::{Base, FRAME_BYTES, Head};
+
+impl<S: Source> Uploader<'_, S> {
+    pub(super) fn needs_base(&self) -> bool {
+        let progress = self.progress.borrow();
+        let Some(base) = progress.base.filter(|_| !progress.has_gap) else { return true };
+        // Nothing expires until a base has been read back, so on a slow link the next one must wait.
+        let is_read_back = progress.is_base_read;
+        progress.present.filter(|_| is_read_back || progress.check_error.is_some()).is_some_and(
+            |present| {
+                let age =
+                    Duration::from_millis(present.complete_ms.saturating_sub(base.complete_ms));
+                // A compaction removes purged data, which should soon leave the archive too.
+                age >= self.settings.base_interval
+                    || progress.compacted_index < present.compacted_index
+            },
+        )
+    }
+
+    pub(super) async fn take_base(&self) -> Result<()> {
+        // A base must sit at the end of a segment, so the log waits until that is written.
+        let log = self.log.lock().await;
+        let before = self.source.present().await?;
+        if self.progress.borrow().end().is_none() {
+            self.source.retain_log(before.index).await;
+        }
+        let checkpoint = self.source.checkpoint().await?;
+        let after = self.source.present().await?;
+        let index = checkpoint.meta().last.index.0;
+        let link = match self.extend_chain(index, &after).await? {
+            Some(link) => link,
+            None => {
+                let link = self.start_chain(index, &before);
+                // Without the mark, the gap would look like a loss. The other loop repeats a failed write.
+                let _ = self.upload_head().await;
+                link
+            }
+        };
+        self.source.retain_log(index).await;
+        drop(log);
+
+        let time_ms = checkpoint.meta().timestamp_ms;
+        let complete_ms = if after.index == index { after.complete_ms } else { before.complete_ms };
+        let series = self.progress.borrow().next_series;
+        let name = BaseName { link, complete_ms, time_ms, purges: before.purges, series };
+        let bytes = self.upload_files(name, &checkpoint).await?;
+        let mut meta = BytesMut::new();
+        checkpoint.meta().encode(&mut meta);
+        let files = checkpoint.files().iter();
+        let base = Base {
+            position: after.position,
+            meta: meta.into(),
+            state: checkpoint.state().to_vec(),
+            files: files.map(|file| (file.name.clone(), file.bytes, file.checksum)).collect(),
+            compacted_index: before.compacted_index,
+        };
+        // A base would make the location look like an archive again, if that has vanished meanwhile.
+        self.objects.check_owner().await?;
+        self.objects.write(&name.name(), &base).await?;
+        tracing::info!(index, uploaded_bytes = bytes, "uploaded a base backup");
+        self.update(|progress| {
+            let previous = progress.base.replace(name);
+            progress.next_series = previous.map_or_else(random_number, |base| base.series);
+            progress.compacted_index = base.compacted_index;
+            progress.is_base_read = false;
+            progress.head_mut().is_damaged = false;
+        });
+        Ok(())
+    }
+
+    /// Begins the first chain, or the one after a gap.
+    fn start_chain(&self, index: u64, before: &Present) -> Link {
+        let link = Link { index, hash: random_number() };
+        self.update(|progress| {
+            if let Some(head) = &mut progress.head {
+                let stored = progress.stored_head.as_ref().map_or(0, |it| it.link.index);
+                head.gaps.push(head.link.index.max(stored)..index);
+                head.link = link;
+            } else {
+                progress.head = Some(Head { link, purges: before.purges, ..Head::default() });
+            }
+            progress.complete_ms = before.complete_ms;
+            progress.has_gap = false;
+            progress.base = None;
+        });
+        link
+    }
+
+    /// Uploads the parts that the series lacks, and returns their size.
+    async fn upload_files(&self, name: BaseName, checkpoint: &S::Checkpoint) -> Result<u64> {
+        let stored = self.objects.archive.names::<_, PartName>().await?;
+        let mut files: Vec<_> = checkpoint.files().iter().map(|file| name.parts(file)).collect();
+        self.update(|progress| progress.attempted_parts = files.concat());
+        for parts in &mut files {
+            parts.retain(|part| stored.get(part) != Some(&(part.bytes + FRAME_BYTES)));
+        }
+        let bytes = files.iter().flatten().map(|part| part.bytes).sum();
+        self.update(|progress| progress.status.unsent_bytes = bytes);
+        for (number, parts) in files.into_iter().enumerate() {
+            if !parts.is_empty() {
+                checkpoint.verify(number).await?;
+            }
+            for part in parts {
+                self.objects
+                    .write_body(&part.name(), &checkpoint.read(number, part).await?)
+                    .await?;
+                self.update(|progress| progress.status.unsent_bytes -= part.bytes);
+            }
+        }
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,115 @@
+//! Reads a whole archive back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt, stream};
+
+use super::archive::Catalog;
+use super::archive::names::{BaseName, HEAD, Name};
+use super::archive::objects::{Base, Head};
+use super::restore::CONCURRENT_READS;
+use super::{Archive, ArchiveError, ArchiveSummary, Result};
+
+impl Archive {
+    /// Reads everything that a restore could need, and compares the checksums. The cluster may go on
+    /// writing to the archive meanwhile.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Broken`] if the archive is forked, or if an object is missing, damaged or from
+    /// another cluster. Otherwise as [`list`](Self::list).
+    pub async fn verify(&self) -> Result<ArchiveSummary> {
+        let mut intact = BTreeSet::new();
+        loop {
+            let mut catalog = Catalog::open(self).await?;
+            let fork = catalog.find_fork(&mut BTreeSet::new()).await?;
+            catalog.read_all(&mut intact).await?;
+            let summary = catalog.summary(fork.as_ref());
+            catalog.find_holes(&summary).await?;
+
+            let reachable = catalog.chain().range_before(summary.fork_index.unwrap_or(u64::MAX));
+            let cause = fork.map(|fork| fork.error()).into_iter().chain(catalog.damage).next();
+            let Some(cause) = cause else { return Ok(summary) };
+            // An expiry deletes the bases first. So if all are still there, it explains no loss.
+            let bases = self.names::<_, BaseName>().await?;
+            if catalog.bases.keys().all(|base| bases.contains_key(base)) {
+                return Err(ArchiveError::Broken { cause: cause.into(), reachable });
+            }
+        }
+    }
+}
+
+/// An object that has to be read.
+#[derive(Default)]
+struct Unread {
+    bytes: u64,
+    /// What cannot be used without it.
+    needed_by: Vec<String>,
+}
+
+impl Catalog {
+    /// Reads the objects that are not yet known to be `intact`, except for the leftovers of an expiry.
+    async fn read_all(&mut self, intact: &mut BTreeSet<String>) -> Result<()> {
+        let objects = self.objects.clone();
+        let mut unread = BTreeMap::<String, Unread>::new();
+        let mut add = |name: String, bytes, needed_by| {
+            if !intact.contains(&name) {
+                let object = unread.entry(name).or_default();
+                object.bytes = bytes;
+                object.needed_by.push(needed_by);
+            }
+        };
+        let bases = Vec::from_iter(self.bases.keys().copied());
+        for &name in &bases {
+            let base = self.note(name.name(), objects.read::<Base>(&name.name()).await)?;
+            for part in base.iter().flat_map(|base| base.parts(name)) {
+                add(part.name(), part.bytes, name.name());
+            }
+        }
+        for (segment, bytes) in
+            self.segments.iter().filter(|(it, _)| it.to.index > bases[0].link.index)
+        {
+            add(segment.name(), *bytes, segment.name());
+        }
+        for (purges, bytes) in self.purges.iter().filter(|(it, _)| it.end > bases[0].purges) {
+            add(purges.name(), *bytes, purges.name());
+        }
+
+        objects.archive.expect_bytes(unread.values().map(|object| object.bytes).sum());
+        let objects = &objects;
+        let read = |(name, object): (String, Unread)| async move {
+            (objects.read_body(&name).await.map(|_| name), object)
+        };
+        let mut results = stream::iter(unread).map(read).buffered(CONCURRENT_READS);
+        while let Some((result, object)) = results.next().await {
+            match result {
+                Ok(name) => drop(intact.insert(name)),
+                Err(error) if error.is_damage() => {
+                    self.unusable.extend(object.needed_by);
+                    self.damage.push(error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes what the end mark counts, but the archive lacks.
+    async fn find_holes(&mut self, summary: &ArchiveSummary) -> Result<()> {
+        let Some(head) = &self.head else {
+            let read = self.objects.read::<Head>(HEAD).await;
+            return self.note(HEAD.to_owned(), read).map(drop);
+        };
+        let purges = self.end_of_purges(self.bases.keys().next().map_or(0, |base| base.purges));
+        if purges < head.purges {
+            self.damage.push(ArchiveError::missing(&format!("purges/{purges:015}-*")));
+        }
+        for end in summary.ranges.iter().map(|range| range.last_index) {
+            let goes_on =
+                summary.ranges.iter().any(|it| (it.first_index..it.last_index).contains(&end));
+            if end < self.last_index() && !goes_on && !self.has_gap_after(end) {
+                self.damage.push(Catalog::missing_after(end));
+            }
+        }
+        Ok(())
+    }
+}

@@ -177,11 +177,13 @@ fn healthy_summary(status: &ClusterStatus) -> String {
 
 fn backup_summary(backup: &BackupStatus) -> String {
     let mut facts = vec![match backup.restorable_until_ms {
-        Some(time_ms) => format!("can restore the state of {}", timestamp(time_ms)),
-        None => "no moment is known to be restorable".to_owned(),
+        Some(time_ms) => format!("a restore gives the state as of {}", timestamp(time_ms)),
+        None => "no restore is known to work; see `quorate backup list`".to_owned(),
     }];
     facts.extend(backup.checked_at_ms.map(|it| format!("checked at {}", timestamp(it))));
-    facts.extend(backup.read_back_at_ms.map(|it| format!("all read back since {}", timestamp(it))));
+    facts.extend(
+        backup.read_back_at_ms.map(|it| format!("its objects read back since {}", timestamp(it))),
+    );
     for (bytes, action) in [(backup.unsent_bytes, "upload"), (backup.unread_bytes, "read back")] {
         if bytes > 0 {
             facts.push(format!("{} MiB left to {action}", number(bytes.div_ceil(1 << 20))));

@@ -27,6 +27,11 @@ impl Archive {
             catalog.find_holes(&summary).await?;
 
             let reachable = catalog.chain().range_before(summary.fork_index.unwrap_or(u64::MAX));
+            // The segment at which a restore has to stop matters more than any other damage.
+            let next = reachable.as_ref().map(|range| format!("log/{:015}-", range.last_index));
+            catalog
+                .damage
+                .sort_by_key(|it| !next.as_ref().is_some_and(|next| it.to_string().contains(next)));
             let cause = fork.map(|fork| fork.error()).into_iter().chain(catalog.damage).next();
             let Some(cause) = cause else { return Ok(summary) };
             // An expiry deletes the bases first. So if all are still there, it explains no loss.

@@ -238,7 +238,7 @@ fn a_vanished_archive_is_reported_until_an_operator_starts_anew() {
     create_documents(cluster.api(0), 0..1);
     run(&cluster.endpoints(), &["backup", "init", url]);
     wait_for_backup(&cluster);
-    wait_for_doctor(&cluster, "all read back since");
+    wait_for_doctor(&cluster, "read back since");
     run(&Server::restore(&[], url, &[]).unwrap().api, &["get", "doc/document-0"]);
 }
 

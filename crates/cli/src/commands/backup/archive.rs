@@ -33,7 +33,7 @@ pub(super) async fn init(context: &Context, url: &str) -> Result<Exit, CliError>
     })?;
     Archive::init(url, cluster).await.map_err(failure)?;
     note(&format!(
-        "the location belongs to the cluster {cluster}; `quorate doctor` shows when it can be restored"
+        "{url} is ready for the cluster {cluster}, which uses it only if it is the backup.url of the nodes. Check that with `quorate doctor`"
     ));
     Ok(Exit::Ok)
 }
@@ -96,6 +96,7 @@ async fn with_progress<T>(
 }
 
 fn show(output: &mut Output, summary: &ArchiveSummary) -> Result<Exit, CliError> {
+    summary.warnings.iter().for_each(|warning| warn(warning));
     if let Some(index) = summary.fork_index {
         warn(&format!(
             "the archive is forked at index {index}; to restore a later moment, choose a history with --branch"

@@ -6,10 +6,12 @@ use quorate::Entry;
 use serde::Serialize;
 
 use super::chain::Chain;
-use super::names::{BaseName, HEAD, Name, PurgesName, SegmentName};
+use super::names::{BaseName, DISPUTED, HEAD, Name, PurgesName, SegmentName};
 use super::objects::{Head, Objects, if_intact};
 use super::{Archive, Link, RestorableRange};
 use crate::backup::{ArchiveError, Result};
+
+const DISPUTE_WARNING: &str = "a leader has found another history than its own in this archive, so a copy of a node has been running. Check that its data is not the copy's";
 
 /// What an archive holds.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -24,6 +26,8 @@ pub struct ArchiveSummary {
     pub ranges: Vec<RestorableRange>,
     /// The first index at which the archive has two different entries, if there is one.
     pub fork_index: Option<u64>,
+    /// What else an operator should know before relying on it.
+    pub warnings: Vec<String>,
 }
 
 /// Two different entries at one index.
@@ -53,6 +57,7 @@ pub(in crate::backup) struct Catalog {
     pub(in crate::backup) unusable: BTreeSet<String>,
     /// Why they are.
     pub(in crate::backup) damage: Vec<ArchiveError>,
+    pub(in crate::backup) is_disputed: bool,
 }
 
 impl Archive {
@@ -90,6 +95,7 @@ impl Catalog {
             purges,
             unusable: BTreeSet::new(),
             damage: Vec::new(),
+            is_disputed: objects.archive.get(DISPUTED).await?.is_some(),
         };
         // A directory is listed in any order, which can miss one new file and still find the next.
         let last_index = catalog.last_index();
@@ -142,12 +148,21 @@ impl Catalog {
         let chain = self.chain();
         let fork_index = fork.map(|fork| fork.index);
         let ends = chain.main_ends(fork_index.unwrap_or(u64::MAX));
+        let last_index = self.last_index();
+        let is_short = ends.iter().all(|end| end.index < last_index);
+        let short = is_short
+            .then(|| format!("the log goes on to index {last_index}, but no base leads there"));
         ArchiveSummary {
             cluster: self.objects.cluster.to_string(),
             bases: self.bases.len() as u64,
             ranges: ends.into_iter().map(|end| chain.range(end)).collect(),
             fork_index,
+            warnings: self.dispute().into_iter().chain(short).collect(),
         }
+    }
+
+    pub(in crate::backup) fn dispute(&self) -> Option<String> {
+        self.is_disputed.then(|| DISPUTE_WARNING.to_owned())
     }
 
     /// Whether the log stops after `index` for a known reason, and not because an object is lost.

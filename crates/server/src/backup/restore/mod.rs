@@ -14,13 +14,11 @@ use quorate::recovery::{BackupContents, Recovered, RestoreOptions, restore_parts
 use quorate_machine::Command;
 
 use self::download::Download;
-use super::archive::names::DISPUTED;
 use super::archive::{Catalog, timestamp};
 use super::{Archive, ArchiveError, Result, blocking};
 
 /// The number of objects that are downloaded at a time. Most segments are small.
 pub(super) const CONCURRENT_READS: usize = 8;
-const DISPUTE_WARNING: &str = "a leader has found another history than its own in this archive, so a copy of a node has been running. Check that the restored data is not the copy's";
 
 /// The state that a restore goes back to.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -99,9 +97,7 @@ impl Archive {
         loop {
             let Some(plan) = catalog.plan(point, fork.as_ref()).await? else { continue };
             let (commands, mut warnings) = catalog.later_purges(&plan, fork.as_ref()).await?;
-            if fork.is_none() && self.get(DISPUTED).await?.is_some() {
-                warnings.push(DISPUTE_WARNING.to_owned());
-            }
+            warnings.extend(catalog.dispute());
             let purges = commands.len() as u64;
             let index = plan.index();
             let time_ms = plan.last.as_ref().map_or(plan.route.base.time_ms, |it| it.timestamp_ms);

@@ -42,7 +42,7 @@ impl Catalog {
         point: RestorePoint,
         fork: Option<&Fork>,
     ) -> Result<Option<Plan>> {
-        let branch = self.branch()?;
+        let branch = self.branch(fork)?;
         if branch.is_none() && fork.is_some_and(|fork| point.includes(fork.index, fork.time_ms)) {
             return Err(self.unreachable(point, fork));
         }
@@ -82,11 +82,19 @@ impl Catalog {
         Ok(Some(Plan { route, base, last }))
     }
 
-    /// The end of the branch that the operator has chosen.
-    fn branch(&self) -> Result<Option<Link>> {
+    /// The end of the branch that the operator has chosen. `None` if that decides nothing.
+    fn branch(&self, fork: Option<&Fork>) -> Result<Option<Link>> {
         let Some(branch) = &self.objects.archive.branch else { return Ok(None) };
-        let end = self.links().find(|link| link.branch() == *branch);
-        end.map(Some).ok_or_else(|| ArchiveError::UnknownBranch(branch.clone()))
+        let named = self.links().find(|link| link.branch() == *branch);
+        let named = named.ok_or_else(|| ArchiveError::UnknownBranch(branch.clone()))?;
+        // The history may have grown since the operator has listed it.
+        let mut links = BTreeSet::from([named]);
+        for segment in self.segments.keys() {
+            if links.contains(&segment.from) {
+                links.insert(segment.to);
+            }
+        }
+        Ok(links.pop_last().filter(|_| fork.is_some_and(|fork| named.index >= fork.index)))
     }
 
     /// Explains why there is no way to `point`.
@@ -103,7 +111,8 @@ impl Catalog {
         });
         let fork_error = fork
             .filter(|fork| {
-                self.objects.archive.branch.is_none() && point.includes(fork.index, fork.time_ms)
+                matches!(self.branch(Some(fork)), Ok(None))
+                    && point.includes(fork.index, fork.time_ms)
             })
             .map(Fork::error);
         let hole_error = hole.filter(|_| fork.is_none()).map(Catalog::missing_after);
@@ -124,7 +133,7 @@ impl Catalog {
         let mut names = Vec::from_iter(self.purges.keys().copied());
         let mut end = self.head.as_ref().map_or(0, |head| head.purges);
         // What a clone has purged must not be lost in the history that the operator has chosen.
-        if let (Some(fork), Some(branch)) = (fork, self.branch()?) {
+        if let (Some(fork), Some(branch)) = (fork, self.branch(fork)?) {
             let route = self.chain().route(branch, |base| *base == plan.route.base);
             let own: BTreeSet<_> =
                 route.iter().flat_map(|it| &it.segments).map(|it| it.to).collect();

@@ -84,7 +84,10 @@ fn a_fork_stops_the_expiry_and_either_branch_can_be_restored() {
         let ranges = archive.list().await.unwrap().ranges;
         assert_eq!(ranges.len(), 2);
         for (range, writer) in ranges.iter().zip([&clone, &cluster]) {
-            assert_restores(&archive.clone().with_branch(&range.branch), writer).await;
+            // The name stays valid while the history grows.
+            writer.write_for(2).await;
+            sleep(Duration::from_secs(2)).await;
+            assert_restores(&bucket.snapshot().with_branch(&range.branch), writer).await;
         }
     });
 }
@@ -203,9 +206,14 @@ fn a_restore_warns_if_a_clone_may_have_taken_over() {
         cluster.stop();
         let clone = cluster.start_clone();
         clone.full_check().await.unwrap();
+        // Now neither the length of the log nor its entries tell the two apart.
+        cluster.write_for(5).await;
+        let index = cluster.history.borrow().index();
+        cluster.history.borrow_mut().removed = index;
         cluster.elect();
         assert!(cluster.full_check().await.unwrap_err().contains("forked"));
         assert!(assert_restores(&bucket.snapshot(), &clone).await.contains("a copy of a node"));
+        assert_eq!(bucket.snapshot().verify().await.unwrap().warnings.len(), 1);
     });
 }
 

@@ -34,7 +34,9 @@ pub(super) struct Evidence {
 impl Evidence {
     /// Makes the next check read everything. This also bounds the memory.
     pub(super) fn forget_reads(&mut self) {
-        *self = Evidence { unusable: std::mem::take(&mut self.unusable), ..Evidence::default() };
+        self.read_at_ms.clear();
+        self.agreeing.clear();
+        self.own_ends.clear();
     }
 }
 

@@ -20,7 +20,7 @@ use std::convert::Infallible;
 
 use quorate_api::storage::BackupStatus;
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use self::check::Evidence;
 use self::progress::Progress;
@@ -77,9 +77,7 @@ impl<S: Source> Uploader<'_, S> {
         let mut catalog = Catalog::list(&self.objects).await?;
         let history = self.check_history(&mut catalog, &mut evidence).await;
         // Nobody can tell whether this leader or the last writer is the copy.
-        if matches!(history, Err(ArchiveError::Forked { .. }))
-            && self.objects.archive.get(DISPUTED).await?.is_none()
-        {
+        if matches!(history, Err(ArchiveError::Forked { .. })) && !catalog.is_disputed {
             self.objects.write_body(DISPUTED, &[]).await?;
         }
         history?;
@@ -136,8 +134,11 @@ impl<S: Source> Uploader<'_, S> {
                 }
             }
             if self.progress.borrow().is_failing() {
-                // Each attempt can cost a checkpoint and a whole base.
-                sleep(pause).await;
+                // Each attempt can cost a checkpoint and a whole base, so only the end of an outage cuts
+                // the pause short.
+                let is_outage = self.progress.borrow().log_error.is_some();
+                let _ = timeout(pause, changes.wait_for(|it| is_outage && it.log_error.is_none()))
+                    .await;
                 pause = (pause * 2).min(self.settings.check_interval);
             } else if !self.needs_base() && Instant::now() < check_at {
                 // The other loop reports once in each interval.

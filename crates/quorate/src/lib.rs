@@ -56,7 +56,8 @@
 //!
 //! # Feature flags
 //!
-//! - `json` (default): `Json`, a [`Codec`] for any type that implements serde's traits.
+//! - `json` (default): `Json`, a [`Codec`] for any type that implements serde's traits, and
+//!   `SerdeStateMachine`, which gives such a state its snapshots.
 //! - `test-util`: the `testing` module.
 
 mod builder;
@@ -88,9 +89,11 @@ pub use quorate_replica::apply::UndecodableCommand;
 pub use quorate_replica::apply::{ParseSkippedEntryError, SkippedEntry};
 pub use quorate_replica::error::{CommandError, ProposeError, ReadError, ReplyError, WasApplied};
 pub use quorate_replica::request::{PrincipalId, RequestId};
+#[cfg(feature = "json")]
+pub use quorate_replica::serde_state::SerdeStateMachine;
 pub use quorate_replica::state_machine::{
-    BoxError, Checkpoint, Codec, Context, DecodeError, FileInfo, Files, KeyValue, OnDisk, PeerScan,
-    Pinned, Snapshot, StateMachine, Storage, storage_failed,
+    BoxError, Checkpoint, Codec, Context, DecodeError, Digest, FileInfo, Files, KeyValue, OnDisk,
+    PeerScan, Pinned, Snapshot, StateMachine, Storage, storage_failed,
 };
 pub use quorate_replica::status::Histogram;
 pub use quorate_replica::trace::{Step, StepKind};

@@ -15,6 +15,8 @@
 // The interface to the application.
 pub mod error;
 pub mod request;
+#[cfg(feature = "serde")]
+pub mod serde_state;
 pub mod state_machine;
 
 // The interface to the runtime.

@@ -16,6 +16,8 @@ use crate::request::RequestId;
 /// only on the state and its arguments: no clocks, randomness, hash map iteration order or I/O.
 /// If it hits an error that other nodes may not hit, it must panic, which stops the node.
 ///
+/// If the state has serde's traits, implement `SerdeStateMachine` instead, which needs only `apply`.
+///
 /// # Examples
 ///
 /// A state machine is plain synchronous code, so it can be tested without a cluster:
@@ -166,10 +168,20 @@ pub trait StateMachine: Send + 'static {
     /// of [`wake_at_ms`](Self::wake_at_ms), and offer a command that resumes it.
     fn suspend(&mut self, _work: &str) {}
 
+    /// Returns what must be the same on all nodes. A node whose digest differs from that of a
+    /// running quorum stops with `NodeError::Diverged`. Without a digest, differences are only
+    /// reported.
+    ///
+    /// It is called every 64 entries, so keep it cheap, for example by updating a sum in `apply`.
+    fn digest(&self) -> Option<Digest> {
+        None
+    }
+
     /// Captures the current state. Another thread calls the result while `apply` continues.
     ///
     /// `level` is the cluster's feature level. Older members may receive this snapshot, so write a
-    /// format that a binary at that level can read.
+    /// format that a binary at that level can read. Equal states should give equal bytes, because
+    /// `Node::verify_storage` compares their hashes.
     fn snapshot(&self, level: u16) -> Snapshot;
 
     /// Replaces the state with one written by [`snapshot`](Self::snapshot). It must read `source`
@@ -186,6 +198,37 @@ pub trait StateMachine: Send + 'static {
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
         None
     }
+}
+
+/// What nodes compare to decide that one of them must stop. See [`StateMachine::digest`].
+///
+/// # Examples
+///
+/// ```
+/// # mod quorate { pub use quorate_replica::state_machine::*; }
+/// # use quorate::Digest;
+/// # struct Bank { total_cents: u64 }
+/// # impl Bank {
+/// fn digest(&self) -> Option<Digest> {
+///     Some(Digest::State { version: 1, hash: self.total_cents })
+/// }
+/// # }
+/// ```
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Digest {
+    /// A summary of the state, or of the part that matters most.
+    State {
+        /// Raise it whenever a release computes `hash` differently. Only digests of one version are
+        /// compared.
+        version: u32,
+        /// It must depend only on the state. `DefaultHasher` is unsuitable, because it may change
+        /// with the compiler.
+        hash: u64,
+    },
+    /// The node's hash of all encoded replies since the cluster was formed. The feature level is its
+    /// version: use it only if no release has changed, or will change, a byte of a reply without a
+    /// new level.
+    Replies,
 }
 
 /// Abandons the current call because the state machine cannot read its storage.

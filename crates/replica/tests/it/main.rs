@@ -13,6 +13,7 @@ mod checkpoints;
 mod faults;
 mod propose;
 mod reads;
+mod serde_state;
 mod sessions;
 mod snapshots;
 mod support;

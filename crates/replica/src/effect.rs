@@ -202,6 +202,15 @@ pub enum FetchPurpose {
 pub struct ProposalResponse {
     /// The reply or the error.
     pub outcome: ProposeResult,
+    /// The index of the entry that has produced the outcome, or 0 if none has.
+    pub index: Index,
     /// The recorded steps of the proposal, if the caller asked for a trace.
     pub trace: Option<Vec<Step>>,
+}
+
+impl ProposalResponse {
+    /// The response to a proposal that has failed before an entry of it was applied here.
+    pub fn failed(error: ProposeError) -> ProposalResponse {
+        ProposalResponse { outcome: Err(error), index: Index(0), trace: None }
+    }
 }

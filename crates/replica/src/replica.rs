@@ -658,7 +658,7 @@ impl Replica {
         }
         self.raft.step(ready::Input::Applied(through));
         for (ticket, outcome) in forwarded {
-            self.complete(ticket.0, outcome, None);
+            self.on_outcome(ticket.0, outcome);
         }
         if unknown_sessions.contains(&self.proposals.session.id) {
             self.proposals.session.replace();

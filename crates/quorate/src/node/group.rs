@@ -68,10 +68,10 @@ impl<R: Codec> Future for PendingGroup<R> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let invalid = |error| ProposeError::InvalidReply(ReplyError::Decode(error));
         Pin::new(&mut self.pending).poll(context).map(|proposed| {
-            let Proposed { reply, steps } = proposed?;
+            let Proposed { reply, index, steps } = proposed?;
             let results = group::decode_results(&reply).map_err(invalid)?.into_iter();
             let reply = results.map(|result| R::decode(&result?).map_err(invalid)).collect();
-            Ok(Proposed { reply, steps })
+            Ok(Proposed { reply, index, steps })
         })
     }
 }

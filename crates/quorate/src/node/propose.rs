@@ -148,6 +148,11 @@ impl<C> Proposal<C> {
 pub struct Proposed<R> {
     /// The value that [`StateMachine::apply`] returned.
     pub reply: R,
+    /// The log index of the proposal. Pass it to [`Node::read_at_least`] on any node to see its
+    /// effect.
+    ///
+    /// A retry has an entry of its own, so this can be higher than the index that `apply` saw.
+    pub index: u64,
     /// The steps that the proposal went through, if [`Proposal::explain`] was set.
     pub steps: Option<Vec<Step>>,
 }
@@ -172,7 +177,7 @@ impl<R: Codec> Future for Pending<R> {
             let response = response.map_err(|_| ProposeError::Stopped { sent: true })?;
             let reply = R::decode(&response.outcome?)
                 .map_err(|error| ProposeError::InvalidReply(ReplyError::Decode(error)))?;
-            Ok(Proposed { reply, steps: response.trace })
+            Ok(Proposed { reply, index: response.index.0, steps: response.trace })
         })
     }
 }

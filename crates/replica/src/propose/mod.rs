@@ -19,7 +19,7 @@ use crate::propose::pending::{PendingProposal, ProposalCommand, Stage};
 use crate::replica::Replica;
 use crate::request::{CommandEnvelope, CommandKind};
 use crate::trace::leader::CommittedTrace;
-use crate::trace::{LeaderTrace, Step, StepKind, Trace};
+use crate::trace::{LeaderTrace, StepKind, Trace};
 use crate::wire::{ForwardResponse, PeerMessage};
 
 impl Replica {
@@ -32,7 +32,7 @@ impl Replica {
     ) {
         if let Err(error) = self.check_admission(&command) {
             self.count_rejection(&error);
-            let response = ProposalResponse { outcome: Err(error), trace: None };
+            let response = ProposalResponse::failed(error);
             return self.effects.push(Effect::Respond { ticket, response });
         }
         self.metrics.proposals_admitted += 1;
@@ -134,8 +134,8 @@ impl Replica {
                 self.respond(peer, ticket, ForwardResponse::Overloaded);
             } else if let Err(error) = (self.check_forwarded)(&command) {
                 // The peer may run another release, so it gets a response and stays connected.
-                let outcome = Err(CommandError::LeaderCannotDecode(error).into());
-                let response = ProposalResponse { outcome, trace: None };
+                let response =
+                    ProposalResponse::failed(CommandError::LeaderCannotDecode(error).into());
                 self.respond(peer, ticket, ForwardResponse::Proposal(response));
             } else {
                 let bytes = command.len();
@@ -208,7 +208,7 @@ impl Replica {
                 (false, true) => ProposeError::Removed,
                 (false, false) => ProposeError::DiskFull,
             };
-            self.complete(number, Err(error), None);
+            self.complete(number, ProposalResponse::failed(error));
         }
     }
 
@@ -297,7 +297,7 @@ impl Replica {
             Refusal::Overloaded => ProposeError::Overloaded,
             Refusal::DiskFull => ProposeError::DiskFull,
         };
-        self.complete(number, Err(error), None);
+        self.complete(number, ProposalResponse::failed(error));
     }
 
     /// Handles the response to a forwarded proposal, read or admin request.
@@ -318,13 +318,13 @@ impl Replica {
             // A leader of another release may have accepted another copy, so the outcome is unknown.
             ForwardResponse::Proposal(ProposalResponse {
                 outcome: Err(ProposeError::InvalidCommand(CommandError::LeaderCannotDecode(_))),
-                trace,
-            }) if was_resent => self.complete(number, Err(ProposeError::TimedOut), trace),
+                ..
+            }) if was_resent => {
+                self.complete(number, ProposalResponse::failed(ProposeError::TimedOut))
+            }
             // All copies of a proposal have the same outcome, so accept it from any node that was
             // sent one.
-            ForwardResponse::Proposal(ProposalResponse { outcome, trace }) if was_asked => {
-                self.complete(number, outcome, trace);
-            }
+            ForwardResponse::Proposal(response) if was_asked => self.complete(number, response),
             ForwardResponse::ReadIndex { index, time_ms } if is_read => {
                 self.on_read_index(number, index, time_ms);
             }
@@ -431,17 +431,22 @@ impl Replica {
             } else {
                 ProposeError::NoLeader { leader: self.last_leader() }
             };
-            self.complete(number, Err(error), None);
+            self.complete(number, ProposalResponse::failed(error));
         }
     }
 
-    /// Completes a proposal. `steps` is the leader's part of the trace.
-    pub(crate) fn complete(
-        &mut self,
-        number: u64,
-        mut outcome: ProposeResult,
-        steps: Option<Vec<Step>>,
-    ) {
+    /// The applier has handed the outcome of a proposal back to the replica.
+    pub(crate) fn on_outcome(&mut self, number: u64, outcome: ProposeResult) {
+        let Some(proposal) = self.proposals.get_mut(number) else { return };
+        let Stage::Dispatched(entry) = proposal.stage else {
+            unreachable!("a dispatched proposal is never sent again")
+        };
+        self.complete(number, ProposalResponse { outcome, index: entry.index, trace: None });
+    }
+
+    /// Completes a proposal. The trace in `response` is the leader's part.
+    fn complete(&mut self, number: u64, response: ProposalResponse) {
+        let ProposalResponse { mut outcome, index, trace: steps } = response;
         let Some(PendingRequest { origin, request: proposal, .. }) = self.proposals.remove(number)
         else {
             return;
@@ -473,7 +478,7 @@ impl Replica {
                 return self.respond(
                     peer,
                     ticket,
-                    ForwardResponse::Proposal(ProposalResponse { outcome, trace }),
+                    ForwardResponse::Proposal(ProposalResponse { outcome, index, trace }),
                 );
             }
         };
@@ -494,7 +499,7 @@ impl Replica {
             }
         }
         self.effects
-            .push(Effect::Respond { ticket, response: ProposalResponse { outcome, trace } });
+            .push(Effect::Respond { ticket, response: ProposalResponse { outcome, index, trace } });
     }
 
     fn count_rejection(&mut self, error: &ProposeError) {

@@ -121,7 +121,7 @@ impl ProposeError {
 
 wire! { struct StateChecksum { index, hash } }
 wire! { struct SnapshotId { last, bytes, checksum } }
-wire! { struct ProposalResponse { outcome, trace } }
+wire! { struct ProposalResponse { outcome, index, trace } }
 wire! { struct Step { node, at_us, kind } }
 
 wire! { enum StepKind {

@@ -154,7 +154,7 @@ pub enum ForwardResponse {
 impl ForwardResponse {
     /// The approximate size of the response in a message, in bytes.
     pub(crate) fn bytes_len(&self) -> usize {
-        let ForwardResponse::Proposal(ProposalResponse { outcome, trace }) = self else {
+        let ForwardResponse::Proposal(ProposalResponse { outcome, trace, .. }) = self else {
             return RESPONSE_BYTES;
         };
         let steps = trace.as_ref().map_or(0, Vec::len);
@@ -162,5 +162,5 @@ impl ForwardResponse {
     }
 }
 
-const RESPONSE_BYTES: usize = 24;
+const RESPONSE_BYTES: usize = 32;
 const STEP_BYTES: usize = 33;

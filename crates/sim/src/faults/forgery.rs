@@ -118,8 +118,11 @@ fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMe
             PeerMessage::StateChecksums { checksums: vec![mark] }
         }
         11 => {
-            let response =
-                ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
+            let response = ProposalResponse {
+                outcome: Ok(Bytes::from_static(b"made up")),
+                index: Index(1),
+                trace: None,
+            };
             PeerMessage::ForwardResponses {
                 responses: vec![(ticket, ForwardResponse::Proposal(response))],
             }

@@ -119,8 +119,7 @@ impl<S: StateMachine> ApplierWorker<S> {
             if let ApplierJob::Apply { batch, callers } = &mut job {
                 batch.waiters.retain(|waiter| waiter.forwarded);
                 for (_, caller) in callers.drain(..) {
-                    let outcome = Err(ProposeError::TimedOut);
-                    let _ = caller.send(ProposalResponse { outcome, trace: None });
+                    let _ = caller.send(ProposalResponse::failed(ProposeError::TimedOut));
                 }
             }
             self.backlog.push_back(job);

@@ -85,8 +85,11 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
     match entropy.below(13) {
         0 | 1 => PeerMessage::Forward { proposals: vec![(ticket, command(entropy, number), yes)] },
         2 => {
-            let forged =
-                ProposalResponse { outcome: Ok(Bytes::from_static(b"made up")), trace: None };
+            let forged = ProposalResponse {
+                outcome: Ok(Bytes::from_static(b"made up")),
+                index: Index(1),
+                trace: None,
+            };
             PeerMessage::ForwardResponses {
                 responses: vec![(ticket, ForwardResponse::Proposal(forged))],
             }

@@ -101,6 +101,8 @@ pub struct LocalResponse {
     pub ticket: Ticket,
     /// The reply or the error.
     pub outcome: ProposeResult,
+    /// The index of the proposal's entry.
+    pub index: Index,
     /// The proposal's trace so far, if it is traced.
     pub trace: Option<Box<Trace>>,
 }
@@ -110,6 +112,7 @@ impl LocalResponse {
     pub fn finish(self, now_us: u64) -> ProposalResponse {
         ProposalResponse {
             outcome: self.outcome,
+            index: self.index,
             trace: self.trace.map(|trace| trace.finish(now_us)),
         }
     }
@@ -176,7 +179,12 @@ impl<S: StateMachine> Applier<S> {
             if outcome == Err(ProposeError::SessionUnknown) {
                 unknown_sessions.extend(session_of(entry));
             }
-            responses.push(LocalResponse { ticket: waiter.ticket, outcome, trace: waiter.trace });
+            responses.push(LocalResponse {
+                ticket: waiter.ticket,
+                outcome,
+                index: waiter.index,
+                trace: waiter.trace,
+            });
         }
         let too_new = self.too_new();
         let rest = (entries.len() > 0 && too_new.is_none()).then(|| ApplyBatch {

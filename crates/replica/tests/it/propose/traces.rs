@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_raft::message::Message;
-use quorate_raft::types::{EntryId, NodeId};
+use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::CommandEnvelope;
@@ -40,11 +40,16 @@ fn a_follower_joins_its_steps_with_those_of_the_leader() {
     let (_, ticket, _) = driver.forwarded().remove(0);
     let step = Step { node: PEER, at_us: 3, kind: StepKind::Committed };
     let outcome = Ok(Bytes::new());
-    let by_leader = ProposalResponse { outcome: outcome.clone(), trace: Some(vec![step.clone()]) };
+    let index = Index(7);
+    let by_leader =
+        ProposalResponse { outcome: outcome.clone(), index, trace: Some(vec![step.clone()]) };
     driver.turn(vec![respond(PEER, ticket, ForwardResponse::Proposal(by_leader))]);
     let own = |kind| Step { node: ME, at_us: 0, kind };
     let trace = vec![own(StepKind::Accepted), own(StepKind::Forwarded { leader: PEER }), step];
-    assert_eq!(driver.responses, [(Ticket(1), ProposalResponse { outcome, trace: Some(trace) })]);
+    assert_eq!(
+        driver.responses,
+        [(Ticket(1), ProposalResponse { outcome, index, trace: Some(trace) })]
+    );
 }
 
 /// The slowest follower often acknowledges an entry after the caller has got its response. The

@@ -304,7 +304,7 @@ pub(crate) fn respond(from: NodeId, ticket: Ticket, respond: ForwardResponse) ->
 
 pub(crate) fn proposal_response(amount: u64) -> ForwardResponse {
     let outcome = Ok(Bytes::copy_from_slice(&amount.to_le_bytes()));
-    ForwardResponse::Proposal(ProposalResponse { outcome, trace: None })
+    ForwardResponse::Proposal(ProposalResponse { outcome, index: Index(7), trace: None })
 }
 
 pub(crate) fn key() -> Option<RequestId> {

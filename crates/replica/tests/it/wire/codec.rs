@@ -98,16 +98,17 @@ fn responses() -> Vec<ForwardResponse> {
         ForwardResponse::ReadIndex { index: Index(0), time_ms: u64::MAX },
         ForwardResponse::Proposal(ProposalResponse {
             outcome: Ok(Bytes::from_static(b"yes")),
+            index: Index(7),
             trace: Some(steps),
         }),
         ForwardResponse::Proposal(ProposalResponse {
             outcome: Ok(Bytes::new()),
+            index: Index(8),
             trace: Some(vec![]),
         }),
     ];
-    responses.extend(errors.map(|error| {
-        ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), trace: None })
-    }));
+    responses
+        .extend(errors.map(|error| ForwardResponse::Proposal(ProposalResponse::failed(error))));
     responses
 }
 

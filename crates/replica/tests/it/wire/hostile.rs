@@ -126,7 +126,7 @@ fn cannot_decode(message: &str) -> ProposeError {
 }
 
 fn failure(error: ProposeError) -> ForwardResponse {
-    ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), trace: None })
+    ForwardResponse::Proposal(ProposalResponse::failed(error))
 }
 
 #[test]

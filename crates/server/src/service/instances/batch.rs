@@ -90,7 +90,7 @@ struct Pipeline {
     /// The instances that have a line without an outcome. Their later lines are refused.
     failed: HashSet<u64>,
     /// The results by line number. `None` if the line was refused while it was waiting.
-    results: HashMap<u64, Option<Result<Reply, Failure>>>,
+    results: HashMap<u64, Option<Result<Proposed<Reply>, Failure>>>,
 }
 
 struct ValidLine {
@@ -368,7 +368,7 @@ impl Batch {
         };
         let interruption = || self.interrupt.check().err().unwrap_or_else(blocked_by_earlier_line);
         let result = match result.ok_or_else(interruption)? {
-            Ok(reply) => Ok(Proposed { reply, steps: None }),
+            Ok(proposed) => Ok(proposed),
             Err(Failure::Propose(error)) => Err(error),
             Err(Failure::Abandoned) => return Err(interruption().with_applied(WasApplied::Unknown)),
         };
@@ -390,11 +390,12 @@ impl Batch {
             pipeline.busy.remove(&line.instance);
         }
         match replies {
-            Ok(proposed) => {
-                for (line, reply) in lines.into_iter().zip(proposed.reply) {
+            Ok(Proposed { reply: replies, index, .. }) => {
+                for (line, reply) in lines.into_iter().zip(replies) {
                     if matches!(reply, Err(ProposeError::EntryFull)) {
                         pipeline.waiting.push(line);
                     } else {
+                        let reply = reply.map(|reply| Proposed { reply, index, steps: None });
                         pipeline.results.insert(line.number, Some(reply.map_err(Failure::Propose)));
                     }
                 }

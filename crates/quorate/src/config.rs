@@ -20,6 +20,8 @@ const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 const SEGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
 /// Keeps sums of ticks from overflowing.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// Far more than is useful, and little enough to allocate.
+const MAX_QUEUE_LEN: usize = 1 << 20;
 
 /// The timeouts and limits of a node.
 ///
@@ -373,6 +375,13 @@ impl Config {
             ("max_inflight_appends", self.max_inflight_appends),
         ] {
             require(setting, value > 0, "at least 1")?;
+        }
+        for (setting, len) in [
+            ("max_inbox_len", self.max_inbox_len),
+            ("max_turn_len", self.max_turn_len),
+            ("max_peer_queue_len", self.max_peer_queue_len),
+        ] {
+            require(setting, len <= MAX_QUEUE_LEN, "at most 1,048,576")?;
         }
         for (setting, bytes) in [
             ("max_command_bytes", self.max_command_bytes),

@@ -8,7 +8,7 @@ use std::{fmt, io};
 
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId};
 use quorate_replica::apply::UndecodableCommand;
-use quorate_replica::error::ReadError;
+use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::state_machine::DecodeError;
 use quorate_transport::LinkStatus;
 use quorate_wal::error::LogError;
@@ -251,10 +251,36 @@ pub enum StatusError {
     Stopped,
 }
 
-/// [`Node::backup`](crate::Node::backup) failed. A later attempt may succeed.
+/// The value for [`Node::set_metadata`](crate::Node::set_metadata) is too long.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the metadata has {bytes} bytes, and the limit is {}", crate::MAX_METADATA_BYTES)]
+pub struct MetadataTooLarge {
+    /// The size of the value.
+    pub bytes: usize,
+}
+
+/// [`Node::compact_storage`](crate::Node::compact_storage) failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CompactError {
+    /// The state machine is not [`OnDisk`](crate::OnDisk). Nothing was proposed or erased.
+    #[error(
+        "this state machine has no storage that the node can compact: to erase data on request, keep the state in a `Table`"
+    )]
+    Unsupported,
+    /// The proposal of the compaction failed. Repeating it is safe.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+}
+
+/// [`Node::backup`](crate::Node::backup) or [`Node::export`](crate::Node::export) failed. Except
+/// after [`NoFiles`](Self::NoFiles), a later attempt may succeed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
+    /// The state machine is not [`OnDisk`](crate::OnDisk), so it has no files to export.
+    #[error("only a state in a `Table` (`OnDisk`) has files to export: use `Node::backup` instead")]
+    NoFiles,
     /// Another backup is being read from this node.
     #[error("another backup is in progress on this node: retry later or use another node")]
     InProgress,

@@ -5,6 +5,9 @@ use quorate_replica::state_machine::{Codec, DecodeError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+/// Takes the place of a value that cannot be encoded. No JSON text starts like this.
+const UNREPRESENTABLE: &str = "JSON cannot represent the value";
+
 /// A [`Codec`] that encodes any serde type as JSON.
 ///
 /// # Examples
@@ -33,20 +36,28 @@ use serde::de::DeserializeOwned;
 /// it cannot decode, so only propose a new variant after the feature level has risen (see
 /// "Upgrades" in `docs/guides/library.md`).
 ///
-/// # Panics
+/// # Errors
 ///
-/// Encoding panics if the value has no JSON representation, such as a map whose keys are neither
-/// strings nor numbers.
+/// Some values have no JSON representation, such as a map whose keys are tuples. Their encoding
+/// fails to decode, with the reason. So such a command is refused with
+/// [`InvalidCommand`](crate::ProposeError::InvalidCommand), and the caller of such a reply gets
+/// [`InvalidReply`](crate::ProposeError::InvalidReply).
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Json<T>(pub T);
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Codec for Json<T> {
     fn encode(&self, out: &mut Vec<u8>) {
-        serde_json::to_writer(out, &self.0)
-            .expect("commands and replies must be representable in JSON");
+        let start = out.len();
+        if let Err(error) = serde_json::to_writer(&mut *out, &self.0) {
+            out.truncate(start);
+            out.extend(format!("{UNREPRESENTABLE}: {error}").bytes());
+        }
     }
 
     fn decode(bytes: &Bytes) -> Result<Json<T>, DecodeError> {
+        if bytes.starts_with(UNREPRESENTABLE.as_bytes()) {
+            return Err(DecodeError::new(String::from_utf8_lossy(bytes).into_owned()));
+        }
         serde_json::from_slice(bytes).map(Json).map_err(|error| DecodeError::new(error.to_string()))
     }
 }
@@ -64,6 +75,14 @@ mod tests {
         id: u128,
         price: f64,
         items: BTreeMap<u64, Option<String>>,
+    }
+
+    #[test]
+    fn a_value_without_a_representation_fails_to_decode_with_the_reason() {
+        let mut bytes = Vec::new();
+        Json(BTreeMap::from([((1, 2), 3)])).encode(&mut bytes);
+        let error = Json::<BTreeMap<(u8, u8), u8>>::decode(&bytes.into()).unwrap_err();
+        assert!(error.to_string().contains("key must be a string"), "{error}");
     }
 
     /// Every node must decode exactly the value that the caller encoded.

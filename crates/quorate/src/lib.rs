@@ -106,7 +106,8 @@ pub use quorate_wal::{Export, read_verified};
 pub use crate::builder::NodeBuilder;
 pub use crate::config::{Config, ReadMode};
 pub use crate::error::{
-    BackupError, ConfigError, ConnectionError, InitError, NodeError, StartError, StatusError,
+    BackupError, CompactError, ConfigError, ConnectionError, InitError, MetadataTooLarge,
+    NodeError, StartError, StatusError,
 };
 #[cfg(feature = "json")]
 pub use crate::json::Json;

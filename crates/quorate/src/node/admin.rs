@@ -148,10 +148,12 @@ impl<S> Node<S> {
         }
         let node = self.id().get();
         let timeout = self.inner.config.election_timeout * RESIGN_ELECTION_TIMEOUTS;
-        match tokio::time::timeout(timeout, self.transfer_leadership()).await {
-            Ok(Ok(leader)) => tracing::info!(node, leader = leader.get(), "transferred leadership"),
-            Ok(Err(error)) => tracing::info!(node, %error, "stopping while still the leader"),
-            Err(_) => {
+        match self.inner.executor.timeout(timeout, self.transfer_leadership()).await {
+            Some(Ok(leader)) => {
+                tracing::info!(node, leader = leader.get(), "transferred leadership")
+            }
+            Some(Err(error)) => tracing::info!(node, %error, "stopping while still the leader"),
+            None => {
                 tracing::info!(
                     node,
                     "stopping while still the leader: no other node took over in time"

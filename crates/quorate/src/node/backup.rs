@@ -13,6 +13,7 @@ use quorate_replica::input::Input;
 use quorate_replica::state_machine::{StateMachine, Storage};
 use quorate_wal::{Export, LogError, RealDisk, SnapshotFile, SnapshotOptions};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::task::JoinError;
 
 use super::Node;
 use crate::error::BackupError;
@@ -48,7 +49,7 @@ enum Source {
 pub(crate) struct BackupSource {
     pub(super) disk: RealDisk,
     /// Set if the state is on disk.
-    storage: Option<Arc<dyn Storage>>,
+    pub(super) storage: Option<Arc<dyn Storage>>,
     /// `cluster` is a placeholder, because it may be unknown when the node starts.
     options: SnapshotOptions,
     /// One backup at a time, because each pins a snapshot on disk.
@@ -126,13 +127,10 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     ///
-    /// See [`BackupError`].
-    ///
-    /// # Panics
-    ///
-    /// Panics if the state is in memory.
+    /// Fails with [`BackupError::NoFiles`] for any other state machine. See [`BackupError`] for the
+    /// other causes.
     pub async fn export(&self) -> Result<Export, BackupError> {
-        let storage = self.inner.backups.storage.clone().expect("the state is on disk");
+        let storage = self.inner.backups.storage.clone().ok_or(BackupError::NoFiles)?;
         if storage.is_damaged() {
             return Err(BackupError::StorageDamaged);
         }
@@ -142,22 +140,27 @@ impl<S: StateMachine> Node<S> {
             let mut attempts = (0..MAX_OPEN_ATTEMPTS).map(|_| export(&disk, options, &*storage));
             attempts.find_map(Result::transpose)
         };
-        match tokio::task::spawn_blocking(open).await {
+        match self.inner.executor.spawn_blocking(open).await {
             Ok(Some(Ok(export))) => Ok(export),
             Ok(Some(Err(LogError::StateDamaged { .. }))) => Err(BackupError::StorageDamaged),
             Ok(None) => Err(BackupError::SnapshotFailed),
             Ok(Some(Err(error))) => Err(self.unreadable(io::Error::other(error))),
-            Err(panic) => Err(self.unreadable(panic.into())),
+            Err(error) => Err(self.interrupted(error)),
         }
     }
 
     async fn open_snapshot(&self) -> Result<SnapshotFile<RealDisk>, BackupError> {
         let (disk, options, through) = self.ensure_snapshot().await?;
-        let opened = tokio::task::spawn_blocking(move || open_latest(&disk, &options, through));
+        let opened =
+            self.inner.executor.spawn_blocking(move || open_latest(&disk, &options, through));
         opened
             .await
-            .unwrap_or_else(|panic| Err(panic.into()))
+            .map_err(|error| self.interrupted(error))?
             .map_err(|error| self.unreadable(error))
+    }
+
+    fn interrupted(&self, error: JoinError) -> BackupError {
+        if error.is_cancelled() { ReadError::Stopped.into() } else { self.unreadable(error.into()) }
     }
 
     fn unreadable(&self, error: io::Error) -> BackupError {

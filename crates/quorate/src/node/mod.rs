@@ -35,8 +35,9 @@ pub(crate) use self::read::MAX_CONCURRENT_READS;
 pub use self::read::Stale;
 use crate::builder::{InitPolicy, NodeBuilder};
 use crate::config::Config;
-use crate::error::{NodeError, StatusError};
+use crate::error::{MetadataTooLarge, NodeError, StatusError};
 use crate::runtime::event::Event;
+use crate::runtime::executor::Executor;
 use crate::runtime::inbox_budget::InboxBudget;
 use crate::status::{MAX_METADATA_BYTES, MemberStatus, NodeStatus, Published};
 use crate::telemetry::metrics::{Counters, Metrics};
@@ -51,7 +52,8 @@ const STATUS_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 ///
 /// Every node accepts every call, and forwards it to the leader if necessary. Clones are cheap and
 /// refer to the same node, which runs until it is [stopped](Self::stop), it [fails](Self::stopped),
-/// or its last handle is dropped.
+/// or its last handle is dropped. It has its own threads, so the calls work on any executor, and
+/// need no Tokio runtime.
 ///
 /// # Examples
 ///
@@ -75,6 +77,7 @@ pub struct Node<S> {
 
 /// The state that all handles to a node share.
 pub(crate) struct Inner {
+    pub(crate) executor: Executor,
     pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) inbox_budget: Arc<InboxBudget>,
     pub(crate) read_permits: Arc<Semaphore>,
@@ -286,14 +289,14 @@ impl<S> Node<S> {
                         record(node, status);
                     }
                 };
-                if tokio::time::timeout(interval, collect).await.is_ok() {
+                if self.inner.executor.timeout(interval, collect).await.is_some() {
                     return;
                 }
                 // A broken connection may have lost a message.
                 interval *= 2;
             }
         };
-        let _ = tokio::time::timeout(timeout, poll_members).await;
+        self.inner.executor.timeout(timeout, poll_members).await;
         members
     }
 
@@ -301,12 +304,15 @@ impl<S> Node<S> {
     /// [`cluster_status`](Self::cluster_status). It is neither replicated nor stored, so it suits
     /// what only this node knows, such as its connected clients.
     ///
-    /// # Panics
+    /// # Errors
     ///
-    /// Panics if `metadata` is longer than [`MAX_METADATA_BYTES`].
-    pub fn set_metadata(&self, metadata: Bytes) {
-        assert!(metadata.len() <= MAX_METADATA_BYTES, "the metadata exceeds MAX_METADATA_BYTES");
+    /// Fails, and keeps the previous value, if `metadata` is longer than [`MAX_METADATA_BYTES`].
+    pub fn set_metadata(&self, metadata: Bytes) -> Result<(), MetadataTooLarge> {
+        if metadata.len() > MAX_METADATA_BYTES {
+            return Err(MetadataTooLarge { bytes: metadata.len() });
+        }
         self.inner.metadata.send_replace(metadata);
+        Ok(())
     }
 
     /// Returns the current values of the node's main counters and histograms.

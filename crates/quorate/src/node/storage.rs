@@ -12,7 +12,7 @@ use quorate_wal::LogError;
 use tokio::sync::oneshot;
 
 use super::Node;
-use crate::error::NodeError;
+use crate::error::{CompactError, NodeError};
 use crate::runtime::event::{Event, LogPlan, LogRequest};
 
 /// # Storage
@@ -52,9 +52,13 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     ///
-    /// Same as [`propose`](Self::propose).
-    pub async fn compact_storage(&self) -> Result<u64, ProposeError> {
-        self.propose_internal(Maintenance::Compact.command()).await
+    /// Fails with [`CompactError::Unsupported`] unless the state machine is
+    /// [`OnDisk`](crate::OnDisk), and otherwise like [`propose`](Self::propose).
+    pub async fn compact_storage(&self) -> Result<u64, CompactError> {
+        if self.inner.backups.storage.is_none() {
+            return Err(CompactError::Unsupported);
+        }
+        Ok(self.propose_internal(Maintenance::Compact.command()).await?)
     }
 
     /// Reads committed entries from this node's log, starting at the index `from`: at least one,
@@ -78,7 +82,8 @@ impl<S: StateMachine> Node<S> {
             LogPlan::Read(plan) => plan,
         };
         let disk = self.inner.backups.disk.clone();
-        match tokio::task::spawn_blocking(move || plan.read(&disk)).await? {
+        let read = self.inner.executor.spawn_blocking(move || plan.read(&disk)).await;
+        match read.map_err(|error| if error.is_cancelled() { stopped() } else { error.into() })? {
             Ok(entries) => Ok(Some(entries)),
             Err(LogError::Compacted { .. }) => Ok(None),
             Err(error) => Err(io::Error::other(error)),

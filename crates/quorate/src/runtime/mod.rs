@@ -8,6 +8,7 @@ mod bootstrap;
 mod clock;
 pub(crate) mod event;
 mod event_loop;
+pub(crate) mod executor;
 pub(crate) mod inbox_budget;
 mod logging;
 mod maintenance;

@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::clock::Clock;
 use super::event::Event;
 use super::event_loop::EventLoop;
+use super::executor::Executor;
 use super::inbox_budget::InboxBudget;
 use super::state_dir::StateDir;
 use super::storage::{self, Opened, Storage};
@@ -246,6 +247,7 @@ async fn assemble<S: StateMachine>(
     }));
     let (exit_sender, exit) = watch::channel(None);
     let inner = Inner {
+        executor: Executor(links.clone()),
         inbox: inbox.clone(),
         inbox_budget: Arc::new(InboxBudget::new(config.max_inbox_bytes, config.max_pending_bytes)),
         read_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_READS)),

@@ -292,7 +292,7 @@ impl<S> TestCluster<S> {
             if let Some(leader) = leader {
                 return leader.node;
             }
-            tokio::time::sleep(LEADER_POLL_INTERVAL).await;
+            self.network.executor.sleep(LEADER_POLL_INTERVAL).await;
         }
     }
 

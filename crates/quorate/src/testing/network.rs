@@ -18,6 +18,7 @@ use tokio::runtime::{self, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
+use crate::runtime::executor::Executor;
 
 /// The node that dials, and the node that it dials.
 type Route = (NodeId, NodeId);
@@ -29,6 +30,7 @@ pub(super) struct ProxyNetwork {
     /// A runtime of its own, so that a test that blocks its thread does not stall the network.
     /// `None` only in `drop`.
     runtime: Option<Runtime>,
+    pub(super) executor: Executor,
 }
 
 #[derive(Default)]
@@ -54,6 +56,7 @@ impl ProxyNetwork {
             proxies: BTreeMap::new(),
             state: Arc::default(),
             runtime: Some(runtime),
+            executor: Executor(handle.clone()),
         };
         let _runtime = handle.enter();
         for route in routes {

@@ -15,7 +15,9 @@ pub(in crate::service) async fn publish(service: Service) {
     loop {
         let mut bytes = serde_json::to_vec(&*service.backup.borrow()).unwrap_or_default();
         bytes.extend(service.encode_workers(MAX_METADATA_BYTES.saturating_sub(bytes.len())));
-        service.node.set_metadata(bytes.into());
+        if let Err(error) = service.node.set_metadata(bytes.into()) {
+            tracing::warn!(%error, "cannot tell the other members about the backup and the workers");
+        }
         tokio::time::sleep(PUBLISH_INTERVAL).await;
     }
 }

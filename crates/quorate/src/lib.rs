@@ -116,8 +116,8 @@ pub use crate::node::{
     Backup, GroupCommand, NewMember, Node, Pending, PendingGroup, Proposal, Proposed, Stale,
 };
 pub use crate::status::{
-    Election, Latency, MAX_ELECTIONS, MAX_METADATA_BYTES, MemberStatus, NodeStatus, PeerStatus,
-    StateChecksum, StorageStatus, Verification,
+    Election, Latency, MAX_ELECTIONS, MAX_METADATA_BYTES, Member, MemberStatus, NodeStatus,
+    PeerStatus, StateChecksum, StorageStatus, Verification,
 };
 pub use crate::telemetry::metrics::Metrics;
 pub use crate::telemetry::traces::{ProposalTrace, TraceReceiver};

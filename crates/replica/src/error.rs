@@ -158,7 +158,7 @@ pub enum ReplyError {
     },
 }
 
-/// Why a linearizable read failed. Reads are always safe to retry.
+/// Why a read failed. Reads are always safe to retry.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
@@ -181,6 +181,16 @@ pub enum ReadError {
     /// or damaged, and no peer has replaced it yet. Try another node.
     #[error("this node has lost its state, and waits for a copy from a peer")]
     StateLost,
+    /// This node has not caught up with its cluster since it started, so its state may be older than
+    /// one that it has already shown. Wait for `Node::ready`, or try another node.
+    #[error("this node has not caught up with its cluster since it started")]
+    Recovering,
+    /// This node has not applied the entry that the read asks for in time. Try another node.
+    #[error("timed out waiting for this node to apply entry {index}")]
+    Behind {
+        /// The log index that the read asks for.
+        index: u64,
+    },
     /// The read needs data that this node cannot read from its storage, and has called
     /// [`storage_failed`](crate::state_machine::storage_failed). The node keeps running, and its log
     /// has the cause. Try another node.

@@ -164,7 +164,11 @@ impl AddressBook {
     }
 
     /// A configured address takes precedence, so that an operator can correct the others.
-    fn address<'a>(&'a self, membership: &'a Membership, node: NodeId) -> Option<&'a str> {
+    pub(crate) fn address<'a>(
+        &'a self,
+        membership: &'a Membership,
+        node: NodeId,
+    ) -> Option<&'a str> {
         let sources = [
             &self.configured,
             &self.announced,

@@ -1,7 +1,7 @@
 //! [`Node`], the handle through which an application uses a running node.
 //!
 //! This file has the status and lifecycle methods. The others are in [`propose`], [`read`],
-//! [`init`], [`admin`] and [`backup`].
+//! [`wait`], [`init`], [`admin`] and [`backup`].
 
 mod admin;
 mod backup;
@@ -10,6 +10,7 @@ mod init;
 mod propose;
 mod read;
 mod storage;
+mod wait;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -39,7 +40,7 @@ use crate::error::{MetadataTooLarge, NodeError, StatusError};
 use crate::runtime::event::Event;
 use crate::runtime::executor::Executor;
 use crate::runtime::inbox_budget::InboxBudget;
-use crate::status::{MAX_METADATA_BYTES, MemberStatus, NodeStatus, Published};
+use crate::status::{MAX_METADATA_BYTES, Member, MemberStatus, NodeStatus, Published};
 use crate::telemetry::metrics::{Counters, Metrics};
 use crate::telemetry::prometheus::Exporter;
 use crate::telemetry::traces::{ProposalTrace, TraceReceiver};
@@ -81,6 +82,9 @@ pub(crate) struct Inner {
     pub(crate) inbox: mpsc::Sender<Event>,
     pub(crate) inbox_budget: Arc<InboxBudget>,
     pub(crate) read_permits: Arc<Semaphore>,
+    pub(crate) wait_permits: Semaphore,
+    /// Cancelled by the first linearizable read that succeeds.
+    pub(crate) recovered: CancellationToken,
     pub(crate) config: Config,
     pub(crate) published: watch::Receiver<Arc<Published>>,
     pub(crate) metadata: watch::Sender<Bytes>,
@@ -208,9 +212,10 @@ impl<S> Node<S> {
         }
     }
 
-    /// Waits until this node knows a leader. A new cluster needs all its initial members for that.
+    /// Waits until this node [has recovered](Self::has_recovered) and knows a leader. A new cluster
+    /// needs all its initial members for that.
     ///
-    /// Calling this is optional: proposals and reads wait for a leader too, up to their timeouts.
+    /// Proposals and linearizable reads do not need this: they wait too, up to their timeouts.
     ///
     /// # Errors
     ///
@@ -231,7 +236,30 @@ impl<S> Node<S> {
     /// # }
     /// ```
     pub async fn ready(&self) -> Result<(), NodeError> {
+        self.until_recovered().await?;
         self.wait(|status| status.leader.is_some()).await.map(drop)
+    }
+
+    /// Returns the voters and learners according to this node's log, in order of id.
+    ///
+    /// It contacts no other node, so call [`read`](Self::read) first if the list must have every
+    /// change that has completed. It is empty until a new node has found its cluster.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(3, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// let members = node.members();
+    /// assert_eq!(members.iter().filter(|member| member.voter).count(), 3);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn members(&self) -> Vec<Member> {
+        self.inner.published.borrow().members.clone()
     }
 
     /// Asks every member for its status, and returns the results in order of node id.

@@ -18,7 +18,7 @@ use crate::runtime::workers::applier::MAX_APPLIER_QUEUE_LEN;
 /// Reads share the applier's queue with committed entries, so they may only fill half of it.
 pub(crate) const MAX_CONCURRENT_READS: usize = MAX_APPLIER_QUEUE_LEN / 2;
 
-/// The result of [`Node::read_stale`], with indications of how old it is.
+/// The result of [`Node::read_stale`] or [`Node::read_at_least`], with indications of its age.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Stale<T> {
     /// The value that the closure returned.
@@ -113,7 +113,9 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails if the node is overloaded or stopped.
+    /// Fails with [`ReadError::Recovering`] until the node [has recovered](Self::has_recovered), so
+    /// that its reads never go back in time, even across a restart. Also fails if the node is
+    /// overloaded or stopped.
     ///
     /// # Examples
     ///
@@ -137,13 +139,65 @@ impl<S: StateMachine> Node<S> {
         &self,
         f: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Result<Stale<T>, ReadError> {
-        let read = move |applier: &mut Applier<S>, position| (f(applier.state()), position);
+        // The applier is asked either way, because a lost state is the more useful error.
+        let f = self.has_recovered().then_some(f);
+        let read =
+            move |applier: &mut Applier<S>, position| (f.map(|f| f(applier.state())), position);
         let (request, result) = ReadRequest::new(read, self.read_permit()?);
         let (sender, last_contact) = oneshot::channel();
         self.enqueue_read(Event::ReadStale(request, sender))?;
         let last_contact = last_contact.await.map_err(|_| ReadError::Stopped)?;
         let (value, AppliedPosition { applied, timestamp_ms }) = read_result(result).await?;
-        Ok(Stale { value, applied, timestamp_ms, last_contact })
+        Ok(Stale {
+            value: value.ok_or(ReadError::Recovering)?,
+            applied,
+            timestamp_ms,
+            last_contact,
+        })
+    }
+
+    /// Like [`read_stale`](Self::read_stale), but first waits until this node has recovered and has
+    /// applied the entry at `index`.
+    ///
+    /// With [`Proposed::index`](crate::Proposed::index), a client reads its own writes on any node.
+    /// With the index of [`Stale::applied`], it never sees an older state than it saw on another
+    /// node (Raft thesis, section 6.4.1).
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`ReadError::Behind`] or [`ReadError::Recovering`] after
+    /// [`Config::read_timeout`](crate::Config::read_timeout), and otherwise like
+    /// [`wait_for`](Self::wait_for).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(3, Counter::default).await?;
+    /// # let nodes = cluster.nodes();
+    /// # use quorate::Proposal;
+    /// let index = nodes[0].propose_with(Proposal::new(5)).await?.index;
+    /// assert_eq!(nodes[2].read_at_least(index, Counter::value).await?.value, 5);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn read_at_least<T: Send + 'static>(
+        &self,
+        index: u64,
+        f: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Result<Stale<T>, ReadError> {
+        if !self.has_recovered() || self.inspect(|status| status.applied_index) < index {
+            let applied =
+                self.wait_with_index(move |_, applied| (applied.0 >= index).then_some(()));
+            match self.inner.executor.timeout(self.inner.config.read_timeout, applied).await {
+                Some(result) => result?,
+                None if self.has_recovered() => return Err(ReadError::Behind { index }),
+                None => return Err(ReadError::Recovering),
+            }
+        }
+        self.read_stale(f).await
     }
 
     /// Returns whether a proposal with this request id has been applied, so that proposing it again
@@ -190,21 +244,23 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<T, ReadError> {
         let (request, result) = ReadRequest::new(f, self.read_permit()?);
         self.enqueue_read(Event::Read(request))?;
-        read_result(result).await
+        let value = read_result(result).await?;
+        self.inner.recovered.cancel();
+        Ok(value)
     }
 
-    fn read_permit(&self) -> Result<OwnedSemaphorePermit, ReadError> {
+    pub(super) fn read_permit(&self) -> Result<OwnedSemaphorePermit, ReadError> {
         Arc::clone(&self.inner.read_permits).try_acquire_owned().map_err(|_| self.read_overloaded())
     }
 
-    fn enqueue_read(&self, event: Event) -> Result<(), ReadError> {
+    pub(super) fn enqueue_read(&self, event: Event) -> Result<(), ReadError> {
         self.inner.inbox.try_send(event).map_err(|error| match error {
             TrySendError::Full(_) => self.read_overloaded(),
             TrySendError::Closed(_) => ReadError::Stopped,
         })
     }
 
-    fn read_overloaded(&self) -> ReadError {
+    pub(super) fn read_overloaded(&self) -> ReadError {
         self.inner.counters.overloaded.inc();
         ReadError::Overloaded
     }

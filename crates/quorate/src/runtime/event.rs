@@ -17,6 +17,7 @@ use quorate_transport::InboxPermit;
 use quorate_wal::ReadPlan;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
+use super::waiters::Waiter;
 use crate::error::StatusError;
 use crate::status::NodeStatus;
 
@@ -27,6 +28,8 @@ pub(crate) enum Event {
     /// A read of the local state. The channel receives the time since the last contact with a
     /// leader.
     ReadStale(ReadRequest, oneshot::Sender<Option<Duration>>),
+    /// A wait for a condition on the state. It counts as a read until the applier has received it.
+    WaitFor(Box<dyn Waiter>, OwnedSemaphorePermit),
     /// A leadership transfer or membership change.
     Admin {
         request: AdminRequest,
@@ -105,7 +108,10 @@ pub(crate) struct ReadRequest(Box<ReadFn>);
 
 type ReadFn = dyn FnOnce(Result<(&mut dyn Any, AppliedPosition), ReadError>) + Send;
 
-pub(crate) type ReadReceiver<T> = oneshot::Receiver<Result<std::thread::Result<T>, ReadError>>;
+/// The inner error is a panic of the caller's closure.
+pub(crate) type ReadOutcome<T> = Result<std::thread::Result<T>, ReadError>;
+
+pub(crate) type ReadReceiver<T> = oneshot::Receiver<ReadOutcome<T>>;
 
 /// The point in the log, and in time, at which a read runs.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -125,21 +131,10 @@ impl ReadRequest {
         let (sender, receiver) = oneshot::channel();
         let job = move |state: Result<(&mut dyn Any, AppliedPosition), ReadError>| {
             let _permit = permit;
-            let result = state.map(|(applier, position)| {
+            let result = state.and_then(|(applier, position)| {
                 let applier = applier.downcast_mut().expect("a node has one type of state machine");
-                // A panic in the caller's closure must not take down the applier.
-                catch_unwind(AssertUnwindSafe(|| f(applier, position)))
+                run_isolated(|| f(applier, position))
             });
-            let result = match result {
-                Ok(Err(panic)) => match panic.downcast::<StorageFailure>() {
-                    Ok(failure) => {
-                        tracing::warn!(error = %failure.0, "a read has failed");
-                        Err(ReadError::Storage)
-                    }
-                    Err(panic) => Ok(Err(panic)),
-                },
-                result => result,
-            };
             let _ = sender.send(result);
         };
         (ReadRequest(Box::new(job)), receiver)
@@ -151,6 +146,18 @@ impl ReadRequest {
 
     pub(crate) fn fail(self, error: ReadError) {
         (self.0)(Err(error));
+    }
+}
+
+/// Runs a closure of a caller, whose panic must not take down the applier.
+pub(crate) fn run_isolated<T>(f: impl FnOnce() -> T) -> ReadOutcome<T> {
+    match catch_unwind(AssertUnwindSafe(f)).map_err(|panic| panic.downcast::<StorageFailure>()) {
+        Ok(value) => Ok(Ok(value)),
+        Err(Ok(failure)) => {
+            tracing::warn!(error = %failure.0, "a read has failed");
+            Err(ReadError::Storage)
+        }
+        Err(Err(panic)) => Ok(Err(panic)),
     }
 }
 

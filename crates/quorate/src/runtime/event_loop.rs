@@ -45,7 +45,7 @@ use crate::net::address_book::AddressBook;
 use crate::net::identity::IdentityStore;
 use crate::net::peers::{Peers, SendFailure};
 use crate::status::{
-    Election, Latency, NodeInfo, NodeStatus, PeerStatus, Published, merge_elections,
+    Election, Latency, Member, NodeInfo, NodeStatus, PeerStatus, Published, merge_elections,
 };
 use crate::telemetry::metrics::{Counters, SlidingWindow};
 use crate::telemetry::traces::ProposalTrace;
@@ -190,6 +190,9 @@ impl EventLoop {
             Event::ReadStale(read, last_contact) => {
                 let _ = last_contact.send(self.last_contact());
                 self.queue_read(read, ApplierJob::ReadStale)?;
+            }
+            Event::WaitFor(waiter, permit) => {
+                self.jobs.applier(ApplierJob::WaitFor(waiter, permit))?
             }
             Event::Admin { request, reply } => {
                 let ticket = self.admin_requests.insert(reply);
@@ -538,6 +541,7 @@ impl EventLoop {
         self.commits.advance(now, || replica.commit_latency_us.clone());
         self.publisher.send_replace(Arc::new(Published {
             status: self.status(),
+            members: Member::list(&self.replica.raft().membership(), &self.addresses),
             replica,
             snapshot_through: snapshot_through.0,
         }));

@@ -17,4 +17,5 @@ pub(crate) mod state_dir;
 mod storage;
 mod supervisor;
 mod tickets;
+pub(crate) mod waiters;
 pub(crate) mod workers;

@@ -32,6 +32,7 @@ use super::state_dir::StateDir;
 use super::storage::{self, Opened, Storage};
 use super::supervisor::{Shutdown, Supervisor};
 use super::tickets::Tickets;
+use super::waiters::MAX_WAITERS;
 use super::workers::{self, WorkerContext};
 use crate::builder::{ANY_LOCAL_PORT, NodeOptions};
 use crate::config::Config;
@@ -40,7 +41,7 @@ use crate::net::address_book::AddressBook;
 use crate::net::identity::{IdentityStore, random_u128};
 use crate::net::{self, Network};
 use crate::node::{BackupSource, Inner, MAX_CONCURRENT_READS, Node};
-use crate::status::{NodeInfo, NodeStatus, Published};
+use crate::status::{Member, NodeInfo, NodeStatus, Published};
 use crate::telemetry::metrics::{Counters, SlidingWindow};
 use crate::telemetry::traces::TRACE_BUFFER_LEN;
 
@@ -240,9 +241,15 @@ async fn assemble<S: StateMachine>(
         bootstrapping: bootstrap.cluster().is_none(),
         ..NodeStatus::new(&info, &replica)
     };
+    let addresses = AddressBook::new(id, members).advertising(options.advertise).cached_in(
+        &options.data_dir,
+        &tasks,
+        stop_network.clone(),
+    );
     let (publisher, published) = watch::channel(Arc::new(Published {
         status,
         replica: replica.status().metrics,
+        members: Member::list(&replica.raft().membership(), &addresses),
         snapshot_through: 0,
     }));
     let (exit_sender, exit) = watch::channel(None);
@@ -251,6 +258,8 @@ async fn assemble<S: StateMachine>(
         inbox: inbox.clone(),
         inbox_budget: Arc::new(InboxBudget::new(config.max_inbox_bytes, config.max_pending_bytes)),
         read_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_READS)),
+        wait_permits: Semaphore::new(MAX_WAITERS),
+        recovered: CancellationToken::new(),
         config: config.clone(),
         published,
         metadata,
@@ -294,11 +303,7 @@ async fn assemble<S: StateMachine>(
         bootstrap,
         jobs,
         maintenance: Arc::clone(&workers.maintenance),
-        addresses: AddressBook::new(id, members).advertising(options.advertise).cached_in(
-            &options.data_dir,
-            &tasks,
-            stop_network.clone(),
-        ),
+        addresses,
         tls: options.tls,
         publisher,
         counters: Arc::clone(&inner.counters),
@@ -336,7 +341,9 @@ async fn assemble<S: StateMachine>(
         raft_config,
         shutdown,
     };
-    Ok((assembled, Node::new(inner)))
+    let node = Node::new(inner);
+    links.spawn(node.recover());
+    Ok((assembled, node))
 }
 
 /// Derives the settings of the Raft core and of the replica, which count in ticks, from `config`.

@@ -19,6 +19,7 @@ pub(crate) use self::elections::merge_elections;
 pub use self::elections::{Election, MAX_ELECTIONS};
 pub use self::storage::{StorageStatus, Verification};
 use crate::error::StatusError;
+use crate::net::address_book::AddressBook;
 
 /// The largest value for [`Node::set_metadata`](crate::Node::set_metadata), in bytes.
 pub const MAX_METADATA_BYTES: usize = 256 << 10;
@@ -154,6 +155,30 @@ pub struct PeerStatus {
     pub clock_skew_ms: Option<i64>,
 }
 
+/// A member of the cluster. Returned by [`Node::members`](crate::Node::members).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Member {
+    /// The id of the member.
+    pub node: NodeId,
+    /// Its peer address (`host:port`). A node that has just joined may not know it yet.
+    pub address: Option<String>,
+    /// Whether it is a voter rather than a learner, as in [`NodeStatus::voter`].
+    pub voter: bool,
+}
+
+impl Member {
+    pub(crate) fn list(membership: &Membership, addresses: &AddressBook) -> Vec<Member> {
+        let voters = established_voters(membership);
+        let member = |node| Member {
+            node,
+            address: addresses.address(membership, node).map(str::to_owned),
+            voter: voters.contains(&node),
+        };
+        membership.members().into_iter().map(member).collect()
+    }
+}
+
 /// One member's entry in the result of [`Node::cluster_status`](crate::Node::cluster_status).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
@@ -204,6 +229,7 @@ impl Latency {
 #[derive(Clone, Debug)]
 pub(crate) struct Published {
     pub(crate) status: NodeStatus,
+    pub(crate) members: Vec<Member>,
     pub(crate) replica: ReplicaMetrics,
     /// The last index of the newest snapshot or checkpoint that a backup can use.
     pub(crate) snapshot_through: u64,

@@ -65,7 +65,7 @@ pub struct TestCluster<S> {
 }
 
 impl<S: StateMachine> TestCluster<S> {
-    /// Starts `size` nodes and waits until all of them know a leader. `new_machine` creates the
+    /// Starts `size` nodes and waits until all are [ready](Node::ready). `new_machine` creates the
     /// initial state whenever a node starts.
     ///
     /// # Errors
@@ -119,12 +119,12 @@ impl<S: StateMachine> TestCluster<S> {
         })
     }
 
-    /// Starts every node that is not running, waits until all know a leader, and returns them in
+    /// Starts every node that is not running, waits until all are ready, and returns them in
     /// order of id.
     ///
     /// # Errors
     ///
-    /// Fails if a node does not start, or stops before it knows a leader.
+    /// Fails if a node does not start, or stops before it is ready.
     pub async fn start_all(&mut self) -> Result<Vec<Node<S>>, TestClusterError> {
         let mut nodes = Vec::new();
         for id in self.ids() {

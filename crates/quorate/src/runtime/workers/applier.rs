@@ -13,7 +13,7 @@ use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorage};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::snapshot::{SnapshotJob, request_compaction};
@@ -24,6 +24,7 @@ use crate::runtime::event::{AppliedPosition, Event, ReadRequest, report};
 use crate::runtime::maintenance;
 use crate::runtime::state_dir;
 use crate::runtime::storage::restore_error;
+use crate::runtime::waiters::{Waiter, Waiters};
 use crate::telemetry::metrics::Counters;
 
 /// The replica queues only a few batches at a time, so most of this capacity is for reads.
@@ -39,6 +40,8 @@ pub(crate) enum ApplierJob {
     Read { read: ReadRequest, time_ms: u64 },
     /// Run a read of whatever has been applied.
     ReadStale(ReadRequest),
+    /// Check a condition now, and after each change of the state until it is met.
+    WaitFor(Box<dyn Waiter>, OwnedSemaphorePermit),
     /// Capture the unsaved changes for the checkpoint thread.
     TakeCheckpoint { term: Term },
     /// The checkpoint thread has finished. `saved` is false if the disk was full.
@@ -67,6 +70,7 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
     /// A batch that waits for a checkpoint, and the jobs that must follow it.
     pub(super) backlog: VecDeque<ApplierJob>,
     pub(super) held_since: Option<Instant>,
+    pub(super) waiters: Waiters,
 }
 
 impl<S: StateMachine> ApplierWorker<S> {
@@ -77,6 +81,7 @@ impl<S: StateMachine> ApplierWorker<S> {
         while let Some(job) = self.jobs.blocking_recv() {
             match job {
                 ApplierJob::ReadStale(_)
+                | ApplierJob::WaitFor(..)
                 | ApplierJob::ReportDamage
                 | ApplierJob::TakeCheckpoint { .. }
                 | ApplierJob::CheckpointFinished { .. } => self.execute(job)?,
@@ -151,6 +156,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                 serve_read(&mut self.applier, read, 0);
                 return Ok(());
             }
+            ApplierJob::WaitFor(waiter, _permit) => self.waiters.add(waiter, &self.applier),
             ApplierJob::ReportDamage => {}
             ApplierJob::TakeSnapshot { term } => self.take_snapshot(term)?,
             ApplierJob::TakeCheckpoint { term } => {
@@ -186,6 +192,7 @@ impl<S: StateMachine> ApplierWorker<S> {
         }
         self.counters.set_state_checksum(self.applier.applied(), self.applier.state_hash());
         report(&self.inbox, applied.report);
+        self.waiters.on_state_changed(&self.applier);
         Ok(())
     }
 
@@ -221,6 +228,7 @@ impl<S: StateMachine> ApplierWorker<S> {
             Err(error) => restore_failed(last, error, self.state)?,
         };
         report(&self.inbox, input);
+        self.waiters.on_state_changed(&self.applier);
         Ok(())
     }
 }

@@ -27,6 +27,7 @@ use super::maintenance::scrub::ScrubWorker;
 use super::maintenance::space::SpaceWorker;
 use super::maintenance::{Shared, Sleeper};
 use super::state_dir::StateDir;
+use super::waiters::Waiters;
 use crate::config::Config;
 use crate::error::NodeError;
 use crate::net::peers::Peers;
@@ -230,6 +231,7 @@ impl WorkerContext {
                 maintenance: Arc::clone(&shared),
                 backlog: VecDeque::new(),
                 held_since: None,
+                waiters: Waiters::default(),
             },
             checkpoints: storage.clone().map(|storage| CheckpointWorker {
                 disk: disk.clone(),

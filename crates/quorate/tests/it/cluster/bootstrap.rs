@@ -60,7 +60,7 @@ async fn cluster_forms_only_when_all_initial_members_run() {
     until_peer_error(&one, 2, "the peer is up").await;
     until_peer_error(&one, 3, "waiting for the handshake").await;
     assert!(one.status().bootstrapping && one.cluster_id().is_none());
-    assert_eq!(one.read_stale(|words| words.list.len()).await.unwrap().value, 0);
+    assert_eq!(one.read_stale(|_| ()).await, Err(quorate::ReadError::Recovering));
     let early = two.submit(quorate::Proposal::new("early".to_owned())).unwrap();
     // A crash during the bootstrap needs no operator.
     shutdown(&one).await;

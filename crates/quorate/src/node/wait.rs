@@ -1,0 +1,165 @@
+//! Waiting for the recovery, for a condition on the state, and for leadership (ADR 113).
+
+use std::sync::Arc;
+
+use quorate_raft::types::Index;
+use quorate_replica::error::ReadError;
+use quorate_replica::state_machine::StateMachine;
+
+use super::Node;
+use crate::error::NodeError;
+use crate::runtime::event::{Event, ReadRequest, read_result};
+use crate::runtime::waiters::waiter;
+use crate::status::NodeStatus;
+
+/// # Recovery after a start
+impl<S> Node<S> {
+    /// Returns whether this node has caught up with its cluster at least once since it started.
+    ///
+    /// A node starts from its last snapshot, and needs a quorum to learn how much of its log is
+    /// committed. Until then, its state may be empty or long out of date. Once this is true, it stays
+    /// true, even if the node is cut off. [`ready`](Self::ready) waits for it.
+    pub fn has_recovered(&self) -> bool {
+        self.inner.recovered.is_cancelled()
+    }
+
+    pub(super) async fn until_recovered(&self) -> Result<(), NodeError> {
+        match self.inner.recovered.run_until_cancelled(self.stopped()).await {
+            None => Ok(()),
+            Some(stopped) => stopped.and(Err(NodeError::Stopped)),
+        }
+    }
+}
+
+/// # Background work
+impl<S: StateMachine> Node<S> {
+    /// Waits until `condition` returns a value for this node's copy of the state, and returns that.
+    ///
+    /// It is checked as soon as the node [has recovered](Self::has_recovered), and then after each
+    /// batch of entries and each snapshot from a peer. So it can miss a state that does not last:
+    /// wait for `count >= 5` rather than `count == 5`. It runs on the thread that applies commands
+    /// and delays them, so keep it short.
+    ///
+    /// There is no timeout, and a node that is cut off or removed sees no changes. Drop the future
+    /// to stop waiting.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`ReadError::Overloaded`] if 4,096 calls are already waiting or the node's queues
+    /// are full, and with [`ReadError::Stopped`] if the node stops. Fails with
+    /// [`ReadError::Storage`] if `condition` calls [`storage_failed`](crate::storage_failed).
+    ///
+    /// # Panics
+    ///
+    /// A panic in `condition` is resumed in the caller. The node keeps running.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// # let _pending = node.submit(quorate::Proposal::new(120))?;
+    /// let total = node.wait_for(|counter| Some(counter.value()).filter(|total| *total >= 100)).await?;
+    /// # assert_eq!(total, 120);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn wait_for<T: Send + 'static>(
+        &self,
+        mut condition: impl FnMut(&S) -> Option<T> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        self.wait_with_index(move |state, _| condition(state)).await
+    }
+
+    pub(super) async fn wait_with_index<T: Send + 'static>(
+        &self,
+        condition: impl FnMut(&S, Index) -> Option<T> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let _permit = self.inner.wait_permits.try_acquire().map_err(|_| self.read_overloaded())?;
+        self.until_recovered().await.map_err(|_| ReadError::Stopped)?;
+        let (waiter, result) = waiter(condition);
+        self.enqueue_read(Event::WaitFor(waiter, self.read_permit()?))?;
+        read_result(result).await
+    }
+
+    /// Runs `task` whenever this node leads, until one run completes, and returns its output.
+    ///
+    /// `task` gets the term. It starts once the node has applied all that earlier leaders have
+    /// committed, so its local reads miss none of that. Its future is dropped when the node stops
+    /// leading, and `task` is called again for the next term that the node wins.
+    ///
+    /// This is not a lock: a deposed leader may not know it yet, so the tasks of two nodes can
+    /// overlap. If that would do harm, pass the term to the other system as a fencing token.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node stops first.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// # node.propose(120).await?;
+    /// let announce = |_term| async {
+    ///     let total = node.wait_for(|it| (it.value() >= 100).then_some(it.value())).await?;
+    ///     println!("the total has reached {total}");
+    ///     Ok::<_, quorate::ReadError>(())
+    /// };
+    /// node.while_leader(announce).await??;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn while_leader<F: Future>(
+        &self,
+        mut task: impl FnMut(u64) -> F,
+    ) -> Result<F::Output, NodeError> {
+        loop {
+            let term = self.wait(NodeStatus::is_leader).await?.term;
+            let is_over = |status: &NodeStatus| !status.is_leader() || status.term != term;
+            let lead = async {
+                if self.read(|_| ()).await.is_ok() && !self.inspect(is_over) {
+                    return Some(task(term).await);
+                }
+                self.inner.executor.sleep(self.inner.config.heartbeat).await;
+                None
+            };
+            tokio::select! {
+                biased;
+                () = self.inner.stop.cancelled() => break,
+                over = self.wait(is_over) => drop(over?),
+                output = lead => if let Some(output) = output {
+                    return Ok(output);
+                },
+            }
+        }
+        self.stopped().await.and(Err(NodeError::Stopped))
+    }
+
+    /// Returns the task that makes the node's first linearizable read. It holds no `Node`, because
+    /// that would keep the node running after the application has dropped it.
+    pub(crate) fn recover(&self) -> impl Future<Output = ()> + use<S> {
+        let inbox = self.inner.inbox.clone();
+        let permits = Arc::clone(&self.inner.read_permits);
+        let mut published = self.inner.published.clone();
+        let recovered = self.inner.recovered.clone();
+        let pause = self.inner.config.heartbeat;
+        async move {
+            while published.wait_for(|now| now.status.leader.is_some()).await.is_ok() {
+                let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
+                let (read, result) = ReadRequest::new::<S, ()>(|_, _| (), permit);
+                if inbox.send(Event::Read(read)).await.is_ok() && read_result(result).await.is_ok()
+                {
+                    return recovered.cancel();
+                }
+                tokio::time::sleep(pause).await;
+            }
+        }
+    }
+}

@@ -166,6 +166,10 @@ impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> Self {
         let mapping = match &error {
             ReadError::NoLeader { .. } | ReadError::TimedOut | ReadError::StateLost => NO_LEADER,
+            ReadError::Recovering | ReadError::Behind { .. } => (
+                ProblemCode::NotReady,
+                "retry, or try another node; a node needs a quorum to catch up",
+            ),
             ReadError::Storage => UNREADABLE,
             ReadError::Overloaded => OVERLOADED,
             ReadError::DiskFull => DISK_FULL,
@@ -408,6 +412,8 @@ mod tests {
             ReadError::NoLeader { leader: None },
             ReadError::Overloaded,
             ReadError::DiskFull,
+            ReadError::Recovering,
+            ReadError::Behind { index: 7 },
             ReadError::Removed,
             ReadError::TimedOut,
             ReadError::Stopped,

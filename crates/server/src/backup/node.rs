@@ -18,7 +18,7 @@ use quorate_machine::{Command, Purge, Registry};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
-use tokio::time::timeout;
+use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::archive::names::PartName;
@@ -46,33 +46,42 @@ pub(crate) async fn run(
     skipped: Vec<SkippedEntry>,
 ) {
     let node = &service.node;
-    let status = &service.backup;
-    loop {
-        let change = if let Some(term) = node.inspect(|it| it.is_leader().then_some(it.term)) {
-            let source = Leader { node, term, url: &url, skipped: &skipped };
-            tokio::select! {
-                Err(error) = lead(&service, &source, &settings) => {
-                    publish_error(status, &error);
-                    // Looking at a fork again takes a whole listing, and only an operator ends one.
-                    let is_forked = matches!(error, ArchiveError::Forked { .. });
-                    let pause = if is_forked { settings.check_interval } else { settings.interval };
-                    timeout(pause, node.wait(|it| it.term != term)).await.ok()
-                }
-                change = node.wait(|it| !it.is_leader() || it.term != term) => Some(change),
-            }
-        } else {
+    let upload = |term| {
+        keep_uploading(&service, Leader { node, term, url: &url, skipped: &skipped }, &settings)
+    };
+    let keep_following = async {
+        while node.wait(|status| !status.is_leader()).await.is_ok() {
             follow(&service).await;
-            timeout(settings.interval, node.wait(NodeStatus::is_leader)).await.ok()
-        };
-        if let Some(Err(_stopped)) = change {
-            return;
+            sleep(settings.interval).await;
         }
+    };
+    tokio::select! {
+        _stopped = node.while_leader(upload) => {}
+        () = keep_following => {}
+    }
+}
+
+async fn keep_uploading(
+    service: &Service,
+    source: Leader<'_>,
+    settings: &BackupSettings,
+) -> Infallible {
+    loop {
+        let Err(error) = lead(service, &source, settings).await;
+        publish_error(&service.backup, &error);
+        // Looking at a fork again takes a whole listing, and only an operator ends one.
+        let is_forked = matches!(error, ArchiveError::Forked { .. });
+        sleep(if is_forked { settings.check_interval } else { settings.interval }).await;
     }
 }
 
 /// Copies the status of the backup from the leader, and keeps the entries that are not uploaded.
 async fn follow(service: &Service) {
     let members = service.node.cluster_status(STATUS_TIMEOUT).await;
+    // If this node has been elected meanwhile, its own upload has the newer status.
+    if service.node.inspect(NodeStatus::is_leader) {
+        return;
+    }
     let mut statuses = members.iter().filter_map(|member| member.status.as_ref().ok());
     let Some(leader) = statuses.find(|status| status.is_leader()) else { return };
     service.telemetry.set_log_time_offset(leader.log_time_offset_ms);
@@ -133,13 +142,10 @@ impl Source for Leader<'_> {
             self.node.read_with_time(|_, now_ms| now_ms).await.map_err(ArchiveError::node)?;
         // Entries that are not committed yet can have an earlier timestamp than the read.
         let last_index = self.node.inspect(|status| status.last_index);
-        let applied = self.node.wait(|status| status.applied_index >= last_index);
-        applied.await.map_err(ArchiveError::node)?;
-        let read = self.node.read_stale(Registry::view).await.map_err(ArchiveError::node)?;
+        let read = self.node.read_at_least(last_index, Registry::view).await;
+        let read = read.map_err(ArchiveError::node)?;
         let index = read.applied.index.0;
-        // The log can be read only as far as the status has got.
-        let status = self.node.wait(|status| status.applied_index >= index);
-        let status = status.await.map_err(ArchiveError::node)?;
+        let status = self.node.status();
         if status.term != self.term {
             return Err(ArchiveError::node("it no longer leads"));
         }

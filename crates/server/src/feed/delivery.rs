@@ -5,15 +5,15 @@
 //! none. It also stores every failed attempt, and the state machine decides when to park an event.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::NodeStatus;
 use quorate_api::feed::LogPosition;
 use quorate_api::problem::ProblemCode;
 use quorate_api::webhooks::MessageId;
 use quorate_client::{Jitter, RetryPolicy};
-use quorate_machine::{Command, FeedEvent, Webhook, WebhookChange};
+use quorate_machine::{Command, FeedEvent, Webhook, WebhookChange, Webhooks};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -26,8 +26,8 @@ use crate::net::quota::ClientId;
 use crate::query;
 use crate::service::now_ms;
 
-/// How often the leader looks for changed webhooks.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The pause after the node has refused a read, or after a round of redeliveries.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How often the leader stores a webhook's progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: RetryPolicy =
@@ -76,31 +76,27 @@ impl WebhookSender {
     /// Dropping the future aborts them.
     pub(crate) async fn run(self) {
         let sender = Arc::new(self);
-        let mut tasks = JoinSet::new();
+        // The tasks outlive the term, so that they can report their progress to the next leader.
+        let tasks = Mutex::new(JoinSet::new());
+        let lead = |_term| async { sender.supervise(&mut *tasks.lock().await).await };
+        let Err(_stopped) = sender.feed.node.while_leader(lead).await;
+    }
+
+    /// Starts and ends deliveries as the webhooks change. Dropping the future ends them all.
+    async fn supervise(self: &Arc<Self>, tasks: &mut JoinSet<()>) -> Infallible {
         let mut running = BTreeMap::<String, watch::Sender<Webhook>>::new();
-        let mut is_cluster_running = false;
+        let mut webhooks = Webhooks::default();
         loop {
-            let node = &sender.feed.node;
-            let mut webhooks = node
-                .read_stale(|registry| registry.webhooks())
-                .await
-                .map(|read| read.value)
-                .unwrap_or_default();
-            let is_leader = node.inspect(NodeStatus::is_leader);
-            // A node can lead while it still replays its log, which may end with a pause or with other
-            // settings. So the first deliveries need a linearizable read. A cluster that runs stays so.
-            if is_leader
-                && !is_cluster_running
-                && webhooks.iter().next().is_some()
-                && let Ok(Some(current)) =
-                    node.read(|registry| (!registry.is_paused()).then(|| registry.webhooks())).await
-            {
-                is_cluster_running = true;
-                webhooks = current;
+            let known = webhooks.clone();
+            // Only a restore pauses a cluster, so one that runs stays so.
+            let changed = self.feed.node.wait_for(move |registry| {
+                Some(registry.webhooks()).filter(|it| !registry.is_paused() && *it != known)
+            });
+            match changed.await {
+                Ok(current) => webhooks = current,
+                Err(_) => sleep(RETRY_DELAY).await,
             }
-            let is_active = |Webhook { settings, is_disabled, .. }: &Webhook| {
-                is_leader && is_cluster_running && !settings.is_paused && !is_disabled
-            };
+            let is_active = |webhook: &Webhook| !webhook.settings.is_paused && !webhook.is_disabled;
             running.retain(|name, updates| {
                 let generation = updates.borrow().generation;
                 let current = webhooks
@@ -112,7 +108,7 @@ impl WebhookSender {
                 running.entry(name.to_owned()).or_insert_with(|| {
                     let (updates, receiver) = watch::channel(webhook.clone());
                     let delivery = Delivery {
-                        sender: Arc::clone(&sender),
+                        sender: Arc::clone(self),
                         name: name.to_owned(),
                         generation: webhook.generation,
                         webhook: receiver,
@@ -123,7 +119,6 @@ impl WebhookSender {
                 });
             }
             while tasks.try_join_next().is_some() {}
-            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -256,7 +251,7 @@ impl Delivery {
                     sleep(backoff(failures)).await;
                 }
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(RETRY_DELAY).await;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::Node;
 use quorate_api::feed::{EventFilter, Position};
 use quorate_machine::{FeedEvent, FeedPage, QueryError, Registry};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::error::Result;
@@ -29,8 +29,6 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Hub {
     subscribers: Mutex<Subscribers>,
-    /// Tells the task that there may be new events.
-    changed: Arc<Notify>,
     /// Signals each event about an incident, and each part of the feed that the task has not read.
     pub(super) incidents: watch::Sender<()>,
 }
@@ -80,12 +78,6 @@ pub(super) enum Notification {
 }
 
 impl Hub {
-    /// The applier notifies `changed` of each entry. The node's status has the applied index too, but
-    /// is up to 100 ms late.
-    pub(super) fn new(changed: Arc<Notify>) -> Hub {
-        Hub { subscribers: Mutex::default(), changed, incidents: watch::Sender::default() }
-    }
-
     /// The position up to which all events have been distributed.
     pub(super) fn through(&self) -> Option<Position> {
         self.subscribers().through
@@ -174,8 +166,17 @@ struct Update {
     is_last: bool,
 }
 
+/// Waits for the feed to grow beyond `after`, but only until the next cleanup is due.
 async fn read(node: &Node<Registry>, after: Option<Position>) -> Result<Option<Update>> {
-    let view = query::local_view(node).await?;
+    let grown = node.wait_for(move |registry| {
+        let has_grown =
+            after.zip(registry.feed_end()).is_none_or(|(after, end)| after.log < end.log);
+        has_grown.then(|| registry.view())
+    });
+    let view = match tokio::time::timeout(CLEANUP_INTERVAL, grown).await {
+        Ok(Ok(view)) => view,
+        Ok(Err(_)) | Err(_) => query::local_view(node).await?,
+    };
     let Some(end) = view.feed_end() else { return Ok(None) };
     let at_end = move |has_gap| Update {
         page: FeedPage { events: Vec::new(), through: end },
@@ -233,10 +234,6 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
             } else if unpaused_events >= EVENTS_PER_SHORT_PAUSE {
                 unpaused_events = 0;
                 tokio::time::sleep(SHORT_PAUSE).await;
-            }
-            tokio::select! {
-                () = hub.changed.notified() => {}
-                () = tokio::time::sleep(CLEANUP_INTERVAL) => {}
             }
         }
     }

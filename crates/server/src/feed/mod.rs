@@ -19,7 +19,7 @@ mod request;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use quorate::Node;
+use quorate::{Node, Proposal};
 use quorate_api::feed::{Event, EventFilter, LogPosition, Position, Start};
 use quorate_api::history::HistoryRecord;
 use quorate_api::signed::SignedText;
@@ -56,11 +56,10 @@ impl Feed {
         node: Node<Registry>,
         memory: Arc<Quota>,
         purges: Arc<AtomicU64>,
-        changed: Arc<tokio::sync::Notify>,
     ) -> Arc<Feed> {
         Arc::new(Feed {
             node,
-            hub: Arc::new(Hub::new(changed)),
+            hub: Arc::default(),
             reads: FairSemaphore::new(MAX_CONCURRENT_READS),
             memory,
             purges,
@@ -95,8 +94,8 @@ impl Feed {
             return Ok(view);
         }
         // The feed starts with the first applied command.
-        self.node.propose(no_op_command()).await?;
-        Ok(self.node.read(Registry::view).await?)
+        let index = self.node.propose_with(Proposal::new(no_op_command())).await?.index;
+        Ok(self.node.read_at_least(index, Registry::view).await?.value)
     }
 
     /// Runs a query on this node's state, once it is the turn of `client`.

@@ -87,8 +87,6 @@ pub(crate) struct ServiceState {
     pub(crate) scans: FairSemaphore,
     lookups: FairSemaphore,
     read_rounds: read_rounds::ReadRounds,
-    /// The last index of the log with which the node has started.
-    replay_end: u64,
     parses: FairSemaphore,
     simulations: FairSemaphore,
     /// One at a time, so that an older view never overwrites the counters of a newer one.
@@ -130,15 +128,9 @@ impl Service {
                 oidc::Provider::new(&config.oidc),
             ),
             audit: AuditLog::default(),
-            feed: Feed::new(
-                node.clone(),
-                Arc::clone(&memory),
-                Arc::clone(&task_observer.purges),
-                Arc::clone(&task_observer.feed_changed),
-            ),
+            feed: Feed::new(node.clone(), Arc::clone(&memory), Arc::clone(&task_observer.purges)),
             telemetry: Arc::new(Telemetry::new(&node)),
             read_rounds: read_rounds::ReadRounds::start(node.clone()),
-            replay_end: node.inspect(|status| status.last_index),
             node,
             limits: config.limits.clone(),
             timeouts: config.timeouts.clone(),

@@ -15,7 +15,6 @@ use quorate_api::cluster::{
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 
 use super::storage::node_storage;
-use super::suspensions::Suspensions;
 use crate::config::host_and_port;
 use crate::error::{ApiError, Result};
 use crate::feed::failing_webhooks;
@@ -72,6 +71,8 @@ impl Service {
             return Err(ClusterError::Removed.into());
         }
         let timeout = status_timeout(timeout);
+        // This comes first, so that it explains the reads below if they are refused.
+        let replay = self.replay_progress();
         let (reports, queues, blocked, suspended, webhooks, time_zones, usage) = tokio::join!(
             self.node.cluster_status(timeout),
             with_timeout(Some(timeout), self.local_task_queues(context)),
@@ -95,11 +96,7 @@ impl Service {
             now_ms().saturating_add_signed(leader_status.map_or(0, |it| it.log_time_offset_ms));
 
         let own = self.node.status();
-        // A replay can keep the state machine too busy to respond.
-        let suspended = suspended.and_then(Result::ok).unwrap_or_else(|| Suspensions {
-            replay: self.replay_progress(own.applied_index),
-            ..Suspensions::default()
-        });
+        let suspended = suspended.and_then(Result::ok).unwrap_or_default();
         let mut cluster = ClusterStatus {
             cluster: self.cluster_id().ok(),
             node: Some(api_id(own.node)),
@@ -114,7 +111,7 @@ impl Service {
             work_problems: blocked.and_then(Result::ok).unwrap_or_default(),
             suspended_machines: suspended.machines,
             paused: suspended.is_cluster_paused,
-            replay: suspended.replay,
+            replay,
             storage: usage.map(|(_, storage)| storage),
             backup: self.backup_status(statuses().collect()),
             time_zones,

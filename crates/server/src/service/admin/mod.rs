@@ -139,11 +139,7 @@ impl Service {
     /// If the scrape stops waiting for the disk, the next one gets the result.
     async fn update_machine_metrics(&self, context: &RequestContext) -> Result<()> {
         let permit = self.scrapes.acquire(context.client.clone()).await;
-        if let Ok(suspensions) = self.local_suspensions(context).await
-            && suspensions.replay.is_none()
-            // A full disk can hold a replay up before it has reached the pause.
-            && (suspensions.is_cluster_paused || !self.node.inspect(|it| it.disk_full))
-        {
+        if let Ok(suspensions) = self.local_suspensions(context).await {
             self.telemetry.set_cluster_paused(suspensions.is_cluster_paused);
         }
         let view = query::local_view(&self.node).await?;

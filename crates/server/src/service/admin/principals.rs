@@ -166,14 +166,13 @@ impl Service {
             token: caller.and_then(|caller| caller.token),
             has_static_operator: self.auth.has_static_operators(),
         };
-        let Reply::Table(changed) =
-            self.execute_admin(context, Command::AccessBy { change, requester }).await?
-        else {
+        let proposed = self.propose_admin(context, Command::AccessBy { change, requester }).await?;
+        let Reply::Table(changed) = proposed.reply else {
             return Err(ApiError::unexpected_reply());
         };
         Err(match changed.outcome {
             TableOutcome::Done => {
-                self.auth.wait_for_propagation(changed.index).await;
+                self.auth.wait_for_propagation(proposed.index).await;
                 return Ok(PrincipalChanged { name, cluster: self.cluster_id()? });
             }
             TableOutcome::AlreadyExists if is_key => ApiError::refused(

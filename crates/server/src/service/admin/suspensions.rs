@@ -15,8 +15,6 @@ pub(super) struct Suspensions {
     pub(super) is_cluster_paused: bool,
     /// Those that the caller may monitor.
     pub(super) machines: Vec<String>,
-    /// If present, the rest of the log may still pause the cluster.
-    pub(super) replay: Option<ReplayProgress>,
 }
 
 impl Service {
@@ -62,19 +60,21 @@ impl Service {
         let read = self.node.read_stale(|it| (it.is_paused(), it.suspended_machines())).await?;
         let (is_cluster_paused, mut machines) = read.value;
         machines.retain(|machine| context.may_monitor(machine));
-        let replay = self.replay_progress(read.applied.index.0);
-        Ok(Suspensions { is_cluster_paused, machines, replay })
+        Ok(Suspensions { is_cluster_paused, machines })
     }
 
-    /// The progress of the replay at the index `applied`, or `None` if it is over. Only a sole voter
-    /// counts as replaying, because it is sure to reach the end of its log by itself.
-    pub(in crate::service) fn replay_progress(&self, applied: u64) -> Option<ReplayProgress> {
-        // Halfway through adding a second voter, a node still reports one, but cannot lead alone.
-        let is_sole_voter = |it: &quorate::NodeStatus| {
-            it.voter && it.voters == 1 && (it.is_leader() || it.peers.is_empty())
-        };
-        let is_replaying =
-            applied < self.replay_end && self.node.inspect(|it| is_sole_voter(it) && !it.disk_full);
-        is_replaying.then_some(ReplayProgress { applied, last: self.replay_end })
+    /// The progress of this node's recovery, or `None` if it is over. Only a sole voter counts as
+    /// replaying, because it is sure to reach the end of its log by itself.
+    pub(super) fn replay_progress(&self) -> Option<ReplayProgress> {
+        if self.node.has_recovered() {
+            return None;
+        }
+        let status = self.node.status();
+        let members = self.node.members();
+        let voters = members.iter().filter(|member| member.voter).map(|member| member.node);
+        // Halfway through adding a second voter, a node still lists one, but cannot lead alone.
+        let is_sole_voter = voters.eq([status.node]) && (status.is_leader() || members.len() == 1);
+        let progress = ReplayProgress { applied: status.applied_index, last: status.last_index };
+        (is_sole_voter && !status.disk_full).then_some(progress)
     }
 }

@@ -3,6 +3,7 @@
 //! Free space differs between nodes, so it must not decide anything inside `apply`. The leader
 //! watches it instead, and sets a flag through the log.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate::{MemberStatus, NodeStatus};
@@ -14,10 +15,15 @@ use crate::service::Service;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(in crate::service) async fn monitor(service: Service) {
+    let Err(_stopped) = service.node.while_leader(|_term| watch_disks(&service)).await;
+}
+
+async fn watch_disks(service: &Service) -> Infallible {
     let node = &service.node;
     // What the cluster stored when the watermark was reached, or was last compacted above it.
     let mut compacted_usage = None;
-    while let Ok(own) = node.wait(NodeStatus::is_leader).await {
+    loop {
+        let own = node.status();
         let members = node.cluster_status(CHECK_INTERVAL).await;
         if let Some((_, usage)) = service.local_usage(CHECK_INTERVAL).await {
             let is_reached = lacks_room(&members, own.voters);

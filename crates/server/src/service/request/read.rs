@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use quorate::{EntryId, ReadError};
+use quorate::ReadError;
 use quorate_api::header::{QUORATE_APPLIED, QUORATE_APPLIED_MS, QUORATE_CONTACT_MS};
 use quorate_api::problem::ProblemCode;
 use quorate_machine::{QueryError, Registry, View};
@@ -101,21 +101,6 @@ impl Service {
                 });
             }
             let stale = self.node.read_stale(move |registry| query(registry, now_ms())).await?;
-            if stale.applied == EntryId::ZERO {
-                return Err(ApiError::new(
-                    ProblemCode::NotReady,
-                    "this node has not loaded its data yet, because it has not heard from a leader",
-                    "start the other nodes, or try a node that has been running longer",
-                ));
-            }
-            // The log of a restored node ends with the purges that it repeats.
-            if self.replay_progress(stale.applied.index.0).is_some() {
-                return Err(ApiError::new(
-                    ProblemCode::NotReady,
-                    "this node is still applying its log",
-                    "try again in a moment",
-                ));
-            }
             let headers = [
                 (QUORATE_APPLIED, Some(stale.applied.to_string())),
                 (QUORATE_APPLIED_MS, Some(stale.timestamp_ms.to_string())),

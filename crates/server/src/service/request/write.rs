@@ -100,10 +100,19 @@ impl Service {
         context: &RequestContext,
         command: Command,
     ) -> Result<Reply> {
+        Ok(self.propose_admin(context, command).await?.reply)
+    }
+
+    /// Like [`Service::execute_admin`], but also returns the index of the proposal.
+    pub(in crate::service) async fn propose_admin(
+        &self,
+        context: &RequestContext,
+        command: Command,
+    ) -> Result<Proposed<Reply>> {
         if let Some(rejection) = validate(&command)? {
             return Err(ApiError::new(ProblemCode::TooLarge, rejection.detail, "send less data"));
         }
-        Ok(self.propose_and_wait(context.write_options()?, command).await?.reply)
+        Ok(self.propose_and_wait(context.write_options()?, command).await?)
     }
 
     async fn propose_and_wait(

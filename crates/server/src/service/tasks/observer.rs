@@ -25,8 +25,6 @@ pub(crate) struct TaskObserver {
     polls: Mutex<HashMap<RequestId, Vec<Subscriber>>>,
     /// The number of purges, for the readers of the feed. A registry has only one observer.
     pub(in crate::service) purges: Arc<AtomicU64>,
-    /// Tells the feed that there may be new events.
-    pub(in crate::service) feed_changed: Arc<Notify>,
 }
 
 struct Subscriber {
@@ -65,7 +63,6 @@ impl StateObserver for TaskObserver {
     fn applied(&self, view: &View, context: &Context, reply: &Reply) {
         let signal = if matches!(reply, Reply::Task(_)) { &self.changed } else { &self.written };
         signal.notify_one();
-        self.feed_changed.notify_one();
         self.purges.store(view.purge_count(), Ordering::Release);
         let Reply::Task(TaskReply::Polled { leases, .. }) = reply else { return };
         let subscribers = context.request_id.as_ref().and_then(|id| self.polls().remove(id));
@@ -83,7 +80,6 @@ impl StateObserver for TaskObserver {
 
     fn changed(&self) {
         self.changed.notify_one();
-        self.feed_changed.notify_one();
     }
 }
 

@@ -519,6 +519,8 @@ mod tests {
             ("election_timeout", Config { heartbeat: default().election_timeout, ..default() }),
             ("segment_bytes", Config { segment_bytes: 4096, ..default() }),
             ("max_clock_drift_percent", Config { max_clock_drift_percent: 0, ..default() }),
+            ("max_inbox_len", Config { max_inbox_len: usize::MAX, ..default() }),
+            ("max_turn_len", Config { max_turn_len: usize::MAX, ..default() }),
             ("max_peer_queue_len", Config { max_peer_queue_len: 8, ..default() }),
             ("max_clock_skew", Config { max_clock_skew: Duration::from_millis(200), ..default() }),
             ("max_clock_leap", Config { max_clock_leap: Duration::from_millis(999), ..default() }),

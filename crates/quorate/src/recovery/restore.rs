@@ -1,5 +1,6 @@
 //! Creates a new cluster from a backup.
 
+use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -111,11 +112,7 @@ pub fn restore(
 /// As [`restore`]. An error of `contents.log` or `contents.files` fails the restore too.
 /// [`RestoreOptions::reset_time`] is refused if there are entries, because they must be applied at
 /// their original times. Returns [`RecoveryError::InvalidCommand`] if one of `commands` does not
-/// decode again.
-///
-/// # Panics
-///
-/// Panics if the entries have a gap, or do not end with `last`.
+/// decode again, and [`RecoveryError::Backup`] if the entries have a gap or do not end with `last`.
 pub fn restore_parts<C: Codec>(
     contents: BackupContents<'_>,
     last: Option<&Entry>,
@@ -131,11 +128,13 @@ pub fn restore_parts<C: Codec>(
     }
     let commands: Result<Vec<_>, _> = commands.iter().map(encode_decodable).collect();
     let commands = commands.map_err(RecoveryError::InvalidCommand)?;
+    let Some(&first_voter) = meta.membership.voters.first() else {
+        return Err(RecoveryError::Backup(inconsistent("its membership has no voter".to_owned())));
+    };
     let destination = Destination::new(into.as_ref())?;
     destination.prepare()?;
 
-    let node =
-        options.node.or(meta.membership.voters.first().copied()).expect("a membership has a voter");
+    let node = options.node.unwrap_or(first_voter);
     let mut last = match last {
         Some(&Entry { id, timestamp_ms, uptime_ms, .. }) => {
             LastEntry { id, timestamp_ms, uptime_ms }
@@ -144,6 +143,7 @@ pub fn restore_parts<C: Codec>(
             LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms }
         }
     };
+    let (after, end) = (meta.last, last.id);
     let ahead_ms = last.ahead_ms();
     if options.reset_time {
         last.timestamp_ms -= ahead_ms;
@@ -154,6 +154,8 @@ pub fn restore_parts<C: Codec>(
     let (tombstone, mut plan) = destination.plan(node, last, membership)?;
     plan.first_entries = first_entries(&plan, &commands);
 
+    let BackupContents { meta, state, files, log } = contents;
+    let contents = BackupContents { meta, state, files, log: &mut consecutive(log, after, end) };
     let written = RealDisk::open(&destination.staging)
         .and_then(|disk| bootstrap_from_backup(contents, &disk, &plan));
     if let Err(source) = written {
@@ -166,6 +168,32 @@ pub fn restore_parts<C: Codec>(
     }
     destination.commit()?;
     Ok(destination.into_recovered(tombstone, Some(plan.entry.id), ahead_ms))
+}
+
+/// Passes `log` on, but fails unless its entries lead from `previous` to `end` without a gap.
+fn consecutive(
+    mut log: impl Iterator<Item = io::Result<Vec<Entry>>>,
+    mut previous: EntryId,
+    end: EntryId,
+) -> impl Iterator<Item = io::Result<Vec<Entry>>> {
+    let fail = |reason| Some(Err(io::Error::other(inconsistent(reason))));
+    std::iter::from_fn(move || {
+        let batch = log.find(|batch| !batch.as_ref().is_ok_and(Vec::is_empty));
+        for &Entry { id, .. } in batch.iter().flatten().flatten() {
+            if id.index != previous.index.next() || id.term < previous.term {
+                return fail(format!("entry {id} cannot follow entry {previous}"));
+            }
+            previous = id;
+        }
+        if batch.is_none() && previous != end {
+            return fail(format!("its entries end with {previous} instead of {end}"));
+        }
+        batch
+    })
+}
+
+fn inconsistent(reason: String) -> LogError {
+    LogError::Corrupt { file: "the backup".to_owned(), offset: 0, reason }
 }
 
 /// Puts `commands` into entries. They get a new epoch, or their positions could be mistaken for

@@ -438,10 +438,12 @@ impl Replica {
     /// The applier has handed the outcome of a proposal back to the replica.
     pub(crate) fn on_outcome(&mut self, number: u64, outcome: ProposeResult) {
         let Some(proposal) = self.proposals.get_mut(number) else { return };
-        let Stage::Dispatched(entry) = proposal.stage else {
-            unreachable!("a dispatched proposal is never sent again")
+        let index = if let Stage::Dispatched(entry) = proposal.stage {
+            entry.index
+        } else {
+            self.apply.applied
         };
-        self.complete(number, ProposalResponse { outcome, index: entry.index, trace: None });
+        self.complete(number, ProposalResponse { outcome, index, trace: None });
     }
 
     /// Completes a proposal. The trace in `response` is the leader's part.

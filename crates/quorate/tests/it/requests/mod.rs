@@ -4,3 +4,5 @@ mod decoding;
 mod failures;
 mod leases;
 mod proposals;
+mod waiting;
+mod without_tokio;

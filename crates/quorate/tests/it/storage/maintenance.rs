@@ -302,6 +302,18 @@ async fn an_export_and_the_log_after_it_restore_to_any_entry() {
     assert_eq!(bounded(node.read_log(end + 100, 1)).await.unwrap(), Some(Vec::new()));
 
     let dir = tempfile::tempdir().expect("a temporary directory");
+    for (entries, reason) in [(&log[1..], "cannot follow"), (&log[..1], "instead of")] {
+        let contents = BackupContents {
+            meta: export.meta().clone(),
+            state: &mut &export.state()[..],
+            files: &**export.files(),
+            log: &mut std::iter::once(Ok(entries.to_vec())),
+        };
+        let options = RestoreOptions::default();
+        let new = restore_parts::<()>(contents, log.last(), &[], dir.path().join("new"), &options);
+        let error = new.expect_err("entries are missing");
+        assert!(error.to_string().contains(reason), "{error}");
+    }
     let contents = BackupContents {
         meta: export.meta().clone(),
         state: &mut &export.state()[..],

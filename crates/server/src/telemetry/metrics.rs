@@ -253,7 +253,7 @@ impl Telemetry {
         text::encode_registry(&mut page, &self.registry)?;
         if let Some(gauge) = self.cluster_paused.get() {
             let mut registry = Registry::default();
-            registry.register("quorate_cluster_paused", "1 while the cluster is paused after a restore; absent while the only voter replays its log", gauge.clone());
+            registry.register("quorate_cluster_paused", "1 while the cluster is paused after a restore; absent until the node has caught up after its start", gauge.clone());
             text::encode_registry(&mut page, &registry)?;
         }
         text::encode_registry(&mut page, &self.webhooks.registry(&is_visible))?;

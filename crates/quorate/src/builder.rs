@@ -245,7 +245,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// Skip the entry on all nodes, including those that join later, until each has a snapshot that
     /// covers it. If some nodes have already applied the command, skipping it on the others makes
-    /// their states differ, and the minority stops with [`NodeError::Diverged`].
+    /// their states differ, and with a digest, the minority stops with [`NodeError::Diverged`].
     ///
     /// [`NodeError::Panicked`]: crate::NodeError::Panicked
     /// [`NodeError::Diverged`]: crate::NodeError::Diverged

@@ -125,24 +125,17 @@ pub enum NodeError {
     /// peer. Run the binary that wrote the snapshot, or fix `restore`.
     #[error("the node stopped because the state machine rejected a snapshot: {0}")]
     Restore(#[source] Arc<LogError>),
-    /// This node's state differs from that of a quorum after applying the same entries.
-    ///
-    /// Either `apply` is not deterministic (it uses a clock, randomness, I/O or the iteration order
-    /// of a hash map), the nodes run different binaries, or the hardware is faulty. The data
-    /// directory is marked so that the node cannot start from it again. Fix the cause, then start
-    /// the node with an empty directory.
-    ///
-    /// Nodes compare a hash of all replies every 64 entries, so a difference that affects no reply
-    /// goes undetected.
+    /// This node's [digest](crate::StateMachine::digest) differs from that of a quorum. After a
+    /// restart it applies its log again, and stops at the same entry unless it then agrees.
     #[error(
-        "the node stopped because its state differs from that of a quorum {peers:?} after entry {index}. Either `apply` is not \
-         deterministic, the nodes run different binaries, or the hardware is faulty. Fix the cause, then start the node with an \
-         empty data directory to fetch the state from its peers"
+        "the node stopped because its state differs from that of a quorum after entry {index}. Either `apply` is not \
+         deterministic, the nodes run different releases, or the hardware is faulty. Fix the cause or roll the release back, and \
+         restart the node. If it stops again, start it with an empty data directory to fetch the state from its peers"
     )]
     Diverged {
         /// The index at which the difference was detected. It may have arisen earlier.
         index: Index,
-        /// The nodes that disagree with this one.
+        /// The nodes that disagree with this one. It is empty if they did so before a restart.
         peers: Vec<NodeId>,
     },
     /// Another process was started on a copy of this node's data directory, and the peers accepted

@@ -129,7 +129,7 @@ pub enum Effect {
         /// The cause.
         error: ReadError,
     },
-    /// This node's state differs from that of others. If it is outvoted it must stop; otherwise,
+    /// This node's results differ from those of others. If it is outvoted it must stop; otherwise,
     /// report the mismatch.
     Diverged(Divergence),
     /// Use a start number above `known` in handshakes from now on.

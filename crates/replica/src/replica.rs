@@ -467,6 +467,16 @@ impl Replica {
             }
             PeerMessage::ForwardRead { ticket } => self.on_read(Origin::Peer(from, ticket)),
             PeerMessage::StateChecksums { checksums } => self.on_checksums(from, checksums),
+            PeerMessage::ChecksumRequest { round, index } => {
+                if let Some(checksum) = self.divergence.get(index, self.raft.node()) {
+                    self.send(from, PeerMessage::ChecksumResponse { round, checksum });
+                }
+            }
+            PeerMessage::ChecksumResponse { round, checksum } => {
+                let membership = self.raft.membership();
+                let outvoted = self.divergence.on_response(&membership, from, round, checksum);
+                self.effects.extend(outvoted.map(Effect::Diverged));
+            }
             PeerMessage::AdminRequest { ticket, request } => {
                 self.on_admin_request(Origin::Peer(from, ticket), request);
             }
@@ -684,10 +694,21 @@ impl Replica {
     }
 
     fn send_checksums(&mut self) {
-        let Some(checksums) = self.divergence.take_due(self.tick) else { return };
+        if let Some(checksums) = self.divergence.take_due(self.tick) {
+            self.send_to_members(&PeerMessage::StateChecksums { checksums });
+        }
+        if self.divergence.is_round_due(self.tick, self.raft.election_timeout_ticks())
+            && let Some(index) =
+                self.divergence.begin_round(&self.raft.membership(), self.raft.node(), self.tick)
+        {
+            self.send_to_members(&PeerMessage::ChecksumRequest { round: self.tick, index });
+        }
+    }
+
+    fn send_to_members(&mut self, message: &PeerMessage) {
         let node = self.raft.node();
         for peer in self.raft.membership().members().into_iter().filter(|peer| *peer != node) {
-            self.send(peer, PeerMessage::StateChecksums { checksums: checksums.clone() });
+            self.send(peer, message.clone());
         }
     }
 

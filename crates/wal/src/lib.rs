@@ -53,6 +53,7 @@ pub use log::read::ReadPlan;
 pub use log::scrub::{SegmentScrub, scrub_checkpoint};
 pub use log::{Log, WriteRequest};
 pub use meta::data_dir::{DataDir, check_format};
+pub use meta::diverged::DivergenceMark;
 pub use meta::identity::{self, Identity, NodeRecord, Owner, PeerIdentity, owner_of};
 pub use meta::tombstone::Tombstone;
 pub use recovery::open::{LogOptions, StateStorage};

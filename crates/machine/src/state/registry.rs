@@ -294,6 +294,10 @@ impl StateMachine for Registry {
         MAX_FEATURE_LEVEL
     }
 
+    fn digest(&self) -> Option<state_machine::Digest> {
+        Some(state_machine::Digest::Replies)
+    }
+
     fn apply(&mut self, entry: &Context, command: Command) -> Reply {
         // First, so that the observer does not attribute this work to the command.
         self.dropped.pop();

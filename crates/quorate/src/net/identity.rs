@@ -11,7 +11,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_raft::types::{ClusterId, NodeId, StartId};
 use quorate_transport::{Direction, PeerError, StorageIdentity};
-use quorate_wal::{Identity, LogError, NodeRecord, PeerIdentity, RealDisk, check_format};
+use quorate_wal::{
+    DivergenceMark, Identity, LogError, NodeRecord, PeerIdentity, RealDisk, check_format,
+};
 use ring::digest::{SHA256, digest};
 
 use super::peers::KnownMembers;
@@ -125,9 +127,9 @@ impl IdentityStore {
         self.catching_up.swap(catching_up, Ordering::Relaxed)
     }
 
-    /// Prevents the node from starting from this data directory again.
-    pub(crate) fn mark_diverged(&self) -> Result<(), LogError> {
-        self.with_identity(|identity| identity.mark_diverged())
+    /// Keeps the node from serving the same state after a restart.
+    pub(crate) fn mark_diverged(&self, mark: DivergenceMark) -> Result<(), LogError> {
+        self.with_identity(|identity| identity.mark_diverged(mark))
     }
 
     /// Returns the id of this run of the node. Every restart gets a new one.

@@ -16,13 +16,16 @@ use crate::error::{CompactError, NodeError};
 use crate::runtime::event::{Event, LogPlan, LogRequest};
 
 /// # Storage
-///
-/// These calls are for a state machine that is [`OnDisk`](crate::OnDisk).
 impl<S: StateMachine> Node<S> {
-    /// Makes all nodes read their whole storage at one log index, and returns that index at once.
+    /// Makes all nodes hash their whole state at one log index, and returns that index at once.
     ///
-    /// Each node reports the result in [`StorageStatus::verification`](crate::StorageStatus), with
-    /// a hash of its state, and repairs any damage that it has found.
+    /// Each node reports the result in [`StorageStatus::verification`](crate::StorageStatus), and
+    /// compares it with those of its peers. A difference is logged and counted, but stops no node. A
+    /// node that restarts meanwhile may give no result.
+    ///
+    /// For a state in memory, the hash is that of its [snapshot](StateMachine::snapshot), so call
+    /// this while all nodes run the same release. A node whose state is [`OnDisk`](crate::OnDisk)
+    /// reads all of its files, and repairs any damage that it finds.
     ///
     /// # Errors
     ///
@@ -33,9 +36,13 @@ impl<S: StateMachine> Node<S> {
     /// ```no_run
     /// # async fn verify(node: quorate::Node<quorate::testing::Counter>) -> Result<(), quorate::BoxError> {
     /// let index = node.verify_storage().await?;
-    /// let is_done = |it: &quorate::Verification| it.index >= index;
-    /// let status = node.wait(|status| status.storage.verification.as_ref().is_some_and(is_done));
-    /// println!("{:?}", status.await?.storage.verification);
+    /// let is_done = |status: &quorate::NodeStatus| {
+    ///     let own = status.storage.verification.as_ref().filter(|own| own.index >= index);
+    ///     own.is_some_and(|own| status.peers.iter().all(|peer| own.has_compared(peer.node)))
+    /// };
+    /// // A peer that is down never answers.
+    /// let status = tokio::time::timeout(std::time::Duration::from_secs(60), node.wait(is_done));
+    /// println!("{:?}", status.await??.storage.verification);
     /// # Ok(())
     /// # }
     /// ```

@@ -15,7 +15,6 @@ use quorate_raft::ready::RaftEvent;
 use quorate_raft::status::Status;
 use quorate_raft::types::NodeId;
 use quorate_replica::admin::AdminResult;
-use quorate_replica::apply::Divergence;
 use quorate_replica::effect::{Effect, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
@@ -30,6 +29,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
+use super::comparison::Comparison;
 use super::event::{Event, LogPlan, ProposeRequest, ReadRequest, StatusSender};
 use super::inbox_budget::InboxBudget;
 use super::logging::log_event;
@@ -56,8 +56,8 @@ const MIN_PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 /// The most status requests that may be waiting for a peer's response.
 const MAX_STATUS_REQUESTS: usize = 64;
-/// The ticket of a status that nobody has asked for. Those of requests start at 1.
-const UNREQUESTED: Ticket = Ticket(0);
+/// The ticket of a status that no caller has asked for. Those of callers start at 1.
+pub(super) const UNREQUESTED: Ticket = Ticket(0);
 
 pub(super) struct EventLoop {
     pub(super) replica: Replica,
@@ -96,6 +96,7 @@ pub(super) struct EventLoop {
     pub(super) rejected_by_quorum: bool,
     /// The elections that this node has won or heard of, newest first.
     pub(super) elections: Vec<Election>,
+    pub(super) comparison: Comparison,
 }
 
 impl EventLoop {
@@ -129,6 +130,7 @@ impl EventLoop {
             let now = Instant::now();
             if state_changed || now.duration_since(self.published_at) >= MIN_PUBLISH_INTERVAL {
                 self.maintain_links(now);
+                self.request_verifications();
                 self.publish(now);
             }
             timer.as_mut().reset(self.next_deadline().into());
@@ -253,6 +255,7 @@ impl EventLoop {
                 let status = NodeStatus::decode(status).map_err(StatusError::Decode);
                 if let Ok(status) = &status {
                     merge_elections(&mut self.elections, &status.elections);
+                    self.compare_verification(from, status);
                 }
                 if let Some(caller) = self.status_requests.take(ticket) {
                     let _ = caller.try_send((from, status));
@@ -318,7 +321,7 @@ impl EventLoop {
         }
     }
 
-    fn send(&mut self, to: NodeId, message: &PeerMessage) {
+    pub(super) fn send(&mut self, to: NodeId, message: &PeerMessage) {
         let Err(failure) = self.peers.send(to, message) else { return };
         if failure == SendFailure::Dropped {
             self.replica.step(Input::Dropped { peer: to });
@@ -409,28 +412,6 @@ impl EventLoop {
                 log_event(&self.replica.raft().status(), &event);
             }
         }
-        Ok(())
-    }
-
-    fn on_divergence(&self, divergence: Divergence) -> Result<(), NodeError> {
-        let Divergence { index, from, outvoted } = divergence;
-        let peers: Vec<NodeId> = from.into_iter().collect();
-        self.counters.divergences.inc();
-        if outvoted {
-            // Otherwise a process supervisor would restart the node, and it would serve the wrong
-            // state again.
-            if let Err(error) = self.identities.mark_diverged() {
-                tracing::error!(%error, "cannot mark the data directory as diverged: do not start a node from it again");
-            }
-            return Err(NodeError::Diverged { index, peers });
-        }
-        let node = self.replica.raft().node().get();
-        tracing::error!(
-            node,
-            index = index.0,
-            ?peers,
-            "states have diverged, and no quorum shows which one is correct"
-        );
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 
 mod bootstrap;
 mod clock;
+mod comparison;
 pub(crate) mod event;
 mod event_loop;
 pub(crate) mod executor;

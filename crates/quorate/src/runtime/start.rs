@@ -24,6 +24,7 @@ use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
+use super::comparison::Comparison;
 use super::event::Event;
 use super::event_loop::EventLoop;
 use super::executor::Executor;
@@ -207,6 +208,7 @@ async fn assemble<S: StateMachine>(
         max_level: supported,
     };
     let loaded = storage::load_state(&mut applier, &disk, &snapshot_options, state, &stored)
+        .and_then(|loaded| storage::check_divergence(&mut applier, &disk, &stored).map(|()| loaded))
         .map_err(|source| StartError::Data { directory: options.data_dir.clone(), source })?;
 
     let features = config.cap_level(supported);
@@ -287,6 +289,7 @@ async fn assemble<S: StateMachine>(
         clock: clock.clone(),
         counters: Arc::clone(&inner.counters),
         queues,
+        log_end: replica.raft().last(),
         config: config.clone(),
         maintenance,
     };
@@ -321,6 +324,7 @@ async fn assemble<S: StateMachine>(
         removed: false,
         rejected_by_quorum: false,
         elections: Vec::new(),
+        comparison: Comparison::default(),
     };
     event_loop.update_links(&event_loop.replica.raft().membership());
     let shutdown = Shutdown {

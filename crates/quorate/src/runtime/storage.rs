@@ -8,12 +8,12 @@ use quorate_raft::entry::HardState;
 use quorate_raft::level::Level;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, NodeId};
-use quorate_replica::apply::Applier;
+use quorate_replica::apply::{Applier, VersionedHash};
 use quorate_replica::input::Input;
 use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{
-    DataDir, Identity, Log, LogError, LogOptions, NodeRecord, Owner, RealDisk, SnapshotFile,
-    SnapshotOptions, StateStorage,
+    DataDir, DivergenceMark, Identity, Log, LogError, LogOptions, NodeRecord, Owner, RealDisk,
+    SnapshotFile, SnapshotOptions, StateStorage,
 };
 
 use super::state_dir::{self, StateDir};
@@ -174,6 +174,26 @@ pub(super) fn load_state<S: StateMachine>(
         Err(error) if state_dir::is_full(&error) => Ok(Some(Input::RestoreFull)),
         Err(error) => Err(restore_error(last, error)),
     }
+}
+
+/// Lets a node that was outvoted apply its log again, because it may now run another release.
+pub(super) fn check_divergence<S: StateMachine>(
+    applier: &mut Applier<S>,
+    disk: &RealDisk,
+    stored: &Stored,
+) -> Result<(), LogError> {
+    let Some(DivergenceMark { index, version, hash }) = DivergenceMark::read(disk)? else {
+        return Ok(());
+    };
+    // The log cannot undo what a snapshot has saved.
+    if stored.snapshot_lost.is_none()
+        && stored.snapshot.as_ref().is_some_and(|meta| meta.last.index >= index)
+    {
+        return Err(LogError::Diverged);
+    }
+    tracing::warn!(%index, "this node had diverged: it stops again unless it now agrees with the quorum");
+    applier.expect_digest(index, VersionedHash { version, hash });
+    Ok(())
 }
 
 /// Finds the cause of a failure to restore or clear a state machine on disk.

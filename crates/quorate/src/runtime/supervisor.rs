@@ -5,6 +5,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_raft::types::NodeId;
+use quorate_replica::apply::Divergence;
 use quorate_replica::apply::SkippablePanic;
 use quorate_replica::apply::UndecodableCommand;
 use quorate_replica::state_machine::{StateMachine, StorageFailure};
@@ -171,6 +172,9 @@ fn panicked(component: &'static str, panic: Box<dyn Any + Send>) -> NodeError {
         Ok(command) => return NodeError::Undecodable(*command),
         Err(panic) => panic,
     };
+    if let Some(Divergence { index, from, .. }) = panic.downcast_ref() {
+        return NodeError::Diverged { index: *index, peers: from.clone() };
+    }
     let panic = match panic.downcast::<StorageFailure>() {
         Ok(failure) => return NodeError::state(failure.0),
         Err(panic) => panic,

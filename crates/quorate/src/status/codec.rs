@@ -35,7 +35,7 @@ wire! { extensible struct StorageStatus {
     snapshot_needs_bytes, scrubbed_at, compacted_index, verification
 } }
 
-wire! { extensible struct Verification { index, bytes, hash, error } }
+wire! { extensible struct Verification { index, bytes, hash, error, agrees_with, differs_from } }
 wire! { extensible struct Election { term, leader, time_ms } }
 wire! { extensible struct StateChecksum { index, value } }
 wire! { extensible struct Latency { p50, p99 } }
@@ -130,6 +130,8 @@ mod tests {
                     bytes: 50,
                     hash: Some(u64::MAX),
                     error: Some("damaged".to_owned()),
+                    agrees_with: vec![NodeId::new(1)],
+                    differs_from: vec![NodeId::new(3)],
                 }),
             },
             pending_proposals: 6,

@@ -107,7 +107,8 @@ pub struct NodeStatus {
     /// is negative while log time ignores a leap of the clocks; see
     /// [`Node::confirm_time`](crate::Node::confirm_time). Zero on other nodes.
     pub log_time_offset_ms: i64,
-    /// How often the state of this node was found to differ from that of a peer.
+    /// How often the replies, the digest or a verification of this node were found to differ from
+    /// those of a peer. The node's log says which.
     pub divergences: u64,
     /// A checksum of the applied state, once the node has applied an entry since it started.
     pub state_checksum: Option<StateChecksum>,
@@ -191,7 +192,7 @@ pub struct MemberStatus {
 }
 
 /// A checksum of all replies up to a log index. Nodes that report different values for the same
-/// index have diverged.
+/// index have diverged, unless a release has changed a reply without a new feature level.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 pub struct StateChecksum {
     /// The index of the last entry that the checksum covers.

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use quorate_raft::types::NodeId;
+
 /// The disk of a node, and the maintenance of its storage. Part of
 /// [`NodeStatus`](crate::NodeStatus).
 ///
@@ -33,16 +35,28 @@ pub struct StorageStatus {
 }
 
 /// What a node has found in its storage. See [`Node::verify_storage`](crate::Node::verify_storage).
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Verification {
     /// The log index at which the state was read.
     pub index: u64,
-    /// The size of the files, in bytes.
+    /// The size of the files or of the snapshot, in bytes.
     pub bytes: u64,
-    /// A hash of the whole state, unless some of it was unreadable. It is the same on all nodes.
+    /// A hash of the whole state, unless some of it was unreadable. It should be the same on all
+    /// nodes.
     pub hash: Option<u64>,
     /// The first error, if a file is damaged or could not be read.
     pub error: Option<String>,
+    /// The peers that have reported the same hash so far, in id order.
+    pub agrees_with: Vec<NodeId>,
+    /// The peers that have reported another hash so far, in id order.
+    pub differs_from: Vec<NodeId>,
+}
+
+impl Verification {
+    /// Whether the hash of `peer` has been compared with this one.
+    pub fn has_compared(&self, peer: NodeId) -> bool {
+        self.agrees_with.contains(&peer) || self.differs_from.contains(&peer)
+    }
 }
 
 impl StorageStatus {

@@ -221,7 +221,7 @@ fn state_machine(
     )?;
     out.counter(
         "quorate_divergences",
-        "Times the state of this node differed from that of a peer",
+        "Times the replies or the state of this node differed from those of a peer",
         metrics.divergences,
     )?;
     out.gauge(

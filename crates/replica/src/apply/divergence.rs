@@ -1,10 +1,10 @@
 //! Detects nodes that compute different results from the same entries, because of non-determinism
-//! in `apply`, bad memory, or a mismatched binary.
+//! in `apply`, bad memory, or a mismatched binary (ADR 111).
 //!
-//! The applier keeps a running hash of all outcomes, and nodes exchange it every
-//! [`CHECKSUM_INTERVAL`] entries. A node whose checksum differs from a quorum's stops before more
-//! callers see its state. Without a quorum nobody knows who is right, so all continue and report
-//! the mismatch.
+//! Every [`CHECKSUM_INTERVAL`] entries, the nodes exchange a hash of the replies since the last
+//! time, and the state machine's digest. Any mismatch is reported. A node stops only if a quorum has
+//! another digest, and confirms it when asked: some of those peers may have stopped since, or been
+//! rolled back.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,41 @@ use quorate_raft::entry::Membership;
 use quorate_raft::quorum;
 use quorate_raft::types::{Index, NodeId};
 
-/// A node's state hash at a log index.
+/// What a node has computed up to a log index.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct StateChecksum {
     /// A multiple of [`CHECKSUM_INTERVAL`].
     pub index: Index,
-    /// The hash of all outcomes up to this index.
+    /// The hash of the outcomes since the previous checksum. It leaves out the earlier ones, so that
+    /// nodes agree again after an upgrade that has changed the replies.
+    pub replies: u64,
+    /// The state machine's digest, if it has one.
+    pub digest: Option<VersionedHash>,
+}
+
+/// The value of a [`Digest`](crate::state_machine::Digest).
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct VersionedHash {
+    /// The application's version, or `u64::MAX` for `Digest::Replies`.
+    pub version: u64,
+    /// The hash.
     pub hash: u64,
+}
+
+impl VersionedHash {
+    pub(crate) fn contradicts(self, other: VersionedHash) -> bool {
+        self.version == other.version && self.hash != other.hash
+    }
+}
+
+impl StateChecksum {
+    fn contradicts(&self, other: &StateChecksum) -> bool {
+        self.digest.zip(other.digest).is_some_and(|(own, other)| own.contradicts(other))
+    }
+
+    fn differs(&self, other: &StateChecksum) -> bool {
+        self.replies != other.replies || self.contradicts(other)
+    }
 }
 
 /// The number of entries between two checksums. It must be the same on all nodes.
@@ -29,27 +57,52 @@ const MAX_AHEAD_LEN: u64 = 512;
 /// `MAX_AHEAD_LEN` on either side of this node's newest checksum.
 const MAX_CHECKSUMS_LEN: usize = 1_024;
 
-/// This node's state differs from that of other nodes.
+/// This node's results differ from those of other nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Divergence {
-    /// The index of the mismatch. The states diverged at or before it.
+    /// The index of the mismatch. Its cause is at or before it.
     pub index: Index,
     /// The nodes with a different checksum, in id order.
     pub from: Vec<NodeId>,
-    /// Whether a quorum agrees on a different checksum. If so, this node must stop.
-    pub outvoted: bool,
+    /// What differs.
+    pub kind: DivergenceKind,
+}
+
+/// How serious a [`Divergence`] is.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum DivergenceKind {
+    /// Replies differ. The states may well be the same.
+    Replies,
+    /// Digests differ, and it is not known which is right.
+    Digests,
+    /// A quorum has confirmed this digest, and this node has another. It must stop.
+    Outvoted(VersionedHash),
+}
+
+/// The checksums of one index.
+type ByNode = BTreeMap<NodeId, StateChecksum>;
+
+/// A request to the peers to confirm their checksums.
+#[derive(Debug)]
+struct Round {
+    /// When it began. This also identifies its responses.
+    tick: u64,
+    own: StateChecksum,
+    responses: ByNode,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct DivergenceDetector {
-    /// Checksums by index and node.
-    checksums: BTreeMap<Index, BTreeMap<NodeId, u64>>,
+    checksums: BTreeMap<Index, ByNode>,
     /// The index of this node's newest checksum.
     own_last: Index,
     unsent: Vec<StateChecksum>,
     sent_tick: Option<u64>,
-    /// Mismatches up to this index are not reported again, unless this node is outvoted.
+    /// Mismatches up to this index are not reported again.
     reported_through: Index,
+    /// The newest index at which a quorum has sent another digest.
+    disputed: Option<Index>,
+    round: Option<Round>,
 }
 
 impl DivergenceDetector {
@@ -60,7 +113,11 @@ impl DivergenceDetector {
         is_due.then(|| std::mem::take(&mut self.unsent))
     }
 
-    /// Returns this node's checksums that contradict those of `from`. Ones it has sent before are
+    pub(crate) fn get(&self, index: Index, node: NodeId) -> Option<StateChecksum> {
+        self.checksums.get(&index)?.get(&node).copied()
+    }
+
+    /// Returns this node's checksums that differ from those of `from`. Ones it has sent before are
     /// skipped, or two nodes would contradict each other forever.
     pub(crate) fn mismatches(
         &self,
@@ -68,17 +125,14 @@ impl DivergenceDetector {
         from: NodeId,
         checksums: &[StateChecksum],
     ) -> Vec<StateChecksum> {
-        let mismatch = |checksum: &StateChecksum| {
-            let hashes = self.checksums.get(&checksum.index)?;
-            let hash = *hashes.get(&node)?;
-            (hash != checksum.hash && hashes.get(&from) != Some(&checksum.hash))
-                .then_some(StateChecksum { hash, ..*checksum })
-        };
-        checksums.iter().filter_map(mismatch).collect()
+        let is_new = |theirs: &&StateChecksum| self.get(theirs.index, from) != Some(**theirs);
+        let own =
+            |theirs: &StateChecksum| self.get(theirs.index, node).filter(|own| own.differs(theirs));
+        checksums.iter().filter(is_new).filter_map(own).collect()
     }
 
-    /// Records the checksums of `from`, which may be this node, and compares them. A restarted peer
-    /// may resend an index; the newer value wins.
+    /// Records the checksums of `from`, which may be this node, and returns the first new mismatch. A
+    /// restarted peer may resend an index; the newer value wins.
     pub(crate) fn on_checksums(
         &mut self,
         membership: &Membership,
@@ -101,25 +155,24 @@ impl DivergenceDetector {
         // The table is bounded, so far-off checksums could evict ones that were not compared yet.
         let reach = MAX_AHEAD_LEN * CHECKSUM_INTERVAL;
         let near = self.own_last.0.saturating_sub(reach)..=self.own_last.0.saturating_add(reach);
-        let mut found: Option<Divergence> = None;
-        for StateChecksum { index, hash } in
-            checksums.into_iter().filter(|checksum| near.contains(&checksum.index.0))
-        {
-            let hashes = self.checksums.entry(index).or_default();
-            hashes.insert(from, hash);
-            let Some(own) = hashes.get(&node) else { continue };
-            let others = hashes.iter().filter(|(_, hash)| *hash != own);
-            let differing: Vec<NodeId> = others.clone().map(|(peer, _)| *peer).collect();
-            let has_quorum =
-                |hash| quorum::has_quorum(membership, |voter| hashes.get(&voter) == Some(hash));
-            let outvoted = others.map(|(_, hash)| hash).any(has_quorum);
-            // Report one mismatch: the first that outvotes this node, or else the first new one.
-            let is_new = outvoted || (!differing.is_empty() && index > self.reported_through);
-            if is_new && found.as_ref().is_none_or(|found| outvoted && !found.outvoted) {
-                found = Some(Divergence { index, from: differing, outvoted });
+        let mut found = None;
+        for checksum in checksums.into_iter().filter(|checksum| near.contains(&checksum.index.0)) {
+            let index = checksum.index;
+            let all = self.checksums.entry(index).or_default();
+            all.insert(from, checksum);
+            let Some(own) = all.get(&node) else { continue };
+            if outvoting(membership, own, all).is_some() {
+                self.disputed = self.disputed.max(Some(index));
             }
-            if is_new {
-                self.reported_through = self.reported_through.max(index);
+            let (kind, from) = match nodes_with(all, |other| own.contradicts(other)) {
+                nodes if nodes.is_empty() => {
+                    (DivergenceKind::Replies, nodes_with(all, |other| own.differs(other)))
+                }
+                nodes => (DivergenceKind::Digests, nodes),
+            };
+            if !from.is_empty() && index > self.reported_through {
+                self.reported_through = index;
+                found.get_or_insert(Divergence { index, from, kind });
             }
         }
         while self.checksums.len() > MAX_CHECKSUMS_LEN {
@@ -127,6 +180,61 @@ impl DivergenceDetector {
         }
         found
     }
+
+    /// Whether [`begin_round`](Self::begin_round) should be called. The responses of a round count
+    /// for `round_ticks`.
+    pub(crate) fn is_round_due(&mut self, tick: u64, round_ticks: u64) -> bool {
+        self.round.take_if(|round| tick - round.tick >= round_ticks);
+        self.round.is_none() && self.disputed.is_some()
+    }
+
+    /// Returns the index whose checksums the peers must confirm, unless the dispute is over.
+    pub(crate) fn begin_round(
+        &mut self,
+        membership: &Membership,
+        node: NodeId,
+        tick: u64,
+    ) -> Option<Index> {
+        let index = self.disputed.take()?;
+        let own = self.get(index, node)?;
+        outvoting(membership, &own, &self.checksums[&index])?;
+        self.disputed = Some(index);
+        self.round = Some(Round { tick, own, responses: ByNode::new() });
+        Some(index)
+    }
+
+    /// Counts a response to the round that began at `tick`.
+    pub(crate) fn on_response(
+        &mut self,
+        membership: &Membership,
+        from: NodeId,
+        tick: u64,
+        checksum: StateChecksum,
+    ) -> Option<Divergence> {
+        let index = checksum.index;
+        let round =
+            self.round.as_mut().filter(|round| round.tick == tick && round.own.index == index)?;
+        if let Some(all) = self.checksums.get_mut(&index) {
+            all.insert(from, checksum);
+        }
+        round.responses.insert(from, checksum);
+        let digest = outvoting(membership, &round.own, &round.responses)?;
+        let from = nodes_with(&round.responses, |other| other.digest == Some(digest));
+        Some(Divergence { index, from, kind: DivergenceKind::Outvoted(digest) })
+    }
+}
+
+fn nodes_with(all: &ByNode, condition: impl Fn(&StateChecksum) -> bool) -> Vec<NodeId> {
+    all.iter().filter(|(_, checksum)| condition(checksum)).map(|(node, _)| *node).collect()
+}
+
+/// The digest on which a quorum agrees, if it contradicts `own`.
+fn outvoting(membership: &Membership, own: &StateChecksum, all: &ByNode) -> Option<VersionedHash> {
+    let digest_of = |voter| all.get(&voter)?.digest;
+    all.values()
+        .filter(|other| own.contradicts(other))
+        .find(|other| quorum::has_quorum(membership, |voter| digest_of(voter) == other.digest))?
+        .digest
 }
 
 /// Whether a peer's checksums are few enough, and at ascending multiples of `CHECKSUM_INTERVAL`.

@@ -16,5 +16,5 @@ pub(crate) mod timer;
 
 pub use applier::{Applier, ApplyResult, LocalResponse, PendingCheckpoint};
 pub use decode::{UndecodableCommand, decode_command};
-pub use divergence::{CHECKSUM_INTERVAL, Divergence, StateChecksum};
+pub use divergence::{CHECKSUM_INTERVAL, Divergence, DivergenceKind, StateChecksum, VersionedHash};
 pub use skip::{ParseSkippedEntryError, SkippablePanic, SkippedEntry};

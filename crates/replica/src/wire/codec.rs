@@ -7,7 +7,7 @@ use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotId;
 
 use crate::admin::{AdminRequest, ClusterError};
-use crate::apply::divergence::StateChecksum;
+use crate::apply::divergence::{StateChecksum, VersionedHash};
 use crate::effect::ProposalResponse;
 use crate::error::{CommandError, ProposeError, ReplyError};
 use crate::state_machine::DecodeError;
@@ -60,6 +60,8 @@ pub fn decode(kind: u8, body: Bytes) -> Result<PeerMessage, DecodeError> {
         },
         15 => PeerMessage::ScanResponse { ticket: from.take()?, entries: from.take()? },
         16 => PeerMessage::SnapshotReleased { last: from.take()? },
+        17 => PeerMessage::ChecksumRequest { round: from.take()?, index: from.take()? },
+        18 => PeerMessage::ChecksumResponse { round: from.take()?, checksum: from.take()? },
         _ => return Err(DecodeError::new(format!("unknown message kind {kind}"))),
     };
     if from.0.is_empty() { Ok(message) } else { Err(DecodeError::new("trailing bytes")) }
@@ -98,6 +100,10 @@ impl PeerMessage {
             PeerMessage::SnapshotInUse { last } => out.variant(11).put(last),
             PeerMessage::SnapshotReleased { last } => out.variant(16).put(last),
             PeerMessage::StateChecksums { checksums } => out.variant(12).put(checksums),
+            PeerMessage::ChecksumRequest { round, index } => out.variant(17).put(round).put(index),
+            PeerMessage::ChecksumResponse { round, checksum } => {
+                out.variant(18).put(round).put(checksum)
+            }
             PeerMessage::MemberAddresses { members } => out.variant(13).put(members),
             PeerMessage::ScanRequest { ticket, index, from, to } => {
                 out.variant(14).put(ticket).put(index).put(from).put(to)
@@ -119,7 +125,8 @@ impl ProposeError {
     }
 }
 
-wire! { struct StateChecksum { index, hash } }
+wire! { struct StateChecksum { index, replies, digest } }
+wire! { struct VersionedHash { version, hash } }
 wire! { struct SnapshotId { last, bytes, checksum } }
 wire! { struct ProposalResponse { outcome, index, trace } }
 wire! { struct Step { node, at_us, kind } }

@@ -81,6 +81,20 @@ pub enum PeerMessage {
         /// Sorted by index.
         checksums: Vec<StateChecksum>,
     },
+    /// To all members, from a node that seems to be outvoted: asks for one checksum again.
+    ChecksumRequest {
+        /// Identifies the round of requests.
+        round: u64,
+        /// The index of the checksum.
+        index: Index,
+    },
+    /// Confirms that the sender is running, and has this checksum.
+    ChecksumResponse {
+        /// The round of the request.
+        round: u64,
+        /// The sender's checksum at the requested index.
+        checksum: StateChecksum,
+    },
     /// Tells a newly connected peer the addresses of all members. The runtime processes this
     /// message; the replica ignores it.
     MemberAddresses {

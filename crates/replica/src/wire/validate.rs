@@ -34,6 +34,8 @@ impl Replica {
                 .then_some("state checksums are too many, out of order, or at invalid indices"),
             PeerMessage::ForwardResponses { .. }
             | PeerMessage::ForwardRead { .. }
+            | PeerMessage::ChecksumRequest { .. }
+            | PeerMessage::ChecksumResponse { .. }
             | PeerMessage::StatusRequest { .. }
             | PeerMessage::StatusResponse { .. }
             | PeerMessage::SnapshotChunkRequest { .. }

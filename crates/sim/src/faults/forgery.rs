@@ -15,7 +15,7 @@ use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::status::Status;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::admin::AdminRequest;
-use quorate_replica::apply::{CHECKSUM_INTERVAL, StateChecksum};
+use quorate_replica::apply::{CHECKSUM_INTERVAL, StateChecksum, VersionedHash};
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
@@ -113,8 +113,10 @@ fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMe
         }
         10 => {
             let near = status.commit.0 / CHECKSUM_INTERVAL + rng.below(4);
+            let hash = rng.next_u64();
+            let digest = Some(VersionedHash { version: u64::MAX, hash });
             let mark =
-                StateChecksum { index: Index(near * CHECKSUM_INTERVAL), hash: rng.next_u64() };
+                StateChecksum { index: Index(near * CHECKSUM_INTERVAL), replies: hash, digest };
             PeerMessage::StateChecksums { checksums: vec![mark] }
         }
         11 => {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::state_machine::{
-    Checkpoint, Codec, Context, DecodeError, Files, KeyValue, OnDisk, Snapshot, StateMachine,
-    Storage,
+    Checkpoint, Codec, Context, DecodeError, Digest, Files, KeyValue, OnDisk, Snapshot,
+    StateMachine, Storage,
 };
 
 use crate::disk::SimDisk;
@@ -133,6 +133,10 @@ impl StateMachine for CombinedMachine {
 
     fn is_entry_full(&self) -> bool {
         self.ledger.is_entry_full()
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        self.user.is_none().then_some(Digest::Replies)
     }
 
     fn compaction_index(&self) -> u64 {

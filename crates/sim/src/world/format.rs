@@ -42,6 +42,10 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
         PeerMessage::MemberAddresses { members } => {
             ("introduction", format!("{} members", members.len()))
         }
+        PeerMessage::ChecksumRequest { index, .. } => ("checksum-request", format!("at {index}")),
+        PeerMessage::ChecksumResponse { checksum, .. } => {
+            ("checksum-response", format!("at {}", checksum.index))
+        }
         PeerMessage::StateChecksums { checksums: marks } => {
             ("state-marks", format!("{} marks", marks.len()))
         }

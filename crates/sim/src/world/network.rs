@@ -121,6 +121,8 @@ impl MessageKind {
             | PeerMessage::ForwardResponses { .. }
             | PeerMessage::ForwardRead { .. }
             | PeerMessage::StateChecksums { .. }
+            | PeerMessage::ChecksumRequest { .. }
+            | PeerMessage::ChecksumResponse { .. }
             | PeerMessage::StatusRequest { .. }
             | PeerMessage::StatusResponse { .. }
             | PeerMessage::AdminRequest { .. }

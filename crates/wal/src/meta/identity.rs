@@ -20,6 +20,7 @@ use crate::error::LogError;
 use crate::format::segment::SEGMENT_DIR;
 use crate::format::small_file;
 use crate::meta::data_dir::DataDir;
+use crate::meta::diverged::DivergenceMark;
 use crate::meta::manifest::MANIFEST_FILE;
 use crate::meta::tombstone::Tombstone;
 use crate::recovery::open::LogOptions;
@@ -172,8 +173,7 @@ impl<D: Disk + Clone> Identity<D> {
     ///
     /// # Errors
     /// [`LogError::ClusterMismatch`] and [`LogError::NodeMismatch`] if the directory has another
-    /// owner; [`LogError::Tombstoned`]; [`LogError::Diverged`]; [`LogError::Corrupt`] if one of the
-    /// two files is damaged.
+    /// owner; [`LogError::Tombstoned`]; [`LogError::Corrupt`] if one of the two files is damaged.
     pub fn open_or_create(
         dir: &DataDir<D>,
         expected: Owner,
@@ -185,9 +185,6 @@ impl<D: Disk + Clone> Identity<D> {
                 check_owner(NODE_FILE, Owner { cluster: record.id, node }, expected)?;
                 if let Some(Tombstone { cluster, .. }) = Tombstone::read(&disk)? {
                     return Err(LogError::Tombstoned { by: cluster });
-                }
-                if small_file::read(&disk, DIVERGED_FILE, DIVERGED_MAGIC)?.is_some() {
-                    return Err(LogError::Diverged);
                 }
                 (record, incarnation, false)
             }
@@ -233,13 +230,12 @@ impl<D: Disk + Clone> Identity<D> {
         LogOptions { rolled_back: !is_founder, ..LogOptions::new(self.record.id, bootstrap) }
     }
 
-    /// Durably marks the directory's state as different from the quorum's, so that no node can
-    /// start from it again.
+    /// Durably marks the directory's state as different from the quorum's.
     ///
     /// # Errors
     /// [`LogError::Full`] or [`LogError::Io`].
-    pub fn mark_diverged(&self) -> Result<(), LogError> {
-        small_file::replace(&self.disk, DIVERGED_FILE, DIVERGED_MAGIC, &[])
+    pub fn mark_diverged(&self, mark: DivergenceMark) -> Result<(), LogError> {
+        mark.write(&self.disk)
     }
 
     /// The id of this node's current start (one run of the process). The node sends it to its peers
@@ -564,8 +560,6 @@ fn take_start(body: &mut &[u8]) -> Option<StartId> {
 pub const MAX_PEERS_LEN: usize = 4096;
 /// How many replaced incarnations of peers a node remembers.
 const MAX_RETIRED_LEN: usize = 256;
-const DIVERGED_FILE: &str = "DIVERGED";
-const DIVERGED_MAGIC: [u8; 8] = *b"QRTEDIV\n";
 pub(crate) const NODE_FILE: &str = "NODE";
 pub(crate) const NODE_MAGIC: [u8; 8] = *b"QRTENOD\n";
 pub(crate) const PEERS_FILE: &str = "PEERS";

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_raft::types::{EntryId, Index};
-use quorate_replica::state_machine::Pinned;
+use quorate_replica::state_machine::{Pinned, Snapshot};
 
 use crate::status::StorageStatus;
 
@@ -39,6 +39,8 @@ pub(crate) struct Shared {
     checkpoint: Mutex<Option<EntryId>>,
     /// The checkpoints of recent maintenance entries.
     pins: Mutex<Vec<Pin>>,
+    /// The newest state that waits for the snapshot thread to hash it.
+    unverified: Mutex<Option<(Index, Snapshot)>>,
     /// What the applier has last told the replica about damage.
     pub(super) is_damage_reported: AtomicBool,
 }
@@ -61,6 +63,10 @@ impl Shared {
     /// This must precede the report of the checkpoint, after which the older files are deleted.
     pub(super) fn set_checkpoint(&self, last: EntryId) {
         *self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner) = Some(last);
+    }
+
+    pub(super) fn unverified(&self) -> MutexGuard<'_, Option<(Index, Snapshot)>> {
+        self.unverified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn pins(&self) -> MutexGuard<'_, Vec<Pin>> {

@@ -123,7 +123,8 @@ impl RepairWorker {
         }
         let hash = self.hash(pinned).map_err(|error| errors.push(error)).ok();
         let bytes = pinned.list().iter().map(|file| file.bytes).sum();
-        Verification { index: index.0, bytes, hash, error: errors.first().map(ToString::to_string) }
+        let error = errors.first().map(ToString::to_string);
+        Verification { index: index.0, bytes, hash, error, ..Verification::default() }
     }
 
     fn hash(&self, pinned: &dyn Pinned) -> io::Result<u64> {

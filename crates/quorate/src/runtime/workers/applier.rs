@@ -12,7 +12,9 @@ use quorate_replica::effect::{ApplyBatch, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::state_machine::StateMachine;
-use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorage};
+use quorate_wal::{
+    DivergenceMark, LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorage,
+};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -71,6 +73,8 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
     pub(super) backlog: VecDeque<ApplierJob>,
     pub(super) held_since: Option<Instant>,
     pub(super) waiters: Waiters,
+    /// The last entry of the log at the start.
+    pub(super) log_end: EntryId,
 }
 
 impl<S: StateMachine> ApplierWorker<S> {
@@ -171,11 +175,31 @@ impl<S: StateMachine> ApplierWorker<S> {
         if let Some(input) = self.applier.poll_checkpoint() {
             report(&self.inbox, input);
         }
+        self.start_verification()
+    }
+
+    fn start_verification(&mut self) -> Result<(), NodeError> {
+        let Some((entry, write)) = self.applier.take_verification() else { return Ok(()) };
+        // The peers may have answered an old request with another release than this one.
+        let is_replayed = entry.term <= self.log_end.term && entry.index <= self.log_end.index;
+        if is_replayed || self.maintenance.unverified().replace((entry.index, write)).is_some() {
+            return Ok(());
+        }
+        enqueue("snapshots", &self.snapshots, SnapshotJob::Verify)
+    }
+
+    /// This must precede the report to the replica, which may lead to a snapshot or a new mark.
+    fn unmark_diverged(&mut self) -> Result<(), NodeError> {
+        if self.applier.poll_digest_met() {
+            DivergenceMark::remove(&self.disk).map_err(NodeError::storage)?;
+            tracing::info!("this node no longer contradicts the quorum that had outvoted it");
+        }
         Ok(())
     }
 
     fn apply(&mut self, batch: ApplyBatch, mut callers: Callers) -> Result<(), NodeError> {
         let applied = self.applier.apply(batch);
+        self.unmark_diverged()?;
         if let Some(error) = applied.too_new {
             return Err(NodeError::binary_too_old(error));
         }
@@ -203,7 +227,7 @@ impl<S: StateMachine> ApplierWorker<S> {
         self.counters.snapshot_pause.observe(pause);
         let pause_us = u64::try_from(pause.as_micros()).unwrap_or(u64::MAX);
         tracing::info!(last = %meta.last, pause_us, "taking a snapshot");
-        enqueue("snapshots", &self.snapshots, SnapshotJob { meta, write })
+        enqueue("snapshots", &self.snapshots, SnapshotJob::Write { meta, write })
     }
 
     /// Replaces the state with a snapshot that was fetched from a peer. After a start on a full
@@ -221,6 +245,7 @@ impl<S: StateMachine> ApplierWorker<S> {
         let input = match restored {
             Ok(()) => {
                 tracing::info!(%last, "restored a snapshot from a peer");
+                self.unmark_diverged()?;
                 self.counters.set_state_checksum(self.applier.applied(), self.applier.state_hash());
                 self.applier.restored()
             }

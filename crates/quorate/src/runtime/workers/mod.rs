@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, mpsc as blocking};
 
-use quorate_raft::types::Index;
+use quorate_raft::types::{EntryId, Index};
 use quorate_replica::apply::Applier;
 use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{Log, RealDisk, SnapshotOptions, StateStorage};
@@ -152,6 +152,8 @@ pub(super) struct WorkerContext {
     pub(super) clock: Clock,
     pub(super) counters: Arc<Counters>,
     pub(super) queues: Queues,
+    /// The last entry of the log at the start.
+    pub(super) log_end: EntryId,
     pub(super) config: Config,
     pub(super) maintenance: Arc<Shared>,
 }
@@ -189,6 +191,7 @@ impl WorkerContext {
             clock,
             counters,
             queues,
+            log_end,
             config,
             maintenance: shared,
         } = self;
@@ -199,9 +202,10 @@ impl WorkerContext {
         let (reader_jobs, reader_queue) = mpsc::channel(MAX_READER_QUEUE_LEN);
         // Only one snapshot, checkpoint and preallocation are in progress at a time.
         let (checkpoint_jobs, checkpoint_queue) = mpsc::channel(1);
-        let (snapshot_jobs, snapshot_queue) = mpsc::channel(1);
         let (preallocate, preallocate_queue) = mpsc::channel(1);
         let (segments, preallocated) = mpsc::channel(1);
+        // This has room for one job of each kind.
+        let (snapshot_jobs, snapshot_queue) = mpsc::channel(2);
         Workers {
             log: LogWorker {
                 log,
@@ -232,6 +236,7 @@ impl WorkerContext {
                 backlog: VecDeque::new(),
                 held_since: None,
                 waiters: Waiters::default(),
+                log_end,
             },
             checkpoints: storage.clone().map(|storage| CheckpointWorker {
                 disk: disk.clone(),
@@ -280,6 +285,7 @@ impl WorkerContext {
                 disk: disk.clone(),
                 options,
                 jobs: snapshot_queue,
+                shared: Arc::clone(&shared),
                 inbox: inbox.clone(),
             },
             chunks: ChunkWorker {

@@ -21,6 +21,7 @@ use quorate_wal::{
     incoming,
 };
 use tokio::sync::mpsc;
+use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::error::NodeError;
 use crate::net::peers::Peers;
@@ -29,11 +30,14 @@ use crate::runtime::maintenance::Shared;
 use crate::runtime::maintenance::repair::RepairJob;
 use crate::runtime::maintenance::space::Space;
 use crate::runtime::state_dir::{self, StateDir};
+use crate::status::Verification;
 use crate::telemetry::metrics::Counters;
 
-pub(super) struct SnapshotJob {
-    pub(super) meta: SnapshotMeta,
-    pub(super) write: Snapshot,
+pub(super) enum SnapshotJob {
+    /// Write a snapshot to its file.
+    Write { meta: SnapshotMeta, write: Snapshot },
+    /// Hash the state in [`Shared::unverified`].
+    Verify,
 }
 
 pub(crate) enum ChunkJob {
@@ -56,6 +60,7 @@ pub(crate) struct SnapshotWorker {
     pub(super) disk: RealDisk,
     pub(super) options: SnapshotOptions,
     pub(super) jobs: mpsc::Receiver<SnapshotJob>,
+    pub(super) shared: Arc<Shared>,
     pub(super) inbox: mpsc::Sender<Event>,
 }
 
@@ -79,7 +84,11 @@ impl From<LogError> for WriteError {
 impl SnapshotWorker {
     /// Runs until the applier has exited.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
-        while let Some(SnapshotJob { meta, write }) = self.jobs.blocking_recv() {
+        while let Some(job) = self.jobs.blocking_recv() {
+            let SnapshotJob::Write { meta, write } = job else {
+                self.verify();
+                continue;
+            };
             let last = meta.last;
             let input = match self.write(meta, write) {
                 Ok(name) => {
@@ -97,6 +106,15 @@ impl SnapshotWorker {
         Ok(())
     }
 
+    fn verify(&self) {
+        let Some((Index(index), write)) = self.shared.unverified().take() else { return };
+        let mut out = HashWriter { hasher: Xxh3Default::new(), bytes: 0 };
+        let error = write(&mut out).err().map(|error| error.to_string());
+        let hash = error.is_none().then(|| out.hasher.digest());
+        self.shared.status().verification =
+            Some(Verification { index, bytes: out.bytes, hash, error, ..Verification::default() });
+    }
+
     fn write(&self, meta: SnapshotMeta, write: Snapshot) -> Result<SnapshotId, WriteError> {
         let mut writer = SnapshotWriter::begin(self.disk.clone(), self.options, meta)?;
         // The error may come from the disk or from the state machine.
@@ -106,6 +124,23 @@ impl SnapshotWorker {
             return Err(WriteError::Retry(error));
         }
         Ok(writer.finish()?)
+    }
+}
+
+struct HashWriter {
+    hasher: Xxh3Default,
+    bytes: u64,
+}
+
+impl io::Write for HashWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.hasher.update(bytes);
+        self.bytes += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Forming a cluster, changing it, and defending it.
 
 mod bootstrap;
+mod divergence;
 mod hostile;
 mod leadership;
 mod members;

@@ -31,36 +31,6 @@ async fn panic_in_apply_stops_the_node_and_fails_all_callers() {
     assert!(bounded(node.read(|words| words.list.len())).await.is_err());
 }
 
-/// A node whose state differs from the others must stop.
-#[tokio::test(flavor = "multi_thread")]
-async fn diverged_node_stops_and_reports_it() {
-    let mut cluster = new_cluster(3);
-    let ghost = Words { list: vec!["only on this node".to_string()], ..Words::default() };
-    let diverged = cluster.builder(n(3)).unwrap().start(ghost).await.expect("the node starts");
-    let healthy = [start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await];
-    // Node 3 started with a different state than the other nodes. After 100 entries, the nodes have
-    // compared their state hashes. Until that comparison, node 3 may be the leader, and callers may
-    // see its state.
-    propose(&healthy[0], 0, 100).await;
-    let cause = failure(&diverged).await;
-    let NodeError::Diverged { index, peers } = &cause else { panic!("unexpected cause: {cause}") };
-    assert_eq!((index.0, peers.as_slice()), (64, &[n(1), n(2)][..]), "{cause}");
-    bounded(healthy[1].propose("the others go on".into()))
-        .await
-        .expect("two of three nodes are a quorum");
-    assert_eq!(words(&healthy[0]).await.len(), 101);
-    // A supervisor restarts the node. It must not serve its state again, but it may start over.
-    assert!(matches!(
-        cluster.start_node(n(3)).await,
-        Err(StartError::Data { source: LogError::Diverged, .. })
-    ));
-    std::fs::remove_dir_all(cluster.data_dir(n(3))).expect("the directory is unlocked");
-    assert_eq!(
-        bounded(start(&mut cluster, n(3)).await.read(|words| words.list.len())).await,
-        Ok(101)
-    );
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_in_a_read_propagates_to_the_caller() {
     let mut cluster = new_cluster(1);

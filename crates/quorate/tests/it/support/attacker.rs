@@ -17,7 +17,7 @@ use quorate_raft::message::{CampaignReason, Envelope, Message, PeerHealth};
 use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, GroupId, Index, MAX_NODE_ID, NodeId, StartId, Term};
 use quorate_replica::admin::AdminRequest;
-use quorate_replica::apply::StateChecksum;
+use quorate_replica::apply::{StateChecksum, VersionedHash};
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
@@ -122,7 +122,8 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
         9 => {
             let mark = |place: u64| StateChecksum {
                 index: Index((near / 64 + place) * 64),
-                hash: entropy.next(),
+                replies: entropy.next(),
+                digest: Some(VersionedHash { version: 1, hash: place }),
             };
             PeerMessage::StateChecksums { checksums: (0..3).map(mark).collect() }
         }

@@ -12,8 +12,8 @@ use std::time::Duration;
 use quorate::recovery::Recovered;
 use quorate::testing::TestCluster;
 use quorate::{
-    AdminRefusal, ClusterError, Config, Context, NewMember, Node, NodeBuilder, NodeError, NodeId,
-    NodeStatus, Snapshot, StateMachine,
+    AdminRefusal, ClusterError, Config, Context, Digest, NewMember, Node, NodeBuilder, NodeError,
+    NodeId, NodeStatus, Snapshot, StateMachine,
 };
 
 /// A guard against hanging tests, not a measure of speed.
@@ -41,6 +41,12 @@ pub(crate) enum Release {
     Current,
     /// Can restore no snapshot.
     Incompatible,
+    /// Has the same state, but other replies.
+    OtherReplies,
+    /// Stores words in capitals, which neither the replies nor the digest show.
+    Capitals,
+    /// Stores each word twice, which the digest shows.
+    Doubling,
 }
 
 impl Words {
@@ -64,8 +70,15 @@ impl StateMachine for Words {
     fn apply(&mut self, context: &Context, word: String) -> u64 {
         assert!(context.level <= self.max_feature_level(), "the release is too old");
         assert_ne!(word, "panic", "asked to panic");
-        self.list.push(word);
-        self.list.len() as u64
+        if self.release == Release::Doubling {
+            self.list.push(word.clone());
+        }
+        self.list.push(if self.release == Release::Capitals { word.to_uppercase() } else { word });
+        self.list.len() as u64 + u64::from(self.release == Release::OtherReplies)
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        Some(Digest::State { version: 1, hash: self.list.len() as u64 })
     }
 
     fn wake_at_ms(&self) -> Option<u64> {

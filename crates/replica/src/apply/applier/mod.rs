@@ -1,5 +1,6 @@
 //! Applies committed commands to the state machine in log order, exactly once each (thesis 6.3).
 
+mod checksums;
 mod on_disk;
 
 use std::any::Any;
@@ -18,7 +19,7 @@ use quorate_raft::types::{EntryId, Index, Term};
 pub use self::on_disk::PendingCheckpoint;
 use self::on_disk::StorageState;
 use crate::apply::decode::{decode_command, stop_at};
-use crate::apply::divergence::{CHECKSUM_INTERVAL, StateChecksum};
+use crate::apply::divergence::{CHECKSUM_INTERVAL, StateChecksum, VersionedHash};
 use crate::apply::skip::{SkippablePanic, SkippedEntry};
 use crate::effect::{ApplyBatch, ProposalResponse, ProposeResult};
 use crate::error::{CommandError, ProposeError};
@@ -48,7 +49,13 @@ pub struct Applier<S: StateMachine> {
     key_rate: KeyRate,
     /// The epoch in the last no-op.
     epoch: u64,
-    state_hash: u64,
+    /// The hash of each command's index and outcome since the last checksum.
+    recent_replies: u64,
+    /// The same for all commands before those.
+    earlier_replies: u64,
+    /// The digest with which a quorum has outvoted this node before its start.
+    expected_digest: Option<(Index, VersionedHash)>,
+    verification: Option<(EntryId, Snapshot)>,
     /// The index of the last entry that has asked for a compaction, or 0.
     compaction: Index,
     /// The newest committed membership and the index of its entry.
@@ -130,7 +137,10 @@ impl<S: StateMachine> Applier<S> {
             uptime_ms: 0,
             key_rate: KeyRate::default(),
             epoch: 0,
-            state_hash: 0,
+            recent_replies: 0,
+            earlier_replies: 0,
+            expected_digest: None,
+            verification: None,
             compaction: Index(0),
             membership: None,
             level: Level::FIRST,
@@ -144,7 +154,7 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Sets the commands to skip, and the work to suspend. All nodes must skip the same: one that
-    /// does not will panic, or diverge and be outvoted.
+    /// does not will panic, or diverge.
     pub fn skip(&mut self, entries: Vec<SkippedEntry>) {
         self.skipped = entries;
     }
@@ -229,12 +239,6 @@ impl<S: StateMachine> Applier<S> {
         self.timestamp_ms.max(leader_ms)
     }
 
-    /// A running hash of each command's index and outcome. Two nodes with different hashes at the
-    /// same index have diverged.
-    pub fn state_hash(&self) -> u64 {
-        self.state_hash
-    }
-
     /// The session table.
     pub fn sessions(&self) -> &Sessions {
         &self.sessions
@@ -281,7 +285,8 @@ impl<S: StateMachine> Applier<S> {
                 self.start_suspensions();
                 let applied = self.apply_command(bytes);
                 let outcome = applied.as_ref().map(|()| &self.reply[..]);
-                self.state_hash = mix_outcome(mix(self.state_hash, entry.id.index.0), outcome);
+                self.recent_replies =
+                    mix_outcome(mix(self.recent_replies, entry.id.index.0), outcome);
                 if self.machine.compaction_index() == entry.id.index.0 {
                     self.begin_maintenance(Maintenance::Compact);
                 }
@@ -289,7 +294,7 @@ impl<S: StateMachine> Applier<S> {
             }
         };
         if entry.id.index.0.is_multiple_of(CHECKSUM_INTERVAL) {
-            self.checksums.push(StateChecksum { index: entry.id.index, hash: self.state_hash });
+            self.take_checksum();
         }
         applied
     }
@@ -454,6 +459,8 @@ impl<S: StateMachine> Applier<S> {
         }
         if let Some(storage) = &mut self.storage {
             storage.maintenance = Some(maintenance);
+        } else if maintenance == Maintenance::Verify {
+            self.verification = Some((self.applied, self.machine.snapshot(self.level.machine)));
         }
     }
 
@@ -510,7 +517,7 @@ impl<S: StateMachine> Applier<S> {
         for work in named.collect::<BTreeSet<_>>() {
             self.machine.suspend(work);
             // This exposes a node that gets past the entry without the suspension.
-            self.state_hash = mix_bytes(self.state_hash, work.as_bytes());
+            self.recent_replies = mix_bytes(self.recent_replies, work.as_bytes());
         }
     }
 
@@ -571,12 +578,13 @@ impl<S: StateMachine> Applier<S> {
             membership,
             level: self.level,
         };
-        let state_hash = self.state_hash;
+        let Applier { earlier_replies, recent_replies, .. } = *self;
         let compaction = self.compaction;
         let sessions = self.sessions.clone();
         let write = move |out: &mut dyn io::Write| {
             session_codec::write_number(out, FORMAT_VERSION)?;
-            session_codec::write_number(out, state_hash)?;
+            session_codec::write_number(out, earlier_replies)?;
+            session_codec::write_number(out, recent_replies)?;
             session_codec::write_number(out, compaction.0)?;
             session_codec::write(&sessions, with_keys, out)
         };
@@ -654,7 +662,8 @@ impl<S: StateMachine> Applier<S> {
         records: Option<Vec<KeyValue>>,
     ) -> io::Result<()> {
         let are_keys_saved = records.is_some();
-        self.state_hash = session_codec::read_number(source)?;
+        self.earlier_replies = session_codec::read_number(source)?;
+        self.recent_replies = session_codec::read_number(source)?;
         self.compaction = Index(session_codec::read_number(source)?);
         self.sessions = session_codec::read(self.sessions.limits.clone(), source, records)?;
         if let Some(storage) = self.storage.as_mut().filter(|_| are_keys_saved) {

@@ -2,15 +2,41 @@
 //! state.
 
 use quorate_raft::types::{Index, NodeId};
-use quorate_replica::apply::{CHECKSUM_INTERVAL, StateChecksum};
+use quorate_replica::apply::{
+    CHECKSUM_INTERVAL, Divergence, DivergenceKind, StateChecksum, VersionedHash,
+};
 use quorate_replica::input::Input;
 use quorate_replica::wire::PeerMessage;
 
 use crate::support::single_node::{SingleNode, propose};
 
-fn heard(from: u64, index: u64, hash: u64) -> Input {
-    let checksums = vec![StateChecksum { index: Index(index), hash }];
-    Input::Received { from: NodeId::new(from), message: PeerMessage::StateChecksums { checksums } }
+const OTHER: VersionedHash = VersionedHash { version: u64::MAX, hash: 1 };
+
+/// A checksum that differs from the leader's in every respect.
+fn other(index: u64) -> StateChecksum {
+    StateChecksum { index: Index(index), replies: 1, digest: Some(OTHER) }
+}
+
+fn heard(from: u64, checksum: StateChecksum) -> Input {
+    let message = PeerMessage::StateChecksums { checksums: vec![checksum] };
+    Input::Received { from: NodeId::new(from), message }
+}
+
+fn confirmed(from: u64, round: u64, checksum: StateChecksum) -> Input {
+    let message = PeerMessage::ChecksumResponse { round, checksum };
+    Input::Received { from: NodeId::new(from), message }
+}
+
+/// The round and the index of the last request for a confirmation since the previous call.
+fn requested(driver: &mut SingleNode) -> Option<(u64, u64)> {
+    driver.sent.drain(..).rev().find_map(|(_, message)| match message {
+        PeerMessage::ChecksumRequest { round, index } => Some((round, index.0)),
+        _ => None,
+    })
+}
+
+fn divergence(index: u64, from: &[u64], kind: DivergenceKind) -> Divergence {
+    Divergence { index: Index(index), from: from.iter().copied().map(NodeId::new).collect(), kind }
 }
 
 /// Commits and applies `len` commands on the leader. No time passes.
@@ -40,31 +66,8 @@ fn leader_with_two_marks(voters: u64) -> (SingleNode, Vec<StateChecksum>) {
     driver.tick(1);
     let checksums = sent_marks(&mut driver).concat();
     assert_eq!(checksums.iter().map(|checksum| checksum.index.0).collect::<Vec<_>>(), [64, 128]);
-    assert_ne!(checksums[0].hash, checksums[1].hash);
+    assert_ne!(checksums[0].replies, checksums[1].replies);
     (driver, checksums)
-}
-
-/// Sends state hashes of peers to a leader, and asserts that the leader reports the `expected`
-/// mismatches. Each item of `said` is (peer, log index, whether the hash equals the leader's hash).
-fn check(voters: u64, said: &[(u64, u64, bool)], expected: &[(u64, &[u64], bool)]) {
-    let (mut driver, checksums) = leader_with_two_marks(voters);
-    for (from, index, same) in said {
-        let own = checksums
-            .iter()
-            .find(|checksum| checksum.index.0 == *index)
-            .map_or(0, |checksum| checksum.hash);
-        driver.turn(vec![heard(*from, *index, if *same { own } else { own + 1 })]);
-    }
-    let seen: Vec<(u64, Vec<u64>, bool)> = driver
-        .diverged
-        .drain(..)
-        .map(|(index, from, outvoted)| {
-            (index.0, from.into_iter().map(NodeId::get).collect(), outvoted)
-        })
-        .collect();
-    let expected: Vec<(u64, Vec<u64>, bool)> =
-        expected.iter().map(|(index, from, outvoted)| (*index, from.to_vec(), *outvoted)).collect();
-    assert_eq!(seen, expected, "{voters} voters, {said:?}");
 }
 
 #[test]
@@ -90,48 +93,61 @@ fn checksums_are_sent_at_most_once_per_tick_and_none_is_lost() {
 }
 
 #[test]
-fn matching_checksums_report_nothing() {
-    check(3, &[(2, 64, true), (3, 64, true), (2, 128, true), (3, 128, true)], &[]);
+fn checksums_that_match_or_cannot_be_compared_report_nothing() {
+    let (mut driver, own) = leader_with_two_marks(3);
+    driver.turn(vec![
+        heard(2, own[0]),
+        heard(3, own[1]),
+        heard(2, other(192)),
+        heard(9, other(64)),
+    ]);
+    assert_eq!(driver.diverged, []);
 }
 
 #[test]
-fn a_node_that_differs_from_a_quorum_is_outvoted() {
-    check(3, &[(2, 64, false), (3, 64, false)], &[(64, &[2], false), (64, &[2, 3], true)]);
-    check(
-        5,
-        &[(2, 64, false), (3, 64, true), (4, 64, false), (5, 64, false)],
-        &[(64, &[2], false), (64, &[2, 4, 5], true)],
-    );
-}
-
-/// One message reveals state hash mismatches at indices 64 and 128. Only at index 128 does a quorum
-/// agree on a hash that differs from this node's hash. The node must report index 128.
-#[test]
-fn being_outvoted_is_reported_before_other_mismatches() {
-    let (mut driver, _) = leader_with_two_marks(3);
-    driver.turn(vec![heard(2, 128, 1)]);
-    driver.diverged.clear();
-    let checksums = [64, 128].map(|index| StateChecksum { index: Index(index), hash: 1 }).to_vec();
-    driver.turn(vec![Input::Received {
-        from: NodeId::new(3),
-        message: PeerMessage::StateChecksums { checksums },
-    }]);
-    assert_eq!(driver.diverged, [(Index(128), vec![NodeId::new(2), NodeId::new(3)], true)]);
+fn a_node_is_outvoted_once_a_quorum_confirms_another_digest() {
+    let (mut driver, own) = leader_with_two_marks(5);
+    driver.turn(vec![heard(2, other(64)), heard(3, own[0]), heard(4, other(64))]);
+    assert_eq!(requested(&mut driver), None);
+    driver.turn(vec![heard(5, other(64))]);
+    let (round, _) = requested(&mut driver).unwrap();
+    driver.turn([2, 4, 5].map(|peer| confirmed(peer, round, other(64))).into());
+    let outvoted = divergence(64, &[2, 4, 5], DivergenceKind::Outvoted(OTHER));
+    assert_eq!(driver.diverged, [divergence(64, &[2], DivergenceKind::Digests), outvoted]);
 }
 
 #[test]
-fn without_a_quorum_a_mismatch_is_reported_once_per_index() {
-    check(3, &[(2, 64, false), (2, 64, false), (3, 64, true)], &[(64, &[2], false)]);
-    check(2, &[(2, 64, false), (2, 128, false)], &[(64, &[2], false), (128, &[2], false)]);
+fn a_stopped_node_outvotes_nobody() {
+    let (mut driver, own) = leader_with_two_marks(3);
+    let round_ticks = driver.replica.raft().election_timeout_ticks();
+    driver.turn(vec![heard(2, other(64)), heard(3, other(64))]);
+    let (first, _) = requested(&mut driver).unwrap();
+    driver.turn(vec![confirmed(2, first, other(64))]);
+
+    // Node 2 has stopped, and only a copy of its response is left.
+    driver.tick(round_ticks);
+    let (second, _) = requested(&mut driver).unwrap();
+    driver.turn(vec![confirmed(2, first, other(64)), confirmed(3, second, other(64))]);
+
+    // It returns with the old release, which ends the dispute.
+    driver.turn(vec![confirmed(2, second, own[0])]);
+    driver.tick(round_ticks);
+    assert_eq!(requested(&mut driver), None);
+    assert_eq!(driver.diverged, [divergence(64, &[2], DivergenceKind::Digests)]);
 }
 
 #[test]
-fn checksums_of_other_indices_and_of_non_members_are_ignored() {
-    check(
-        3,
-        &[(2, 192, false), (3, 192, false), (9, 64, false), (8, 64, false), (7, 64, false)],
-        &[],
-    );
+fn without_digests_of_one_version_a_mismatch_is_only_reported_once_per_index() {
+    for digest in [None, Some(VersionedHash { version: 2, ..OTHER })] {
+        let (mut driver, _) = leader_with_two_marks(3);
+        for index in [64, 128] {
+            let checksum = StateChecksum { digest, ..other(index) };
+            driver.turn(vec![heard(2, checksum), heard(3, checksum)]);
+        }
+        assert_eq!(requested(&mut driver), None);
+        let expected = [64, 128].map(|index| divergence(index, &[2], DivergenceKind::Replies));
+        assert_eq!(driver.diverged, expected);
+    }
 }
 
 /// A peer that is ahead sends state hashes for log indices that this node has not applied yet. The
@@ -141,12 +157,13 @@ fn checksums_of_other_indices_and_of_non_members_are_ignored() {
 fn a_lagging_node_is_compared_once_it_reaches_the_index() {
     let (mut driver, _) = leader_with_two_marks(3);
     for peer in [2, 3] {
-        driver.turn(vec![heard(peer, 192, 1), heard(peer, 64 * 2_000_000, 1)]);
-        driver.turn((10..4_000).map(|n| heard(peer, 64 * n, 1)).collect());
+        driver.turn(vec![heard(peer, other(192)), heard(peer, other(64 * 2_000_000))]);
+        driver.turn((10..4_000).map(|n| heard(peer, other(64 * n))).collect());
     }
     assert_eq!(driver.diverged, []);
     apply_commands(&mut driver, 3, 1_000, CHECKSUM_INTERVAL);
-    assert_eq!(driver.diverged, [(Index(192), vec![NodeId::new(2), NodeId::new(3)], true)]);
+    assert_eq!(driver.diverged, [divergence(192, &[2, 3], DivergenceKind::Digests)]);
+    assert!(matches!(requested(&mut driver), Some((_, 192))));
 }
 
 /// A peer that was down has missed this node's hashes. Without a response it would serve its wrong
@@ -154,10 +171,10 @@ fn a_lagging_node_is_compared_once_it_reaches_the_index() {
 #[test]
 fn a_peer_with_a_different_checksum_is_notified_once() {
     let (mut driver, checksums) = leader_with_two_marks(3);
-    driver.turn(vec![heard(2, 64, checksums[0].hash)]);
+    driver.turn(vec![heard(2, checksums[0])]);
     assert!(sent_marks(&mut driver).is_empty());
     for expected in [vec![checksums[1]], Vec::new()] {
-        driver.turn(vec![heard(2, 128, checksums[1].hash + 1)]);
+        driver.turn(vec![heard(2, other(128))]);
         assert_eq!(sent_marks(&mut driver).concat(), expected);
     }
 }

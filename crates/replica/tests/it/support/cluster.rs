@@ -14,7 +14,6 @@ use quorate_raft::ready::{Durable, Write};
 use quorate_raft::stored::Stored;
 use quorate_raft::types::NodeId;
 use quorate_replica::apply::Applier;
-use quorate_replica::apply::Divergence;
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::effect::{ApplyBatch, Effect, ProposeResult};
 use quorate_replica::error::{ProposeError, WasApplied};
@@ -22,7 +21,7 @@ use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
 use quorate_replica::request::{CommandEnvelope, RequestId};
 use quorate_replica::session::SessionLimits;
-use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
+use quorate_replica::state_machine::{Context, Digest, Snapshot, StateMachine};
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
 
@@ -45,6 +44,10 @@ impl StateMachine for Ledger {
         assert!(self.set.insert(command), "command {command} was applied twice");
         self.order.push(command);
         self.order.len() as u64
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        Some(Digest::Replies)
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {
@@ -484,8 +487,8 @@ impl Cluster {
                 self.clients.on_response(ticket, response.outcome)
             }
             Effect::RejectRead { ticket, .. } => self.clients.on_read_refused(ticket),
-            Effect::Diverged(Divergence { index, from, outvoted }) => {
-                panic!("all state machines do the same: {index} {from:?} {outvoted}")
+            Effect::Diverged(divergence) => {
+                panic!("all state machines do the same: {divergence:?}")
             }
             Effect::TakeSnapshot { .. }
             | Effect::Compact { .. }

@@ -44,7 +44,7 @@ pub(crate) struct SingleNode {
     /// The first and last index of each range of entries that the replica has asked to read from
     /// the log. `SingleNode` only records these requests; it does not serve them.
     pub(crate) fetches: Vec<(Index, Index)>,
-    pub(crate) diverged: Vec<(Index, Vec<NodeId>, bool)>,
+    pub(crate) diverged: Vec<Divergence>,
     /// The reasons why messages of peers were refused, in order.
     pub(crate) ignored: Vec<&'static str>,
     /// The effects for snapshots, in order.
@@ -191,9 +191,7 @@ impl SingleNode {
                         assert_eq!(purpose, FetchPurpose::Apply, "no peer needs entries from disk");
                         self.fetches.push((from, through));
                     }
-                    Effect::Diverged(Divergence { index, from, outvoted }) => {
-                        self.diverged.push((index, from, outvoted))
-                    }
+                    Effect::Diverged(divergence) => self.diverged.push(divergence),
                     effect @ (Effect::TakeSnapshot { .. }
                     | Effect::Compact { .. }
                     | Effect::TakeCheckpoint { .. }

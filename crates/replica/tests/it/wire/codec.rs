@@ -9,7 +9,7 @@ use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::admin::{AdminRequest, ClusterError};
-use quorate_replica::apply::StateChecksum;
+use quorate_replica::apply::{StateChecksum, VersionedHash};
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::{CommandError, ProposeError, ReplyError};
 use quorate_replica::input::Ticket;
@@ -151,10 +151,19 @@ fn messages() -> Vec<PeerMessage> {
             ticket: Ticket(4),
             entries: Some(vec![(Bytes::from_static(b"key"), Bytes::from_static(b"value"))]),
         },
+        PeerMessage::ChecksumRequest { round: 5, index: Index(64) },
+        PeerMessage::ChecksumResponse {
+            round: 5,
+            checksum: StateChecksum { index: Index(64), replies: 7, digest: None },
+        },
         PeerMessage::StateChecksums {
             checksums: vec![
-                StateChecksum { index: Index(64), hash: 7 },
-                StateChecksum { index: Index(128), hash: u64::MAX },
+                StateChecksum { index: Index(64), replies: 7, digest: None },
+                StateChecksum {
+                    index: Index(128),
+                    replies: u64::MAX,
+                    digest: Some(VersionedHash { version: 1, hash: 2 }),
+                },
             ],
         },
     ];

@@ -73,7 +73,7 @@ fn forwarded_commands_are_validated_like_local_ones() {
 #[test]
 fn malformed_checksum_lists_are_rejected() {
     let mut driver = SingleNode::follower(|_| {});
-    let checksum = |index| StateChecksum { index: Index(index), hash: 1 };
+    let checksum = |index| StateChecksum { index: Index(index), replies: 1, digest: None };
     let many = (1..2_000).map(|number| checksum(64 * number)).collect();
     for checksums in [
         vec![checksum(65)],

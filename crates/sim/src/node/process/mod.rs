@@ -22,7 +22,7 @@ use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::status::Role;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
 use quorate_replica::admin::AdminRequest;
-use quorate_replica::apply::{Applier, Divergence, PendingCheckpoint};
+use quorate_replica::apply::{Applier, Divergence, DivergenceKind, PendingCheckpoint};
 use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
 use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Now, Ticket};
@@ -536,8 +536,8 @@ impl Process {
                 self.respond(env, ticket, ResponseKind::Proposed(response.outcome));
             }
             Effect::RejectRead { ticket, .. } => self.respond(env, ticket, ResponseKind::Refused),
-            Effect::Diverged(Divergence { index, from, outvoted }) => {
-                self.note_difference(env, index, &from, outvoted)?;
+            Effect::Diverged(Divergence { index, from, kind }) => {
+                self.note_difference(env, index, &from, kind)?;
             }
             Effect::RespondAdmin { ticket, result } => {
                 let request = self.cluster_tickets.remove(&ticket);
@@ -581,12 +581,11 @@ impl Process {
         env: &mut Env,
         index: Index,
         from: &[NodeId],
-        outvoted: bool,
+        kind: DivergenceKind,
     ) -> Result<(), Violation> {
-        // A forged state hash must not convince the node that its own state is wrong (`outvoted`),
-        // unless the cluster has only one voter.
-        let is_tolerable = !outvoted || self.replica.raft().membership().voters.len() == 1;
-        if is_tolerable && from.iter().all(|peer| env.impersonated == Some(*peer)) {
+        let outvoted = matches!(kind, DivergenceKind::Outvoted(_));
+        // A forged state hash must not convince the node that its own state is wrong.
+        if !outvoted && from.iter().all(|peer| env.impersonated == Some(*peer)) {
             env.count("forgery: false state checksum");
             return Ok(());
         }

@@ -1,0 +1,99 @@
+//! Releases that give other replies or other states, and the way back from them.
+
+use quorate::{LogError, Node, NodeError, StartError, Verification};
+
+use crate::support::{
+    Cluster, Release, Words, bounded, failure, n, new_cluster, propose, start_all, stop, wait,
+    words,
+};
+
+async fn run(cluster: &mut Cluster, id: u64, release: Release) -> Node<Words> {
+    cluster.builder(n(id)).unwrap().start(Words::of(release)).await.expect("the node starts")
+}
+
+/// Returns the result of `node`, once it has heard from both peers.
+async fn verify(node: &Node<Words>) -> Verification {
+    let index = bounded(node.verify_storage()).await.expect("the request is applied");
+    let is_done =
+        |it: &Verification| it.index >= index && it.agrees_with.len() + it.differs_from.len() == 2;
+    let status = wait(node, |status| status.storage.verification.as_ref().is_some_and(is_done));
+    status.await.storage.verification.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_replies_are_reported_and_stop_no_node() {
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
+    stop(&nodes[0]).await;
+    let upgraded = run(&mut cluster, 1, Release::OtherReplies).await;
+    propose(&nodes[1], 0, 70).await;
+    wait(&upgraded, |status| status.divergences > 0).await;
+    assert_eq!(verify(&upgraded).await.agrees_with, [n(2), n(3)]);
+    assert_eq!(words(&upgraded).await.len(), 70);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn verification_finds_a_difference_that_no_reply_shows() {
+    let mut cluster = new_cluster(3);
+    let first = run(&mut cluster, 1, Release::Current).await;
+    let _second = run(&mut cluster, 2, Release::Current).await;
+    let third = run(&mut cluster, 3, Release::Capitals).await;
+    bounded(first.ready()).await.unwrap();
+    assert_eq!(verify(&first).await.differs_from, []);
+    bounded(first.propose("word".into())).await.unwrap();
+
+    let Verification { agrees_with, differs_from, bytes, .. } = verify(&first).await;
+    assert_eq!((agrees_with, differs_from, bytes), (vec![n(2)], vec![n(3)], 4));
+    wait(&third, |status| status.divergences == 2).await;
+    assert_eq!(words(&third).await, ["WORD"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollout_that_changes_the_digest_stops_one_node_and_can_be_rolled_back() {
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
+    stop(&nodes[0]).await;
+    let first = run(&mut cluster, 1, Release::Doubling).await;
+    wait(&first, |status| status.peers.iter().filter(|peer| peer.connected).count() == 2).await;
+    propose(&nodes[2], 0, 70).await;
+    let cause = failure(&first).await;
+    let NodeError::Diverged { index, peers } = &cause else { panic!("unexpected cause: {cause}") };
+    assert_eq!((index.0, peers.as_slice()), (64, &[n(2), n(3)][..]), "{cause}");
+
+    // The rollout goes on, and a supervisor restarts the first node. That must not outvote the third.
+    stop(&nodes[1]).await;
+    let second = run(&mut cluster, 2, Release::Doubling).await;
+    let first = run(&mut cluster, 1, Release::Doubling).await;
+    assert!(matches!(failure(&first).await, NodeError::Diverged { .. }));
+    assert_eq!(words(&second).await.len(), 140);
+    assert_eq!(words(&nodes[2]).await.len(), 70);
+
+    stop(&second).await;
+    let first = run(&mut cluster, 1, Release::Current).await;
+    let _second = run(&mut cluster, 2, Release::Current).await;
+    assert_eq!(words(&first).await.len(), 70);
+    assert_eq!(verify(&first).await.agrees_with, [n(2), n(3)]);
+    assert!(!cluster.data_dir(n(1)).join("DIVERGED").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_whose_snapshot_has_diverged_must_start_over() {
+    let mut cluster = new_cluster(3);
+    let first = run(&mut cluster, 1, Release::Doubling).await;
+    let second = run(&mut cluster, 2, Release::Current).await;
+    let third = run(&mut cluster, 3, Release::Current).await;
+    for node in [&first, &second, &third] {
+        words(node).await;
+    }
+    // Without a quorum against it, the first node has the time to take a snapshot.
+    stop(&third).await;
+    propose(&second, 0, 70).await;
+    drop(bounded(first.backup()).await.expect("a snapshot is taken"));
+    let _third = run(&mut cluster, 3, Release::Current).await;
+    assert!(matches!(failure(&first).await, NodeError::Diverged { .. }));
+
+    let refused = cluster.start_node(n(1)).await;
+    assert!(matches!(refused, Err(StartError::Data { source: LogError::Diverged, .. })));
+    std::fs::remove_dir_all(cluster.data_dir(n(1))).expect("the directory is unlocked");
+    assert_eq!(words(&run(&mut cluster, 1, Release::Current).await).await.len(), 70);
+}

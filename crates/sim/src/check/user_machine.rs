@@ -6,20 +6,26 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_raft::types::{Index, NodeId};
+use quorate_replica::serde_state;
 
+use super::upgrade::UpgradeCheck;
 use super::violation::Violation;
+use crate::node::rollout::Stage;
 use crate::rng::Rng;
 use crate::workload::user_machine::{ApplyRecord, MAX_STATE_SHOWN_BYTES, UserFactory, UserMachine};
+use crate::world::env::Env;
 
 /// The recorded replies and states of the user's state machine in one run.
 #[derive(Debug)]
 pub(crate) struct UserMachineCheck {
     factory: UserFactory,
-    /// For each index: the first node that applied it, with that node's reply and state.
-    first: BTreeMap<Index, (NodeId, ApplyRecord)>,
+    /// For each index: who has applied it first, with the reply and the state.
+    first: BTreeMap<Index, (String, ApplyRecord)>,
     /// The random generator that decides after which commands the final check restores a state
     /// machine from its snapshot.
     restores: Rng,
+    /// Set if the nodes start with an older release than `factory`.
+    upgrade: Option<Box<UpgradeCheck>>,
 }
 
 impl UserMachineCheck {
@@ -27,15 +33,37 @@ impl UserMachineCheck {
     /// yet.
     pub(crate) fn new(factory: UserFactory, seed: u64) -> UserMachineCheck {
         UserMachineCheck {
+            upgrade: factory
+                .previous
+                .as_ref()
+                .map(|old| Box::new(UpgradeCheck::new(old, &factory, seed))),
             factory,
             first: BTreeMap::new(),
             restores: Rng::stream(seed, "restored guests"),
         }
     }
 
-    /// The functions that create an instance of the user's state machine.
-    pub(crate) fn factory(&self) -> &UserFactory {
-        &self.factory
+    /// The release that a node runs at `stage`.
+    pub(crate) fn factory(&self, stage: Option<Stage>) -> &UserFactory {
+        let previous = self.factory.previous.as_deref();
+        previous.filter(|_| stage.is_some_and(Stage::runs_old_release)).unwrap_or(&self.factory)
+    }
+
+    /// Generates a client's command. A release with a new feature level proposes its own commands
+    /// only once the cluster has reached that level.
+    pub(crate) fn next_command(&self, env: &Env, rng: &mut Rng) -> Bytes {
+        let stage = self.upgrade.as_ref().and_then(|upgrade| {
+            if upgrade.raises_level {
+                return Some(if upgrade.is_final { Stage::Final } else { Stage::Before });
+            }
+            Stage::of(env, *rng.pick(&env.voters)?)
+        });
+        (self.factory(stage).command)(rng)
+    }
+
+    /// Records the result that all nodes must have.
+    pub(super) fn expect(&mut self, who: &str, record: ApplyRecord) {
+        self.first.insert(record.context.entry.index, (who.to_owned(), record));
     }
 
     /// Compares a node's result for a command with the result of the first node that applied the
@@ -47,23 +75,29 @@ impl UserMachineCheck {
     pub(crate) fn on_record(
         &mut self,
         node: NodeId,
+        stage: Option<Stage>,
         record: &ApplyRecord,
     ) -> Result<(), Violation> {
         let index = record.context.entry.index;
+        if let Some(upgrade) = self.upgrade.as_mut().filter(|_| !self.first.contains_key(&index)) {
+            let new = upgrade.apply(record);
+            let new = new.map_err(|failed| self.violation(failed.rule, record, &failed.what))?;
+            self.expect("the new release", new);
+        }
+        if let Some(upgrade) = &mut self.upgrade
+            && stage.is_some_and(Stage::runs_old_release)
+        {
+            return upgrade.old_nodes.on_record(node, None, record);
+        }
+        let node = node.to_string();
         match self.first.get(&index) {
             Some((first, known)) => {
                 assert!(known.command == record.command, "one index holds one command");
                 let rules = ["every node gives the same reply", "every node has the same state"];
                 let earlier = if *first == node { " before a restart" } else { "" };
-                self.compare(
-                    rules,
-                    (&format!("{first}{earlier}"), known),
-                    (&node.to_string(), record),
-                )?;
+                self.compare(rules, (&format!("{first}{earlier}"), known), (&node, record))?;
             }
-            None => {
-                self.first.insert(index, (node, record.clone()));
-            }
+            None => self.expect(&node, record.clone()),
         }
         match &record.broken {
             Some(broken) => {
@@ -84,7 +118,9 @@ impl UserMachineCheck {
         reply: &Bytes,
     ) -> Result<(), Violation> {
         let (node, record) = self.first.get(&index).expect("an acknowledged command was applied");
-        if record.reply.as_ref() == Some(reply) {
+        let old = self.upgrade.as_ref().and_then(|upgrade| upgrade.old_nodes.first.get(&index));
+        let matches = |record: &ApplyRecord| record.reply.as_ref() == Some(reply);
+        if matches(record) || old.is_some_and(|(_, record)| matches(record)) {
             return Ok(());
         }
         let replied = self.reply(record.reply.as_ref());
@@ -104,7 +140,6 @@ impl UserMachineCheck {
         let mut restored = UserMachine::new(self.factory.clone(), "a restored machine".into());
         let mut restored_at = Index(0);
         for (place, (node, record)) in self.first.values().enumerate() {
-            let node = node.to_string();
             let index = record.context.entry.index;
             for user in [&mut alone, &mut restored] {
                 user.apply(&record.context, record.command.as_ref());
@@ -116,10 +151,10 @@ impl UserMachineCheck {
                 "replaying the log gives the same replies",
                 "replaying the log gives the same state",
             ];
-            self.compare(rules, (&node, record), ("a replay of the log", &again[0]))?;
+            self.compare(rules, (node, record), ("a replay of the log", &again[0]))?;
             let rules = ["a restored state machine behaves like the original"; 2];
             let who = format!("a machine restored after index {restored_at}");
-            self.compare(rules, (&node, record), (&who, &again[1]))?;
+            self.compare(rules, (node, record), (&who, &again[1]))?;
             if restores.chance(RESTORES_PER_MILLE) {
                 restored_at = index;
                 let snapshot = restored.snapshot().cloned();
@@ -178,6 +213,13 @@ impl UserMachineCheck {
             );
             return Err(self.violation(rules[1], one, &what));
         }
+        if one.digest != two.digest {
+            let what = format!(
+                "the digest of {who} is {:?}, that of {other} {:?}",
+                one.digest, two.digest
+            );
+            return Err(self.violation(rules[1], one, &what));
+        }
         Ok(())
     }
 
@@ -203,10 +245,13 @@ impl UserMachineCheck {
 }
 
 /// Formats the first bytes of a state for a message. Binary data is escaped.
-fn state(bytes: &Bytes) -> String {
+pub(super) fn state(bytes: &[u8]) -> String {
+    let bytes = &bytes[..bytes.len().min(MAX_STATE_SHOWN_BYTES)];
     let shown = match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        Ok(_) | Err(_) => bytes.escape_ascii().to_string(),
+        Ok(_) | Err(_) => {
+            serde_state::describe(bytes).unwrap_or_else(|| bytes.escape_ascii().to_string())
+        }
     };
     if bytes.len() < MAX_STATE_SHOWN_BYTES { shown } else { shown + " …" }
 }

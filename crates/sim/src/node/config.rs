@@ -5,7 +5,6 @@ use quorate_raft::config::Config;
 use quorate_replica::config::ReplicaConfig;
 
 use crate::node::clock::TICK_US;
-use crate::node::levels;
 use crate::rng::{HASH_START, Rng, hash_word};
 use crate::runner::profile::{Leases, Limits, Profile};
 use crate::runner::tuning;
@@ -28,7 +27,6 @@ pub(crate) fn core_config(
         max_uncommitted_bytes: limits.max_uncommitted_bytes,
         max_window_bytes: limits.max_window_bytes,
         max_reads_len: limits.max_reads_len,
-        features: levels::max_level(pid, profile),
         priority: profile.priority(pid.node),
         mac_key: incarnation,
         epoch_seed: hash_word(hash_word(!HASH_START, pid.node.get()), pid.number),

@@ -11,6 +11,7 @@ pub(crate) mod connections;
 mod duplicate;
 mod levels;
 pub(crate) mod process;
+pub(crate) mod rollout;
 pub mod storage;
 
 use std::collections::BTreeSet;

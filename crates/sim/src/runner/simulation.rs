@@ -7,15 +7,17 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use quorate_replica::session::SessionLimits;
 use quorate_replica::state_machine::{
-    BoxError, Codec, Context, MIN_FEATURE_LEVEL, OnDisk, StateMachine,
+    BoxError, Codec, Context, Digest, MIN_FEATURE_LEVEL, OnDisk, StateMachine,
 };
 use quorate_store::MemoryStore;
 
+use crate::check::Violation;
 use crate::rng::Rng;
 use crate::runner::outcome::{RunOutcome, run_to_end};
 use crate::runner::profile::{Profile, SECOND_US};
-use crate::workload::user_machine::{ApplyResult, FailedCheck, Machine, UserFactory};
+use crate::workload::user_machine::{ACKNOWLEDGED, ApplyResult, FailedCheck, Machine, UserFactory};
 use crate::world::trace::{LEGEND, Trace, TraceMode};
 use crate::world::{Report, World};
 
@@ -62,6 +64,9 @@ pub struct Simulation<S: StateMachine> {
     command: Arc<Generate<S::Command>>,
     state: Option<Arc<Inspect<S, String>>>,
     invariant: Option<Arc<Inspect<S, Result<(), BoxError>>>>,
+    reply: Option<Arc<Inspect<S::Reply, String>>>,
+    /// The release from which the nodes are upgraded.
+    previous: Option<Box<UserFactory>>,
     seeds: RangeInclusive<u64>,
     seconds: u64,
 }
@@ -120,6 +125,8 @@ where
             command: Arc::new(command),
             state: None,
             invariant: None,
+            reply: None,
+            previous: None,
             seeds: 1..=SEEDS,
             seconds: SECONDS,
         }
@@ -151,7 +158,7 @@ where
 
     /// Compares states by the text that `state` returns, and prints that text when they differ. By
     /// default the bytes of the snapshots are compared, so they must not depend on the order of a
-    /// hash map.
+    /// hash map. Those of a `SerdeStateMachine` do not.
     #[must_use]
     pub fn state(mut self, state: impl Fn(&S) -> String + Send + Sync + 'static) -> Simulation<S> {
         self.state = Some(Arc::new(state));
@@ -166,6 +173,61 @@ where
         invariant: impl Fn(&S) -> Result<(), BoxError> + Send + Sync + 'static,
     ) -> Simulation<S> {
         self.invariant = Some(Arc::new(invariant));
+        self
+    }
+
+    /// Tests the upgrade from this state machine to that of `next`. Each run upgrades its nodes one by
+    /// one, rolls them back, and upgrades them again; only then may the feature level rise. Until it
+    /// does:
+    ///
+    /// - each release must read the commands, replies and snapshots of the other;
+    /// - the replies must be the same when the old release reads them, so they may gain fields;
+    /// - a snapshot of the other release must give the same state as applying the log;
+    /// - digests of one version must be the same.
+    ///
+    /// If `next` has a higher feature level, its generator is used once the level has risen.
+    /// Otherwise it is used as soon as a node runs that release. Seeds and seconds that were set on
+    /// `next` replace those of `self`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate_replica::{serde_state::SerdeStateMachine, state_machine::Context};
+    /// # use quorate_sim::Simulation;
+    /// # use serde::{Deserialize, Serialize};
+    /// /// Adds numbers, but at most `LIMIT` at a time.
+    /// #[derive(Clone, Default, Serialize, Deserialize)]
+    /// struct Sum<const LIMIT: u64>(u64);
+    /// # impl<const LIMIT: u64> SerdeStateMachine for Sum<LIMIT> {
+    /// #     type Command = u64;
+    /// #     type Reply = u64;
+    /// #     fn apply(&mut self, _: &Context, add: u64) -> u64 { self.0 += add.min(LIMIT); self.0 }
+    /// # }
+    ///
+    /// let old = Simulation::new(Sum::<50>::default, |rng| rng.below(100));
+    /// let new = Simulation::new(Sum::<80>::default, |rng| rng.below(100));
+    /// let failure = old.upgrade_to(new).run().unwrap_err();
+    /// assert!(failure.message.contains("both releases give the same reply"));
+    /// ```
+    #[must_use]
+    pub fn upgrade_to<T: StateMachine>(self, next: Simulation<T>) -> Simulation<T> {
+        let level = self.factory(None).fresh().max_feature_level();
+        Simulation {
+            previous: Some(Box::new(self.factory(Some(level)))),
+            seeds: if next.seeds == (1..=SEEDS) { self.seeds } else { next.seeds },
+            seconds: if next.seconds == SECONDS { self.seconds } else { next.seconds },
+            ..next
+        }
+    }
+
+    /// In an [upgrade](Self::upgrade_to) from this release, compares replies by the text that `reply`
+    /// returns. Leave out what may change, such as the wording of an error.
+    #[must_use]
+    pub fn reply(
+        mut self,
+        reply: impl Fn(&S::Reply) -> String + Send + Sync + 'static,
+    ) -> Simulation<S> {
+        self.reply = Some(Arc::new(reply));
         self
     }
 
@@ -187,14 +249,15 @@ where
     /// runs that seed alone and prints its trace.
     ///
     /// # Errors
-    /// The failure of the first seed that breaks a rule.
+    /// The failure of the first seed that breaks a rule. It is also a failure if no command was
+    /// acknowledged in any run, because nothing has been tested then.
     ///
     /// # Panics
     /// If `QUORATE_SIM_SEED` is not a number.
     pub fn run(&self) -> Result<Report, Failure> {
         let (seeds, selected) = self.selected();
         let mut sum = Report::default();
-        for (runs, seed) in (1..).zip(seeds) {
+        for (runs, seed) in (1..).zip(seeds.clone()) {
             let (outcome, trace) =
                 self.replay(seed, if selected { TraceMode::Keep } else { TraceMode::Off });
             if selected {
@@ -219,6 +282,20 @@ where
                 }
             }
         }
+        if !sum.counters.contains_key(ACKNOWLEDGED) {
+            let what = "no command was acknowledged: run more seeds or seconds, or generate smaller commands";
+            let outcome = RunOutcome::Violated(Violation::liveness(
+                "the state machine is tested",
+                what.into(),
+            ));
+            return Err(Failure {
+                seed: *seeds.end(),
+                runs: seeds.count() as u64,
+                message: outcome.describe(),
+                repeats: true,
+                exit_code: outcome.exit_code(),
+            });
+        }
         Ok(sum)
     }
 
@@ -226,8 +303,19 @@ where
     pub fn replay(&self, seed: u64, mode: TraceMode) -> (RunOutcome, Trace) {
         let mut profile = Profile::draw(seed).lasting(self.seconds * SECOND_US);
         profile.limits.on_disk = self.is_on_disk;
-        let mut world =
-            World::with_profile(seed, profile, mode).with_user_machine(seed, &self.factory());
+        let old_level = self.previous.as_ref().map(|old| old.fresh().max_feature_level());
+        let factory = self.factory(old_level);
+        if let Some(old) = &self.previous {
+            if let Err(what) = check_releases(old, &factory) {
+                let violation = Violation::safety("the upgrade can be simulated", what.into());
+                return (RunOutcome::Violated(violation), Trace::new(mode));
+            }
+            // The rollout restarts leaders too.
+            profile.calm = false;
+            // In a tiny cache, even a few more bytes in a reply change what is evicted (ADR 111).
+            profile.limits.tables = SessionLimits::default();
+        }
+        let mut world = World::with_profile(seed, profile, mode).with_user_machine(seed, &factory);
         let outcome = run_to_end(&mut world);
         (outcome, world.trace().clone())
     }
@@ -251,15 +339,15 @@ where
             "seeds {} to {}: all checks passed; {} commands acknowledged, {} leaders in {} simulated seconds",
             seeds.start(),
             seeds.end(),
-            report.acknowledged,
+            report.counters[ACKNOWLEDGED],
             report.leaders,
             report.simulated_seconds()
         )
     }
 
     /// Wraps the user's state machine and command generator in functions on bytes, for the
-    /// simulator.
-    fn factory(&self) -> UserFactory {
+    /// simulator. In an upgrade, `old_level` is the feature level of the old release.
+    fn factory(&self, old_level: Option<u16>) -> UserFactory {
         let fresh = self.machine.clone();
         let command = self.command.clone();
         let state = self.state.clone();
@@ -267,7 +355,12 @@ where
         let machine = move |store, cache_bytes| -> Box<dyn Machine> {
             let state = state.clone();
             let invariant = invariant.clone();
-            Box::new(Checked { machine: fresh(store, cache_bytes), state, invariant })
+            Box::new(Checked { machine: fresh(store, cache_bytes), state, invariant, old_level })
+        };
+        let part = self.reply.clone();
+        let read_reply = move |bytes: &Bytes| {
+            let reply = S::Reply::decode(bytes)?;
+            Ok(part.as_ref().map_or_else(|| encoded(&reply), |part| part(&reply).into()))
         };
         UserFactory {
             machine: Arc::new(machine),
@@ -275,6 +368,9 @@ where
             command: Arc::new(move |rng| encoded(&command(rng))),
             show_command: debug_text::<S::Command>,
             show_reply: debug_text::<S::Reply>,
+            recode_command: |bytes| S::Command::decode(bytes).map(|command| encoded(&command)),
+            read_reply: Arc::new(read_reply),
+            previous: self.previous.clone(),
         }
     }
 }
@@ -309,16 +405,63 @@ impl fmt::Display for Failure {
     }
 }
 
+fn check_releases(old: &UserFactory, new: &UserFactory) -> Result<(), &'static str> {
+    if old.previous.is_some() {
+        return Err("there are more than two releases: test each upgrade by itself");
+    }
+    if old.is_on_disk != new.is_on_disk {
+        return Err("both releases must keep their state in the same kind of storage");
+    }
+    if new.fresh().max_feature_level() < old.fresh().max_feature_level() {
+        return Err("the new release has a lower `max_feature_level` than the old one");
+    }
+    Ok(())
+}
+
 /// A user's state machine with its checks.
 struct Checked<S> {
     machine: S,
     state: Option<Arc<Inspect<S, String>>>,
     invariant: Option<Arc<Inspect<S, Result<(), BoxError>>>>,
+    /// In an upgrade, the feature level of the old release.
+    old_level: Option<u16>,
+}
+
+impl<S: StateMachine> Checked<S> {
+    /// The feature level at which the cluster starts.
+    fn first_level(&self) -> u16 {
+        let previous = self.machine.max_feature_level().saturating_sub(1);
+        self.old_level.unwrap_or(previous).max(MIN_FEATURE_LEVEL)
+    }
 }
 
 impl<S: StateMachine> Machine for Checked<S> {
     fn apply(&mut self, context: &Context, command: Option<&Bytes>) -> ApplyResult {
+        // The simulated nodes know only two levels, which stand for the last two of the user's.
+        let has_risen = context.level > MIN_FEATURE_LEVEL;
+        let level = if has_risen { self.machine.max_feature_level() } else { self.first_level() };
+        let context = &context.clone().with_level(level);
+        let command = command.map(|bytes| {
+            if self.old_level.is_none() {
+                return decoded(COMMAND_RULE, bytes);
+            }
+            // A command of the other release need not encode to the same bytes.
+            S::Command::decode(bytes)
+                .map_err(|error| FailedCheck { rule: COMMAND_RULE, what: error.to_string() })
+        });
         apply(&mut self.machine, context, command, self.state.as_deref(), self.invariant.as_deref())
+    }
+
+    fn max_feature_level(&self) -> u16 {
+        self.machine.max_feature_level()
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        self.machine.digest()
+    }
+
+    fn state(&self) -> io::Result<Bytes> {
+        self.state.as_ref().map_or_else(|| self.snapshot(), |state| Ok(state(&self.machine).into()))
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
@@ -327,7 +470,7 @@ impl<S: StateMachine> Machine for Checked<S> {
 
     fn snapshot(&self) -> io::Result<Bytes> {
         let mut snapshot = Vec::new();
-        self.machine.snapshot(MIN_FEATURE_LEVEL)(&mut snapshot)?;
+        self.machine.snapshot(self.first_level())(&mut snapshot)?;
         Ok(snapshot.into())
     }
 
@@ -345,11 +488,11 @@ impl<S: StateMachine> Machine for Checked<S> {
 fn apply<S: StateMachine>(
     machine: &mut S,
     context: &Context,
-    command: Option<&Bytes>,
+    command: Option<Result<S::Command, FailedCheck>>,
     state: Option<&Inspect<S, String>>,
     invariant: Option<&Inspect<S, Result<(), BoxError>>>,
 ) -> ApplyResult {
-    let reply = match command.map(|bytes| decoded(COMMAND_RULE, bytes)) {
+    let reply = match command {
         Some(Ok(command)) => Some(encoded(&machine.apply(context, command))),
         Some(Err(broken)) => return ApplyResult { broken: Some(broken), ..ApplyResult::default() },
         None => {
@@ -360,7 +503,7 @@ fn apply<S: StateMachine>(
     let mut broken = reply.as_ref().and_then(|reply| decoded::<S::Reply>(REPLY_RULE, reply).err());
     let mut breaks = |rule, what| broken = Some(FailedCheck { rule, what });
     let mut snapshot = Vec::new();
-    if let Err(error) = machine.snapshot(MIN_FEATURE_LEVEL)(&mut snapshot) {
+    if let Err(error) = machine.snapshot(context.level)(&mut snapshot) {
         breaks("a snapshot can be written", error.to_string());
     }
     if let Some(Err(error)) = invariant.map(|invariant| invariant(machine)) {

@@ -21,7 +21,7 @@ use crate::workload::ledger::{Append, Appended, Ledger, SHARED};
 use crate::workload::request::{
     CLIENT_DELAY_US, ClientId, Request, RequestKind, RequestName, Response, ResponseKind,
 };
-use crate::workload::user_machine::{CommandGenerator, UserFactory};
+use crate::workload::user_machine::ACKNOWLEDGED;
 use crate::world::env::Env;
 use crate::world::event::Event;
 
@@ -66,7 +66,7 @@ pub struct Client {
     /// How many values the client has sent to the shared list.
     shared_len: u64,
     /// Generates the client's commands for the user's state machine, if the run has one.
-    user_commands: Option<CommandGenerator>,
+    user_commands: Option<Rng>,
     /// The number of the client's last operation. The client stops when that operation completes.
     operation_final: Option<u64>,
 }
@@ -128,9 +128,9 @@ impl Client {
     }
 
     /// From now on, each write of this client also carries a command for the user's state machine.
-    pub(crate) fn add_user_commands(&mut self, seed: u64, factory: &UserFactory) {
+    pub(crate) fn add_user_commands(&mut self, seed: u64) {
         let rng = Rng::stream(seed, &format!("wishes of client {}", self.id.0));
-        self.user_commands = Some(CommandGenerator { factory: factory.clone(), rng });
+        self.user_commands = Some(rng);
     }
 
     /// Introduces this client to the extension of the run.
@@ -246,7 +246,11 @@ impl Client {
             Some(resend) => resend.body,
             None => {
                 let builtin = self.next_append(env);
-                let user = self.user_commands.as_mut().map(CommandGenerator::next_command);
+                let user = env
+                    .user_check
+                    .as_ref()
+                    .zip(self.user_commands.as_mut())
+                    .map(|(check, rng)| check.next_command(env, rng));
                 let mut body = Vec::new();
                 Combined { builtin, user }.encode(&mut body);
                 body.into()
@@ -426,6 +430,7 @@ impl Client {
             };
             if let (Some(user_check), Some(reply)) = (&env.user_check, user) {
                 user_check.on_acknowledged(&self.label(), appended.entry.index, &reply)?;
+                env.count(ACKNOWLEDGED);
             }
             let is_own = append.client != SHARED;
             if is_own && appended.position + 1 != append.value

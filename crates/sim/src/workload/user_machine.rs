@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_replica::state_machine::{Context, OnDisk};
+use quorate_replica::state_machine::{Context, DecodeError, Digest, OnDisk};
 use quorate_store::MemoryStore;
 
 use crate::rng::{HASH_START, Rng, hash_bytes};
@@ -28,11 +28,19 @@ pub(crate) struct UserFactory {
     pub(crate) show_command: fn(&Bytes) -> String,
     /// Formats an encoded reply as text.
     pub(crate) show_reply: fn(&Bytes) -> String,
+    /// Decodes a command and encodes it again.
+    pub(crate) recode_command: fn(&Bytes) -> Result<Bytes, DecodeError>,
+    pub(crate) read_reply: Arc<ReadReply>,
+    /// The release that the nodes run first, if they are upgraded to this one.
+    pub(crate) previous: Option<Box<UserFactory>>,
 }
+
+/// Decodes a reply, and returns the part of it that a later release must not change.
+pub(crate) type ReadReply = dyn Fn(&Bytes) -> Result<Bytes, DecodeError> + Send + Sync;
 
 impl UserFactory {
     /// A state machine in its initial state, with a store of its own if it needs one.
-    fn fresh(&self) -> Box<dyn Machine> {
+    pub(crate) fn fresh(&self) -> Box<dyn Machine> {
         let mut machine = (self.machine)(MemoryStore::new(), 0);
         if let Some(storage) = machine.on_disk().filter(|_| self.is_on_disk) {
             storage.open(Path::new("state")).expect("an empty store opens");
@@ -42,7 +50,13 @@ impl UserFactory {
 
     /// Formats a command as text. Returns `"wake()"` if `command` is `None`.
     pub(crate) fn show(&self, command: Option<&Bytes>) -> String {
-        command.map_or_else(|| "wake()".to_owned(), self.show_command)
+        let Some(command) = command else { return "wake()".to_owned() };
+        match &self.previous {
+            Some(previous) if (self.recode_command)(command).is_err() => {
+                (previous.show_command)(command)
+            }
+            Some(_) | None => (self.show_command)(command),
+        }
     }
 }
 
@@ -55,6 +69,10 @@ pub(crate) trait Machine: Send {
     /// Applies a command, or calls `wake` for `None`.
     fn apply(&mut self, context: &Context, command: Option<&Bytes>) -> ApplyResult;
     fn wake_at_ms(&self) -> Option<u64>;
+    fn max_feature_level(&self) -> u16;
+    fn digest(&self) -> Option<Digest>;
+    /// As [`ApplyResult::state`].
+    fn state(&self) -> io::Result<Bytes>;
     fn snapshot(&self) -> io::Result<Bytes>;
     fn restore(&mut self, snapshot: &[u8]) -> io::Result<()>;
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk>;
@@ -86,9 +104,9 @@ pub(crate) struct FailedCheck {
 /// One instance of the user's state machine. It runs on a node, or replays the log for the final
 /// check.
 pub(crate) struct UserMachine {
-    factory: UserFactory,
+    pub(crate) factory: UserFactory,
     /// Where the state machine runs, for example a node's name. Used in panic messages.
-    place: String,
+    pub(crate) place: String,
     machine: Box<dyn Machine>,
     /// Whether the machine uses a node's store.
     is_on_node: bool,
@@ -115,25 +133,11 @@ pub(crate) struct ApplyRecord {
     pub(crate) wake_at_ms: Option<u64>,
     /// The hash of the state after the command.
     pub(crate) state_hash: u64,
+    pub(crate) digest: Option<Digest>,
     /// The first bytes of the state after the command, for failure messages.
     pub(crate) state_shown: Bytes,
     /// A rule that the state machine broke at this command, such as the user's invariant.
     pub(crate) broken: Option<FailedCheck>,
-}
-
-/// Generates one client's commands for the user's state machine. It has its own random generator,
-/// so other random choices stay the same.
-#[derive(Clone, Debug)]
-pub(crate) struct CommandGenerator {
-    pub(crate) factory: UserFactory,
-    pub(crate) rng: Rng,
-}
-
-impl CommandGenerator {
-    /// The client's next command.
-    pub(crate) fn next_command(&mut self) -> Bytes {
-        (self.factory.command)(&mut self.rng)
-    }
 }
 
 impl UserMachine {
@@ -196,6 +200,7 @@ impl UserMachine {
             command: command.cloned(),
             wake_at_ms,
             reply: reply.clone(),
+            digest: self.machine.digest(),
             state_hash: hash_bytes(HASH_START, &state),
             state_shown: Bytes::copy_from_slice(&state[..state.len().min(MAX_STATE_SHOWN_BYTES)]),
             broken,
@@ -243,3 +248,6 @@ impl fmt::Debug for UserFactory {
 
 /// How many bytes of a state a message shows at most.
 pub(crate) const MAX_STATE_SHOWN_BYTES: usize = 300;
+
+/// The counter of the commands whose reply has reached a client.
+pub(crate) const ACKNOWLEDGED: &str = "user command acknowledged";

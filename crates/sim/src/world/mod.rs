@@ -24,7 +24,7 @@ use crate::disk::SimDisk;
 use crate::faults::FaultInjector;
 use crate::faults::heal;
 use crate::node::clock::TICK_US;
-use crate::node::{DiskState, Frame, SimNode, bootstrap};
+use crate::node::{DiskState, Frame, SimNode, bootstrap, rollout};
 use crate::rng::{Rng, hash_word};
 use crate::runner::coverage;
 use crate::runner::profile::{Profile, SECOND_US};
@@ -196,7 +196,10 @@ impl World {
     pub(crate) fn with_user_machine(mut self, seed: u64, factory: &UserFactory) -> World {
         self.env.user_check = Some(UserMachineCheck::new(factory.clone(), seed));
         for client in &mut self.clients {
-            client.add_user_commands(seed, factory);
+            client.add_user_commands(seed);
+        }
+        if factory.previous.is_some() {
+            rollout::schedule(&mut self.env);
         }
         self
     }

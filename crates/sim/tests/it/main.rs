@@ -7,4 +7,5 @@ mod network;
 mod on_disk;
 mod rng;
 mod seeds;
+mod upgrade;
 mod user_machine;

@@ -5,8 +5,7 @@ use bytes::Bytes;
 use quorate::{LogError, Node, NodeError, ProposeError, ReadError, StartError, WasApplied};
 
 use crate::support::{
-    BOUND, Words, applied_index, bounded, failure, n, new_cluster, propose, start, start_all, wait,
-    words,
+    BOUND, Words, applied_index, bounded, failure, n, new_cluster, start, start_all, wait,
 };
 
 /// A panic in the state machine stops the node, and all waiting callers receive an error.

@@ -40,12 +40,12 @@ use quorate_wal::{
 use self::checkpoints::{Stall, WrittenCheckpoint};
 use self::rollback::RollbackMonitor;
 use self::snapshots::ChunkJob;
-use crate::check::user_machine::UserMachineCheck;
 use crate::check::{NodeView, Violation};
 use crate::disk::{SimDisk, SimFile, StoreDamage};
 use crate::node::clock::{Clock, Timer};
 use crate::node::config;
 use crate::node::levels;
+use crate::node::rollout::Stage;
 use crate::node::storage;
 use crate::runner::counters::{admin_counter, count_event};
 use crate::runner::profile::Limits;
@@ -61,6 +61,8 @@ use crate::world::network::{Arrivals, MessageKind, Packet};
 /// The in-memory state of a running node. It is lost in a crash.
 pub(crate) struct Process {
     pub(crate) pid: ProcessId,
+    /// Set if the run upgrades a user's state machine.
+    stage: Option<Stage>,
     /// The limits of the run, as this start of the node varies them.
     limits: Limits,
     replica: Replica,
@@ -186,8 +188,13 @@ impl Process {
     ) -> Result<Process, StartError> {
         let node = pid.node;
         let limits = tuning::limits_of(pid, &env.profile);
-        let max_level = levels::max_level(pid, &env.profile);
-        let factory = env.user_check.as_ref().map(UserMachineCheck::factory);
+        let stage = Stage::of(env, node);
+        if let Some(stage) = stage {
+            env.count(stage.name());
+            env.log_node(node, || stage.name().into());
+        }
+        let max_level = levels::max_level(pid, &env.profile, stage);
+        let factory = env.user_check.as_ref().map(|check| check.factory(stage));
         let extension = env.extension.as_deref();
         let (cache_bytes, max_unsaved_bytes) = config::storage_config(pid, &env.profile);
         let real = tuning::real_store_rng(pid, &limits);
@@ -233,9 +240,11 @@ impl Process {
         timer.set_deadline(env, 1);
         let resumes = stored.snapshot.as_ref().is_some_and(|meta| Some(meta.checkpoint_id()) == id);
         let core = config::core_config(pid, identity.incarnation(), &env.profile, &limits);
-        let raft = Raft::new(Config { checkpoints: id.is_some(), ..core }, stored);
+        let raft =
+            Raft::new(Config { checkpoints: id.is_some(), features: max_level, ..core }, stored);
         let mut running = Process {
             pid,
+            stage,
             replica: Replica::new(config::replica_config(pid, &env.profile, &limits), raft)
                 .with_command_type::<<CombinedMachine as StateMachine>::Command>(),
             limits,
@@ -583,6 +592,10 @@ impl Process {
         from: &[NodeId],
         kind: DivergenceKind,
     ) -> Result<(), Violation> {
+        if self.stage.is_some() && kind == DivergenceKind::Replies {
+            env.count("upgrade: replies differ");
+            return Ok(());
+        }
         let outvoted = matches!(kind, DivergenceKind::Outvoted(_));
         // A forged state hash must not convince the node that its own state is wrong.
         if !outvoted && from.iter().all(|peer| env.impersonated == Some(*peer)) {
@@ -792,7 +805,7 @@ impl Process {
             env.trace.line(env.now_us, self.pid.node, || {
                 format!("applied {}", user_check.describe(record))
             });
-            user_check.on_record(self.pid.node, record)?;
+            user_check.on_record(self.pid.node, self.stage, record)?;
         }
         self.records_seen = user.records_len();
         Ok(())

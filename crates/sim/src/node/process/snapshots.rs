@@ -44,7 +44,7 @@ impl Process {
         storage::snapshot_options(
             self.cluster().id,
             &env.profile.limits,
-            levels::max_level(self.pid, &env.profile),
+            levels::max_level(self.pid, &env.profile, self.stage),
         )
     }
 

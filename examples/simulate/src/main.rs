@@ -2,6 +2,9 @@
 //!
 //! Run it with `cargo run --release -p simulate`.
 
+#[cfg(test)]
+mod upgrade;
+
 use std::collections::{BTreeMap, HashSet};
 use std::{io, time::Instant};
 

@@ -1,20 +1,50 @@
 //! Reads a state, and refuses to drop any of its data.
 
+use std::collections::BTreeSet;
+
+use serde::Serialize;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Visitor};
 
 use super::{
     ARRAY, BIG_NEGATIVE_TAG, BIG_UNSIGNED_TAG, BREAK, BYTES, Error, FALSE, FLOAT, INDEFINITE,
-    MAGIC, MAP, NEGATIVE, NULL, Result, SOME_TAG, TAG, TEXT, TRUE, UNSIGNED,
+    MAGIC, MAP, NEGATIVE, NULL, Result, SOME_TAG, TAG, TEXT, TRUE, UNSIGNED, encode,
 };
 
 /// This keeps a snapshot from overflowing the stack.
 const MAX_DEPTH: usize = 128;
 
-pub(super) fn from_slice<T: DeserializeOwned>(snapshot: &[u8]) -> Result<T> {
+pub(super) fn from_slice<T: Serialize + DeserializeOwned>(snapshot: &[u8]) -> Result<T> {
     let mut decoder = Decoder::new(snapshot)?;
     let state = T::deserialize(&mut decoder)?;
-    if decoder.rest.is_empty() { Ok(state) } else { Err(malformed()) }
+    if !decoder.rest.is_empty() {
+        return Err(malformed());
+    }
+    if !decoder.buffered.is_empty() {
+        check_kept(&encode::to_vec(&state)?, decoder.buffered)?;
+    }
+    Ok(state)
+}
+
+/// Checks that each of `fields` is named in the snapshot of the restored state.
+fn check_kept(snapshot: &[u8], mut fields: BTreeSet<&str>) -> Result {
+    let mut decoder = Decoder::new(snapshot)?;
+    while let [first, rest @ ..] = decoder.rest {
+        if *first == BREAK {
+            decoder.rest = rest;
+        } else if let Token::Text(name) = decoder.token()? {
+            fields.remove(name);
+        }
+    }
+    fields.first().map_or(Ok(()), |field| Err(unknown_field(field)))
+}
+
+fn unknown_field(name: &str) -> Error {
+    Error(format!(
+        "the snapshot has data in the field `{name}`, which this release does not know and would \
+         lose. Start the release that wrote it. To allow a rollback, fill a new field only at a new \
+         feature level, and leave out a default that is not empty with `skip_serializing_if`"
+    ))
 }
 
 /// Formats the snapshot of a [`SerdeStateMachine`](super::SerdeStateMachine) for people, much like
@@ -45,12 +75,14 @@ enum Token<'a> {
     Map(Option<u64>),
 }
 
-#[derive(Clone)]
 struct Decoder<'a> {
     rest: &'a [u8],
     depth: usize,
-    /// The name of the last field, for errors.
-    field: &'a str,
+    /// The key of the current entry, if that is a field.
+    field: Option<&'a str>,
+    /// The fields with data that were not read as part of a plain struct. For `flatten` and for tagged
+    /// enums, serde buffers the fields, and then drops the unknown ones without a sign.
+    buffered: BTreeSet<&'a str>,
 }
 
 impl<'a> Decoder<'a> {
@@ -59,7 +91,8 @@ impl<'a> Decoder<'a> {
         Ok(Decoder {
             rest: snapshot.strip_prefix(&MAGIC).ok_or_else(foreign)?,
             depth: 0,
-            field: "",
+            field: None,
+            buffered: BTreeSet::new(),
         })
     }
 
@@ -110,8 +143,12 @@ impl<'a> Decoder<'a> {
         })
     }
 
+    fn look_ahead(&self) -> Decoder<'a> {
+        Decoder { buffered: BTreeSet::new(), ..*self }
+    }
+
     fn peek(&self) -> Result<Token<'a>> {
-        self.clone().token()
+        self.look_ahead().token()
     }
 
     fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
@@ -131,7 +168,7 @@ impl<'a> Decoder<'a> {
         read: impl FnOnce(&mut Entries<'_, 'a>) -> Result<T>,
     ) -> Result<T> {
         self.nested(|decoder| {
-            let mut entries = Entries { decoder, left };
+            let mut entries = Entries { decoder, left, may_buffer: false };
             let value = read(&mut entries)?;
             if entries.advance() {
                 return Err(Error("a value has more elements than its type".to_owned()));
@@ -161,15 +198,7 @@ impl<'a> Decoder<'a> {
                 true
             }
         };
-        if is_empty {
-            return Ok(());
-        }
-        Err(Error(format!(
-            "the snapshot has data in the field `{}`, which this release does not know and would \
-             lose. Start the release that wrote it. To allow a rollback, fill a new field only at a \
-             new feature level, and leave out a default that is not empty with `skip_serializing_if`",
-            self.field
-        )))
+        if is_empty { Ok(()) } else { Err(unknown_field(self.field.unwrap_or_default())) }
     }
 
     fn describe(&mut self, out: &mut String) -> Result {
@@ -207,7 +236,7 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
 
     serde::forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit
-        unit_struct seq tuple tuple_struct map struct
+        unit_struct seq tuple tuple_struct map
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -232,8 +261,22 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
             }
             Token::Some => self.deserialize_any(visitor),
             Token::Array(len) => self.entries(len, |entries| visitor.visit_seq(entries)),
-            Token::Map(len) => self.entries(len, |entries| visitor.visit_map(entries)),
+            Token::Map(len) => self.entries(len, |entries| {
+                entries.may_buffer = true;
+                visitor.visit_map(entries)
+            }),
         }
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &str,
+        _: &[&str],
+        visitor: V,
+    ) -> Result<V::Value> {
+        let Token::Map(len) = self.peek()? else { return self.deserialize_any(visitor) };
+        self.token()?;
+        self.entries(len, |entries| visitor.visit_map(entries))
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
@@ -266,7 +309,7 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
 
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         if let Token::Text(name) = self.peek()? {
-            self.field = name;
+            self.field = Some(name);
         }
         self.deserialize_any(visitor)
     }
@@ -282,6 +325,8 @@ struct Entries<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     /// How many entries are left, once that is known.
     left: Option<u64>,
+    /// Whether the fields belong in [`Decoder::buffered`].
+    may_buffer: bool,
 }
 
 impl Entries<'_, '_> {
@@ -309,10 +354,23 @@ impl<'de> de::MapAccess<'de> for Entries<'_, 'de> {
     type Error = Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
+        self.decoder.field = None;
+        // Only structs have a definite length.
+        if self.left > Some(0)
+            && let Token::Text(name) = self.decoder.peek()?
+        {
+            self.decoder.field = Some(name);
+        }
         de::SeqAccess::next_element_seed(self, seed)
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value> {
+        if let Some(field) = self.decoder.field.filter(|_| self.may_buffer)
+            && !self.decoder.buffered.contains(field)
+            && self.decoder.look_ahead().skip_empty().is_err()
+        {
+            self.decoder.buffered.insert(field);
+        }
         seed.deserialize(&mut *self.decoder)
     }
 }

@@ -123,6 +123,26 @@ fn an_unknown_field_is_ignored_only_while_it_is_empty() {
 }
 
 #[test]
+fn unknown_fields_that_serde_buffers_are_noticed_too() {
+    #[derive(Clone, Default, Debug, Serialize, Deserialize)]
+    struct Flat<T> {
+        #[serde(flatten)]
+        inner: T,
+    }
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    #[serde(tag = "type")]
+    enum Internal<T> {
+        Variant(T),
+    }
+    for added in [false, true] {
+        let new = New { added, id: 7 };
+        assert_eq!(read::<Flat<Old>>(&write(Flat { inner: new.clone() })).is_err(), added);
+        let tagged = write(vec![Internal::Variant(new)]);
+        assert_eq!(read::<Vec<Internal<Old>>>(&tagged).is_err(), added);
+    }
+}
+
+#[test]
 fn a_snapshot_that_cannot_be_restored_is_not_written() {
     let deep = (0..200).fold(Shape::Unit, |inner, _| Shape::Newtype(Box::new(inner)));
     let error = State(deep).snapshot(1)(&mut io::sink()).unwrap_err();

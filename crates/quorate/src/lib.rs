@@ -48,7 +48,8 @@
 //!
 //! - [`NodeBuilder`] forms or joins a cluster of several nodes, and [`Config`] tunes it.
 //! - [`Node`] proposes, reads, changes the membership and takes backups.
-//! - [`OnDisk`] lets a state machine keep more state than fits in memory.
+//! - [`Database`] keeps the state in a database of your own, such as SQLite. The crate
+//!   `quorate-store` has a key-value table that is ready to use.
 //! - [`Proposal`] makes retries safe across client and node restarts.
 //! - [`recovery`] rebuilds a cluster from a backup or after the loss of a quorum.
 //! - `testing::TestCluster` runs a cluster inside a test, with partitions and restarts.
@@ -67,6 +68,7 @@ mod error;
 mod json;
 mod net;
 mod node;
+pub mod on_disk;
 pub mod recovery;
 mod runtime;
 mod status;
@@ -92,8 +94,8 @@ pub use quorate_replica::request::{PrincipalId, RequestId};
 #[cfg(feature = "json")]
 pub use quorate_replica::serde_state::SerdeStateMachine;
 pub use quorate_replica::state_machine::{
-    BoxError, Checkpoint, Codec, Context, DecodeError, Digest, FileInfo, Files, KeyValue, OnDisk,
-    PeerScan, Pinned, Snapshot, StateMachine, Storage, storage_failed,
+    BoxError, Codec, Context, Database, DecodeError, Digest, OnDisk, Snapshot, StateMachine,
+    storage_failed,
 };
 pub use quorate_replica::status::Histogram;
 pub use quorate_replica::trace::{Step, StepKind};

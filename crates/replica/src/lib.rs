@@ -13,6 +13,7 @@
 //! `docs/internals/life-of-a-proposal.md` follows one proposal through the code.
 
 // The interface to the application.
+mod database;
 pub mod error;
 pub mod request;
 #[cfg(feature = "serde")]

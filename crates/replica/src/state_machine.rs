@@ -8,6 +8,7 @@ pub use quorate_raft::types::on_disk::{
     Checkpoint, FileInfo, Files, KeyValue, OnDisk, PeerScan, Pinned, Snapshot, Storage,
 };
 
+pub use crate::database::Database;
 use crate::request::RequestId;
 
 /// A deterministic state machine that Quorate replicates.
@@ -193,8 +194,14 @@ pub trait StateMachine: Send + 'static {
     /// newer binary wrote it.
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()>;
 
-    /// Returns the machine's storage if it keeps its state on disk. It must always give the same
-    /// answer.
+    /// Returns the machine's [`Database`], if it keeps its state in one of its own. It must always
+    /// give the same answer.
+    fn database(&mut self) -> Option<&mut dyn Database> {
+        None
+    }
+
+    /// Returns the machine's `Table`, if it keeps its state in one from the crate `quorate-store`. It
+    /// must always give the same answer.
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
         None
     }

@@ -58,7 +58,7 @@ pub use meta::identity::{self, Identity, NodeRecord, Owner, PeerIdentity, owner_
 pub use meta::tombstone::Tombstone;
 pub use recovery::open::{LogOptions, StateStorage};
 pub use snapshot::attachment::read_verified;
-pub use snapshot::export::Export;
+pub use snapshot::export::{Export, Outgoing};
 pub use snapshot::file::{MAX_CHUNK_BYTES, SnapshotFile, SnapshotOptions, SnapshotReader};
 pub use snapshot::incoming::{self, IncomingSnapshot};
 pub use snapshot::writer::SnapshotWriter;

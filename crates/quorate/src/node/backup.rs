@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
 use quorate_replica::state_machine::{StateMachine, Storage};
-use quorate_wal::{Export, LogError, RealDisk, SnapshotFile, SnapshotOptions};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use quorate_wal::{Export, LogError, Outgoing, RealDisk, SnapshotFile, SnapshotOptions};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinError;
 
 use super::Node;
 use crate::error::BackupError;
 use crate::runtime::event::Event;
+use crate::runtime::workers::database::Recipient;
 use crate::runtime::workers::snapshot::export;
 use crate::status::Published;
 
@@ -31,7 +31,7 @@ const MAX_OPEN_ATTEMPTS: usize = 3;
 /// dropped, the node keeps the files and rejects other backups. It fails if the node's disk becomes
 /// full meanwhile, because those files may be what fills it.
 pub struct Backup {
-    source: Source,
+    source: Outgoing<RealDisk>,
     /// `None` after an error.
     next_chunk: Option<u64>,
     inbox: mpsc::Sender<Event>,
@@ -40,15 +40,11 @@ pub struct Backup {
     _permit: OwnedSemaphorePermit,
 }
 
-enum Source {
-    File(SnapshotFile<RealDisk>),
-    Export(Export),
-}
-
 /// Gives a node's handles access to its snapshot files.
 pub(crate) struct BackupSource {
     pub(super) disk: RealDisk,
-    /// Set if the state is on disk.
+    has_database: bool,
+    /// Set if the state is in a store.
     pub(super) storage: Option<Arc<dyn Storage>>,
     /// `cluster` is a placeholder, because it may be unknown when the node starts.
     options: SnapshotOptions,
@@ -61,8 +57,9 @@ impl BackupSource {
         disk: RealDisk,
         options: SnapshotOptions,
         storage: Option<Arc<dyn Storage>>,
+        has_database: bool,
     ) -> BackupSource {
-        BackupSource { disk, storage, options, permits: Arc::new(Semaphore::new(1)) }
+        BackupSource { disk, has_database, storage, options, permits: Arc::new(Semaphore::new(1)) }
     }
 }
 
@@ -73,7 +70,8 @@ impl<S: StateMachine> Node<S> {
     /// The backup includes every write that was acknowledged, on any node, before this call. If the
     /// latest snapshot is too old for that, the node takes a new one first. An
     /// [`OnDisk`](crate::OnDisk) state machine takes a checkpoint instead, and its files are sent as
-    /// they are, so the node needs no space for a copy.
+    /// they are, so the node needs no space for a copy. A [`Database`](crate::Database) is written to a
+    /// temporary snapshot in the data directory.
     /// [`recovery::restore`](crate::recovery::restore) creates a new cluster from the file.
     ///
     /// # Errors
@@ -104,10 +102,13 @@ impl<S: StateMachine> Node<S> {
         let source = &self.inner.backups;
         let permit =
             Arc::clone(&source.permits).try_acquire_owned().map_err(|_| BackupError::InProgress)?;
-        let source = if source.storage.is_some() {
-            Source::Export(self.export().await?)
+        let (source, permit) = if source.storage.is_some() {
+            (Outgoing::Export(self.export().await?), permit)
+        } else if source.has_database {
+            let (file, permit) = self.export_database(permit).await?;
+            (Outgoing::File(file), permit)
         } else {
-            Source::File(self.open_snapshot().await?)
+            (Outgoing::File(self.open_snapshot().await?), permit)
         };
         Ok(Backup {
             source,
@@ -147,6 +148,18 @@ impl<S: StateMachine> Node<S> {
             Ok(Some(Err(error))) => Err(self.unreadable(io::Error::other(error))),
             Err(error) => Err(self.interrupted(error)),
         }
+    }
+
+    async fn export_database(
+        &self,
+        permit: OwnedSemaphorePermit,
+    ) -> Result<(SnapshotFile<RealDisk>, OwnedSemaphorePermit), BackupError> {
+        // Any snapshot that is captured after this read has all writes that were acknowledged before it.
+        self.read(|_| ()).await?;
+        let (reply, exported) = oneshot::channel();
+        let request = Event::ExportWanted(Recipient::Backup(permit, reply));
+        self.inner.inbox.send(request).await.map_err(|_| ReadError::Stopped)?;
+        exported.await.map_err(|_| BackupError::SnapshotFailed)
     }
 
     async fn open_snapshot(&self) -> Result<SnapshotFile<RealDisk>, BackupError> {
@@ -193,20 +206,20 @@ impl<S: StateMachine> Node<S> {
 impl Backup {
     /// Returns the last log entry that the backup covers.
     pub fn last_entry(&self) -> EntryId {
-        self.name().last
+        self.source.name().last
     }
 
     /// Returns the size of the backup file in bytes.
     pub fn size(&self) -> u64 {
-        self.name().bytes
+        self.source.name().bytes
     }
 
     /// Returns the checkpoint, for a caller that writes it in a format of its own. `None` if the state is
-    /// in memory. Call [`check_disk`](Self::check_disk) between its reads.
+    /// not in a store. Call [`check_disk`](Self::check_disk) between its reads.
     pub fn export(&self) -> Option<&Export> {
         match &self.source {
-            Source::File(_) => None,
-            Source::Export(export) => Some(export),
+            Outgoing::File(_) => None,
+            Outgoing::Export(export) => Some(export),
         }
     }
 
@@ -222,18 +235,13 @@ impl Backup {
         Ok(())
     }
 
-    fn name(&self) -> SnapshotId {
-        match &self.source {
-            Source::File(file) => file.name(),
-            Source::Export(export) => export.name(),
-        }
-    }
-
     fn read(&self, number: u64) -> io::Result<Option<Bytes>> {
         self.check_disk()?;
         let chunk = match &self.source {
-            Source::File(file) => file.chunk(number).inspect_err(|_| replace_snapshot(&self.inbox)),
-            Source::Export(export) => export.chunk(number),
+            Outgoing::File(file) => {
+                file.chunk(number).inspect_err(|_| replace_snapshot(&self.inbox))
+            }
+            Outgoing::Export(export) => export.chunk(number),
         };
         chunk.map_err(io::Error::other)
     }

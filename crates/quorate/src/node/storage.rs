@@ -23,9 +23,10 @@ impl<S: StateMachine> Node<S> {
     /// compares it with those of its peers. A difference is logged and counted, but stops no node. A
     /// node that restarts meanwhile may give no result.
     ///
-    /// For a state in memory, the hash is that of its [snapshot](StateMachine::snapshot), so call
-    /// this while all nodes run the same release. A node whose state is [`OnDisk`](crate::OnDisk)
-    /// reads all of its files, and repairs any damage that it finds.
+    /// For a state in memory or in a [`Database`](crate::Database), the hash is that of its
+    /// [snapshot](StateMachine::snapshot), so call this while all nodes run the same release. A node
+    /// whose state is [`OnDisk`](crate::OnDisk) reads all of its files, and repairs any damage that it
+    /// finds.
     ///
     /// # Errors
     ///

@@ -69,7 +69,7 @@ impl<S: StateMachine> Assembled<S> {
                     serve_read(&mut self.applier, read, 0);
                 } else if let ApplierJob::Restore { last } = job {
                     // The disk was full when the node cleared its state at the start.
-                    let input = match self.applier.clear() {
+                    let input = match self.workers.state_dir.clear(&mut self.applier) {
                         Ok(()) => self.applier.restored(),
                         Err(error) => restore_failed(last, error, self.state)?,
                     };

@@ -14,11 +14,12 @@ use quorate_replica::request::CommandEnvelope;
 use quorate_replica::state_machine::{StateMachine, StorageFailure};
 use quorate_replica::wire::PeerMessage;
 use quorate_transport::InboxPermit;
-use quorate_wal::ReadPlan;
+use quorate_wal::{ReadPlan, RealDisk, SnapshotFile};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::waiters::Waiter;
 use crate::error::StatusError;
+use crate::runtime::workers::database::Recipient;
 use crate::status::NodeStatus;
 
 pub(crate) enum Event {
@@ -56,6 +57,10 @@ pub(crate) enum Event {
     Input(Input),
     /// The application wants to read the log.
     ReadLog(LogRequest),
+    /// The application wants a snapshot of its database.
+    ExportWanted(Recipient),
+    /// A snapshot of the database is ready for the peers.
+    Exported(Box<SnapshotFile<RealDisk>>),
     /// A thread other than the applier has found damage in the storage, or has repaired it.
     DamageChanged,
     /// The storage is damaged, and its repair needs a maintenance entry.

@@ -226,6 +226,8 @@ impl EventLoop {
                     self.jobs.plan_read(request, through);
                 }
             }
+            Event::ExportWanted(recipient) => self.jobs.applier(ApplierJob::Export(recipient))?,
+            Event::Exported(file) => self.jobs.chunks(ChunkJob::Offer(file))?,
             Event::DamageChanged => self.jobs.applier(ApplierJob::ReportDamage)?,
             Event::RepairWanted => self.propose_repair(),
             Event::Ignored => {}
@@ -363,7 +365,7 @@ impl EventLoop {
                 self.jobs.applier(ApplierJob::CheckpointFinished { saved })?
             }
             Effect::CloseSegment { through } => self.jobs.log(LogJob::CloseSegment { through })?,
-            Effect::ExportSnapshot => self.jobs.chunks(ChunkJob::Export)?,
+            Effect::ExportSnapshot => self.jobs.export()?,
             Effect::RemoveSnapshot { last } => self.jobs.chunks(ChunkJob::Remove { last })?,
             Effect::Restore { last } => self.jobs.applier(ApplierJob::Restore { last })?,
             Effect::ReadChunk { to, last, chunk } => {

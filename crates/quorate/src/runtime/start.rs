@@ -179,11 +179,11 @@ async fn assemble<S: StateMachine>(
         address.clone_from(&bound_address);
     }
 
-    if machine.on_disk().is_some() {
+    let state_dir = StateDir(options.data_dir.clone());
+    let has_database = machine.database().is_some();
+    if has_database || machine.on_disk().is_some() {
         let directory = options.data_dir.clone();
-        StateDir(directory.clone())
-            .check_not_foreign()
-            .map_err(|source| StartError::Data { directory, source })?;
+        state_dir.check_not_foreign().map_err(|source| StartError::Data { directory, source })?;
     }
     let supported = Level::supported_with(machine.max_feature_level());
     let identities = Arc::new(IdentityStore::new());
@@ -207,9 +207,12 @@ async fn assemble<S: StateMachine>(
         chunk_bytes: config.snapshot_chunk_bytes,
         max_level: supported,
     };
-    let loaded = storage::load_state(&mut applier, &disk, &snapshot_options, state, &stored)
-        .and_then(|loaded| storage::check_divergence(&mut applier, &disk, &stored).map(|()| loaded))
-        .map_err(|source| StartError::Data { directory: options.data_dir.clone(), source })?;
+    let loaded =
+        storage::load_state(&mut applier, &state_dir, &disk, &snapshot_options, state, &stored)
+            .and_then(|loaded| {
+                storage::check_divergence(&mut applier, &disk, &stored).map(|()| loaded)
+            })
+            .map_err(|source| StartError::Data { directory: options.data_dir.clone(), source })?;
 
     let features = config.cap_level(supported);
     let (raft_config, replica_config) =
@@ -271,13 +274,17 @@ async fn assemble<S: StateMachine>(
         bootstrap: Arc::clone(&bootstrap),
         init_policy,
         incarnation,
-        backups: BackupSource::new(disk.clone(), snapshot_options, applier.storage().cloned()),
+        backups: BackupSource::new(
+            disk.clone(),
+            snapshot_options,
+            applier.storage().cloned(),
+            has_database,
+        ),
         traces: broadcast::Sender::new(TRACE_BUFFER_LEN),
     };
 
     let clock = Clock::start(config.tick);
-    let (jobs, queues) = workers::queues();
-    let state_dir = StateDir(options.data_dir.clone());
+    let (jobs, queues) = workers::queues(has_database);
     let workers = WorkerContext {
         disk,
         state,

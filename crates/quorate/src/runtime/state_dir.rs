@@ -3,6 +3,10 @@
 //! A node that damage has stopped leaves a marker. If the storage is still damaged at the next
 //! start, the node does not use it, and waits for a replacement. Nothing here moves or deletes the
 //! storage: only restoring that replacement does (ADR 70).
+//!
+//! A database of the application's own is in a numbered subdirectory, and the highest number counts.
+//! To empty the database, the node moves on to the next number. So the old one need not be closed
+//! before the new one is opened (ADR 112).
 
 use std::fs::{self, File};
 use std::io;
@@ -10,9 +14,10 @@ use std::path::{Path, PathBuf};
 
 use quorate_replica::apply::Applier;
 use quorate_replica::state_machine::StateMachine;
-use quorate_wal::{LogError, StateStorage};
+use quorate_wal::{LogError, RealDisk, SnapshotFile, StateStorage};
 
 pub(crate) const STATE_DIR: &str = "state";
+const DATABASE_PREFIX: &str = "db-";
 const DAMAGED_MARKER: &str = "STATE_DAMAGED";
 
 /// The state directory in the data directory at this path.
@@ -43,7 +48,13 @@ impl StateDir {
     ) -> Result<StateStorage, LogError> {
         let mut open = || {
             let is_marked = self.0.join(DAMAGED_MARKER).try_exists()?;
-            let opened = applier.open(&self.0.join(STATE_DIR), max_unsaved_bytes, is_marked)?;
+            let mut directory = self.0.join(STATE_DIR);
+            if applier.has_database() {
+                fs::create_dir_all(&directory)?;
+                directory = self.database(self.databases()?.into_iter().max().unwrap_or(0));
+                fs::create_dir_all(&directory)?;
+            }
+            let opened = applier.open(&directory, max_unsaved_bytes, is_marked)?;
             let Some(id) = opened else { return Ok(StateStorage::InMemory) };
             if let Some(error) = applier.fatal_damage() {
                 tracing::error!(
@@ -62,12 +73,67 @@ impl StateDir {
         open().map_err(error)
     }
 
+    /// Replaces the state with `snapshot`, whose contents `source` reads.
+    pub(super) fn install<S: StateMachine>(
+        &self,
+        applier: &mut Applier<S>,
+        snapshot: &SnapshotFile<RealDisk>,
+        source: &mut dyn io::Read,
+    ) -> io::Result<()> {
+        self.replace_database(applier)?;
+        applier.install(snapshot.meta(), source, snapshot)
+    }
+
+    /// Empties the state, so that the log can be applied from its first entry.
+    pub(super) fn clear<S: StateMachine>(&self, applier: &mut Applier<S>) -> io::Result<()> {
+        self.replace_database(applier)?;
+        applier.clear()
+    }
+
+    fn replace_database<S: StateMachine>(&self, applier: &mut Applier<S>) -> io::Result<()> {
+        if !applier.has_database() {
+            return Ok(());
+        }
+        let old = self.databases()?;
+        let directory = self.database(old.iter().max().map_or(0, |last| last.saturating_add(1)));
+        fs::create_dir(&directory)?;
+        let replaced = applier.replace_database(&directory);
+        // They go even after a failure, because the next attempt may need their space.
+        for number in old {
+            fs::remove_dir_all(self.database(number))?;
+        }
+        replaced?;
+        sync(&directory)?;
+        sync(&self.0.join(STATE_DIR))
+    }
+
+    fn database(&self, number: u64) -> PathBuf {
+        self.0.join(STATE_DIR).join(format!("{DATABASE_PREFIX}{number}"))
+    }
+
+    /// Lists the numbers of the directories that hold a database.
+    fn databases(&self) -> io::Result<Vec<u64>> {
+        let number = |name: &str| name.strip_prefix(DATABASE_PREFIX)?.parse::<u64>().ok();
+        let mut numbers = Vec::new();
+        for entry in fs::read_dir(self.0.join(STATE_DIR))? {
+            numbers.extend(entry?.file_name().to_str().and_then(number));
+        }
+        Ok(numbers)
+    }
+
+    /// If the state was damaged, a checkpoint completes its replacement.
+    pub(super) fn on_checkpoint(&self) {
+        if let Err(error) = self.unmark_damaged() {
+            tracing::warn!(%error, "cannot remove the marker of a damaged state");
+        }
+    }
+
     pub(super) fn mark_damaged(&self) -> io::Result<()> {
         File::create(self.0.join(DAMAGED_MARKER))?;
         sync(&self.0)
     }
 
-    pub(super) fn unmark_damaged(&self) -> io::Result<()> {
+    fn unmark_damaged(&self) -> io::Result<()> {
         match fs::remove_file(self.0.join(DAMAGED_MARKER)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,

@@ -131,6 +131,7 @@ pub(super) fn open_log(
 /// the replica.
 pub(super) fn load_state<S: StateMachine>(
     applier: &mut Applier<S>,
+    state_dir: &StateDir,
     disk: &RealDisk,
     options: &SnapshotOptions,
     state: StateStorage,
@@ -165,9 +166,9 @@ pub(super) fn load_state<S: StateMachine>(
     }
     let restored = if let Some(file) = SnapshotFile::open(disk, options, last)? {
         tracing::info!(%last, "restoring the state from a snapshot");
-        applier.install(file.meta(), &mut file.reader(), &file)
+        state_dir.install(applier, &file, &mut file.reader())
     } else {
-        applier.clear()
+        state_dir.clear(applier)
     };
     match restored {
         Ok(()) => Ok(None),

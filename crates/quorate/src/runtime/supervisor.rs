@@ -83,6 +83,7 @@ impl Supervisor {
             compaction,
             repair,
             scrub,
+            exports,
         } = workers;
         let mut supervisor = Supervisor { components: JoinSet::new(), shutdown };
         supervisor.spawn("log", move || log.run())?;
@@ -103,6 +104,9 @@ impl Supervisor {
         }
         if let Some(scrub) = scrub {
             supervisor.spawn("scrub", move || scrub.run())?;
+        }
+        if let Some(exports) = exports {
+            supervisor.spawn("exports", move || exports.run())?;
         }
         supervisor.components.spawn(async move { event_loop.run().await });
         Ok(supervisor)

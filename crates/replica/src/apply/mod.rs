@@ -14,6 +14,7 @@ pub(crate) mod queue;
 pub(crate) mod skip;
 pub(crate) mod timer;
 
+pub use applier::database::{PendingCommit, decode_record};
 pub use applier::{Applier, ApplyResult, LocalResponse, PendingCheckpoint};
 pub use decode::{UndecodableCommand, decode_command};
 pub use divergence::{CHECKSUM_INTERVAL, Divergence, DivergenceKind, StateChecksum, VersionedHash};

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::on_disk::FileInfo;
 use quorate::{
-    Backup, ClusterId, Entry, Export, FileInfo, LogError, Node, NodeStatus, SkippedEntry,
-    SnapshotMeta,
+    Backup, ClusterId, Entry, Export, LogError, Node, NodeStatus, SkippedEntry, SnapshotMeta,
 };
 use quorate_api::feed::Position;
 use quorate_api::storage::BackupStatus;

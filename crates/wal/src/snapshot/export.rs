@@ -134,6 +134,41 @@ impl fmt::Debug for Export {
     }
 }
 
+/// A snapshot that is being sent to a peer or a backup.
+pub enum Outgoing<D: Disk> {
+    /// A file that holds the whole state.
+    File(SnapshotFile<D>),
+    /// A checkpoint with the files of its storage.
+    Export(Export),
+}
+
+impl<D: Disk + Clone> Outgoing<D> {
+    /// Identifies the contents, and gives the size of all chunks.
+    pub fn name(&self) -> SnapshotId {
+        match self {
+            Outgoing::File(file) => file.name(),
+            Outgoing::Export(export) => export.name(),
+        }
+    }
+
+    /// Returns the chunk `number`, or `None` after the last one.
+    ///
+    /// # Errors
+    /// As [`SnapshotFile::chunk`] and [`Export::chunk`].
+    pub fn chunk(&self, number: u64) -> Result<Option<Bytes>, LogError> {
+        match self {
+            Outgoing::File(file) => file.chunk(number),
+            Outgoing::Export(export) => export.chunk(number),
+        }
+    }
+}
+
+impl<D: Disk + Clone> fmt::Debug for Outgoing<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Outgoing").field("name", &self.name()).finish_non_exhaustive()
+    }
+}
+
 fn storage_error(source: io::Error) -> LogError {
     if source.kind() == io::ErrorKind::InvalidData {
         return LogError::StateDamaged { source };

@@ -195,7 +195,7 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         SnapshotFile::new(disk, file, name, header, options.cluster, false)
     }
 
-    fn new(
+    pub(crate) fn new(
         disk: &D,
         file: D::File,
         name: String,

@@ -11,8 +11,8 @@ use crate::error::LogError;
 use crate::format::segment::TMP_SUFFIX;
 use crate::snapshot::attachment::{self, Attachments};
 use crate::snapshot::file::{
-    CHUNK_HEADER_BYTES, Header, Origin, SNAPSHOT_DIR, SnapshotOptions, extend_checksum, file_name,
-    parse_name, seal_chunk,
+    CHUNK_HEADER_BYTES, Header, Origin, SNAPSHOT_DIR, SnapshotFile, SnapshotOptions,
+    extend_checksum, file_name, parse_name, seal_chunk,
 };
 
 /// A snapshot being written. Stream the state into it through [`io::Write`], which buffers at most
@@ -61,6 +61,15 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         SnapshotWriter::begin_as(disk, options, meta, Origin::Checkpoint)
     }
 
+    /// Removes what a crash has left of a snapshot, for a node that may not begin another for long.
+    ///
+    /// # Errors
+    /// [`LogError::Io`].
+    pub fn clean_up(disk: &D) -> Result<(), LogError> {
+        remove_unfinished(disk, Origin::Taken)
+            .map_err(|error| LogError::io("cannot clean up", SNAPSHOT_DIR, error))
+    }
+
     pub(crate) fn begin_as(
         disk: D,
         options: SnapshotOptions,
@@ -87,6 +96,33 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         let list = Attachments::encode(files.list(), &mut self.header);
         io::Write::write_all(self, &list)?;
         attachment::copy(files, &self.disk, owner)
+    }
+
+    /// Lets `write` write the state, and removes the file if that fails.
+    ///
+    /// # Errors
+    /// As [`failure`](Self::failure) and [`discard`](Self::discard).
+    pub fn fill(
+        mut self,
+        write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+    ) -> Result<SnapshotWriter<D>, LogError> {
+        let Err(error) = write(&mut self) else { return Ok(self) };
+        let error = self.failure(error);
+        self.discard()?;
+        Err(error)
+    }
+
+    /// Completes a snapshot that is only meant to be sent. It has no name in the directory, so no
+    /// start ever uses it, and its space is freed when the result is dropped.
+    ///
+    /// # Errors
+    /// [`LogError::Full`] if the disk has no space, else [`LogError::Io`].
+    pub fn finish_unnamed(mut self) -> Result<SnapshotFile<D>, LogError> {
+        let written = self.write_end();
+        let removed = self.disk.remove(&self.tmp_name);
+        written.and(removed).map_err(|error| self.failure(error))?;
+        let cluster = self.options.cluster;
+        SnapshotFile::new(&self.disk, self.file, self.tmp_name, self.header, cluster, false)
     }
 
     /// Makes the snapshot durable under its final name.
@@ -123,17 +159,21 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
     fn complete(mut self) -> Result<SnapshotId, LogError> {
         let tmp_name = self.tmp_name.clone();
         let failed = |error| failed(&tmp_name, error);
-        if self.chunk.len() > CHUNK_HEADER_BYTES {
-            self.put_chunk().map_err(failed)?;
-        }
-        assert!(self.chunks == self.header.chunks(), "the chunks hold the whole state");
-        let header = self.header.encode(&self.options);
-        self.disk.write_at(&self.file, &header, 0).map_err(failed)?;
+        self.write_end().map_err(failed)?;
         self.disk.sync(&self.file).map_err(failed)?;
         let name = file_name(self.header.meta.last, self.origin);
         self.disk.rename(&self.tmp_name, &name).map_err(failed)?;
         self.disk.sync_dir(SNAPSHOT_DIR).map_err(failed)?;
         Ok(self.header.name())
+    }
+
+    /// Writes the last chunk and the header.
+    fn write_end(&mut self) -> io::Result<()> {
+        if self.chunk.len() > CHUNK_HEADER_BYTES {
+            self.put_chunk()?;
+        }
+        assert!(self.chunks == self.header.chunks(), "the chunks hold the whole state");
+        self.disk.write_at(&self.file, &self.header.encode(&self.options), 0)
     }
 
     fn put_chunk(&mut self) -> io::Result<()> {

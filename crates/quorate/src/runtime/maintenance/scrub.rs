@@ -26,7 +26,8 @@ const BYTES_PER_STEP: u64 = 1 << 20;
 const PLAN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct ScrubWorker {
-    pub(in crate::runtime) storage: Arc<dyn Storage>,
+    /// `None` for a database, whose files the node cannot check.
+    pub(in crate::runtime) storage: Option<Arc<dyn Storage>>,
     pub(in crate::runtime) disk: RealDisk,
     pub(in crate::runtime) options: SnapshotOptions,
     /// Weak, so that the log thread exits with the event loop.
@@ -58,7 +59,7 @@ impl ScrubWorker {
             self.scrub_segment(segment)?;
         }
         self.scrub_checkpoint()?;
-        while let Some(bytes) = self.storage.scrub() {
+        while let Some(bytes) = self.storage.as_deref().and_then(Storage::scrub) {
             self.on_read(bytes)?;
         }
         self.shared.status().scrubbed_at = Some(SystemTime::now());

@@ -18,13 +18,14 @@ use quorate_wal::{
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
+use super::database::{ExportJob, Recipient};
 use super::snapshot::{SnapshotJob, request_compaction};
 use super::{Cancellable, enqueue};
 use crate::error::{NodeError, classify_restore_error};
 use crate::runtime::clock::Clock;
 use crate::runtime::event::{AppliedPosition, Event, ReadRequest, report};
 use crate::runtime::maintenance;
-use crate::runtime::state_dir;
+use crate::runtime::state_dir::{self, StateDir};
 use crate::runtime::storage::restore_error;
 use crate::runtime::waiters::{Waiter, Waiters};
 use crate::telemetry::metrics::Counters;
@@ -44,12 +45,14 @@ pub(crate) enum ApplierJob {
     ReadStale(ReadRequest),
     /// Check a condition now, and after each change of the state until it is met.
     WaitFor(Box<dyn Waiter>, OwnedSemaphorePermit),
-    /// Capture the unsaved changes for the checkpoint thread.
+    /// Capture the unsaved changes for the checkpoint thread, or commit the database.
     TakeCheckpoint { term: Term },
     /// The checkpoint thread has finished. `saved` is false if the disk was full.
     CheckpointFinished { saved: bool },
     /// Capture the state for the snapshot thread.
     TakeSnapshot { term: Term },
+    /// Capture a snapshot of the database at its next commit.
+    Export(Recipient),
     /// Replace the state with the snapshot that ends at `last`.
     Restore { last: EntryId },
     /// Tell the replica whether the storage is damaged, as after every other job.
@@ -65,7 +68,11 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
     pub(super) options: SnapshotOptions,
     pub(super) snapshots: mpsc::Sender<SnapshotJob>,
     pub(super) checkpoints: mpsc::Sender<PendingCheckpoint>,
+    pub(super) exports: mpsc::Sender<ExportJob>,
+    /// Those who wait for a snapshot of the database.
+    pub(super) recipients: Vec<Recipient>,
     pub(super) state: StateStorage,
+    pub(super) state_dir: StateDir,
     pub(super) stop: CancellationToken,
     pub(super) counters: Arc<Counters>,
     pub(super) maintenance: Arc<maintenance::Shared>,
@@ -87,6 +94,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                 ApplierJob::ReadStale(_)
                 | ApplierJob::WaitFor(..)
                 | ApplierJob::ReportDamage
+                | ApplierJob::Export(_)
                 | ApplierJob::TakeCheckpoint { .. }
                 | ApplierJob::CheckpointFinished { .. } => self.execute(job)?,
                 ApplierJob::Apply { .. }
@@ -103,9 +111,9 @@ impl<S: StateMachine> ApplierWorker<S> {
     }
 
     /// A restart may have interrupted the last compaction.
-    fn resume_compaction(&self) {
-        if let Some(storage) = self.applier.storage() {
-            request_compaction(&**storage, &self.inbox, self.applier.compaction());
+    pub(super) fn resume_compaction(&self) {
+        if self.state != StateStorage::InMemory {
+            request_compaction(self.applier.storage(), &self.inbox, self.applier.compaction());
         }
     }
 
@@ -163,6 +171,10 @@ impl<S: StateMachine> ApplierWorker<S> {
             ApplierJob::WaitFor(waiter, _permit) => self.waiters.add(waiter, &self.applier),
             ApplierJob::ReportDamage => {}
             ApplierJob::TakeSnapshot { term } => self.take_snapshot(term)?,
+            ApplierJob::Export(recipient) => self.request_export(recipient),
+            ApplierJob::TakeCheckpoint { term } if self.applier.has_database() => {
+                self.commit(term)?
+            }
             ApplierJob::TakeCheckpoint { term } => {
                 let start = Instant::now();
                 let checkpoint = self.applier.checkpoint(term);
@@ -233,14 +245,16 @@ impl<S: StateMachine> ApplierWorker<S> {
     /// Replaces the state with a snapshot that was fetched from a peer. After a start on a full
     /// disk, it may also be a local one, or none.
     fn restore(&mut self, last: EntryId) -> Result<(), NodeError> {
+        // If the disk is full, there may be no commit for a long time.
+        self.fail_exports();
         let restored = if last == EntryId::ZERO {
-            self.applier.clear()
+            self.state_dir.clear(&mut self.applier)
         } else {
             let file =
                 SnapshotFile::open(&self.disk, &self.options, last).map_err(NodeError::storage)?;
             let file = file.expect("an installed snapshot exists until a newer one is taken");
             let mut source = io::BufReader::new(Cancellable(file.reader(), &self.stop));
-            self.applier.install(file.meta(), &mut source, &file)
+            self.state_dir.install(&mut self.applier, &file, &mut source)
         };
         let input = match restored {
             Ok(()) => {

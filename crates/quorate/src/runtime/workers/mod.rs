@@ -2,6 +2,7 @@
 //! from its own bounded queue and reports the results to the event loop.
 
 pub(crate) mod applier;
+pub(crate) mod database;
 pub(super) mod log;
 pub(crate) mod snapshot;
 
@@ -17,6 +18,7 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio_util::sync::CancellationToken;
 
 use self::applier::{ApplierJob, ApplierWorker, MAX_APPLIER_QUEUE_LEN};
+use self::database::{ExportWorker, MAX_EXPORT_QUEUE_LEN, Recipient};
 use self::log::{LogJob, LogWorker, Preallocator, ReaderWorker};
 use self::snapshot::{CheckpointWorker, ChunkJob, ChunkWorker, SnapshotWorker};
 use super::clock::Clock;
@@ -48,6 +50,7 @@ pub(super) struct Jobs {
     pub(super) applier: mpsc::Sender<ApplierJob>,
     chunks: mpsc::Sender<ChunkJob>,
     pub(super) scan_responses: blocking::SyncSender<ScanResponse>,
+    has_database: bool,
     /// Dropping these ends the threads that take no jobs.
     _running: [blocking::Sender<()>; 2],
 }
@@ -63,7 +66,7 @@ pub(super) struct Queues {
     scrub_to_log: mpsc::WeakSender<LogJob>,
 }
 
-pub(super) fn queues() -> (Jobs, Queues) {
+pub(super) fn queues(has_database: bool) -> (Jobs, Queues) {
     let log = mpsc::channel(MAX_LOG_QUEUE_LEN);
     let applier = mpsc::channel(MAX_APPLIER_QUEUE_LEN);
     let chunks = mpsc::channel(MAX_CHUNK_QUEUE_LEN);
@@ -75,6 +78,7 @@ pub(super) fn queues() -> (Jobs, Queues) {
         applier: applier.0,
         chunks: chunks.0,
         scan_responses: scan_responses.0,
+        has_database,
         _running: [space.0, scrub.0],
     };
     let queues = Queues {
@@ -100,6 +104,15 @@ impl Jobs {
 
     pub(super) fn chunks(&self, job: ChunkJob) -> Result<(), NodeError> {
         enqueue("chunks", &self.chunks, job)
+    }
+
+    /// Asks for a snapshot of a state on disk, for the peers.
+    pub(super) fn export(&self) -> Result<(), NodeError> {
+        if self.has_database {
+            self.applier(ApplierJob::Export(Recipient::Peers))
+        } else {
+            self.chunks(ChunkJob::Export)
+        }
     }
 
     /// Queues a peer's scan, unless the queue is busy. The peer then asks again.
@@ -140,6 +153,19 @@ impl<T: io::Read> io::Read for Cancellable<'_, T> {
     }
 }
 
+impl<T: io::Write> io::Write for Cancellable<'_, T> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.1.is_cancelled() {
+            return Err(io::Error::other(NodeError::Stopped));
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// What the workers need besides the log and the applier.
 pub(super) struct WorkerContext {
     pub(super) disk: RealDisk,
@@ -167,18 +193,19 @@ pub(super) struct Workers<S: StateMachine> {
     pub(super) snapshots: SnapshotWorker,
     pub(super) chunks: ChunkWorker,
     pub(super) space: SpaceWorker,
-    /// These four exist only if the state is on disk.
+    /// Which of these exist depends on where the state is.
     pub(super) checkpoints: Option<CheckpointWorker>,
     pub(super) compaction: Option<CompactionWorker>,
     pub(super) repair: Option<RepairWorker>,
     pub(super) scrub: Option<ScrubWorker>,
+    pub(super) exports: Option<ExportWorker>,
 }
 
 impl WorkerContext {
     pub(super) fn into_workers<S: StateMachine>(
         self,
         log: Log<RealDisk>,
-        applier: Applier<S>,
+        mut applier: Applier<S>,
     ) -> Workers<S> {
         let WorkerContext {
             disk,
@@ -206,7 +233,16 @@ impl WorkerContext {
         let (segments, preallocated) = mpsc::channel(1);
         // This has room for one job of each kind.
         let (snapshot_jobs, snapshot_queue) = mpsc::channel(2);
+        let (export_jobs, export_queue) = mpsc::channel(MAX_EXPORT_QUEUE_LEN);
+        let is_on_disk = state != StateStorage::InMemory;
         Workers {
+            exports: applier.has_database().then(|| ExportWorker {
+                disk: disk.clone(),
+                options,
+                jobs: export_queue,
+                inbox: inbox.clone(),
+                stop: stop.clone(),
+            }),
             log: LogWorker {
                 log,
                 jobs: queues.log,
@@ -231,6 +267,9 @@ impl WorkerContext {
                 stop: stop.clone(),
                 snapshots: snapshot_jobs,
                 checkpoints: checkpoint_jobs,
+                exports: export_jobs,
+                recipients: Vec::new(),
+                state_dir: state_dir.clone(),
                 counters: Arc::clone(&counters),
                 maintenance: Arc::clone(&shared),
                 backlog: VecDeque::new(),
@@ -261,18 +300,16 @@ impl WorkerContext {
                 counters: Arc::clone(&counters),
                 stop,
             }),
-            scrub: storage.clone().filter(|_| config.scrub_bytes_per_second > 0).map(|storage| {
-                ScrubWorker {
-                    storage,
-                    disk: disk.clone(),
-                    options,
-                    log: queues.scrub_to_log,
-                    inbox: inbox.clone(),
-                    bytes_per_second: config.scrub_bytes_per_second,
-                    shared: Arc::clone(&shared),
-                    counters,
-                    sleeper: queues.scrub,
-                }
+            scrub: (is_on_disk && config.scrub_bytes_per_second > 0).then(|| ScrubWorker {
+                storage: storage.clone(),
+                disk: disk.clone(),
+                options,
+                log: queues.scrub_to_log,
+                inbox: inbox.clone(),
+                bytes_per_second: config.scrub_bytes_per_second,
+                shared: Arc::clone(&shared),
+                counters,
+                sleeper: queues.scrub,
             }),
             space: SpaceWorker {
                 data_dir: data_dir.clone(),
@@ -297,6 +334,7 @@ impl WorkerContext {
                 has_space: false,
                 data_dir,
                 storage,
+                is_on_disk,
                 exports: BTreeMap::new(),
                 shared,
                 peers,

@@ -17,8 +17,8 @@ use quorate_replica::request::Maintenance;
 use quorate_replica::state_machine::{Snapshot, Storage};
 use quorate_replica::wire::PeerMessage;
 use quorate_wal::{
-    Export, IncomingSnapshot, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter,
-    incoming,
+    Export, IncomingSnapshot, LogError, Outgoing, RealDisk, SnapshotFile, SnapshotOptions,
+    SnapshotWriter, incoming,
 };
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -49,7 +49,9 @@ pub(crate) enum ChunkJob {
     Discard,
     /// Pin the newest checkpoint for peers.
     Export,
-    /// Release a checkpoint that was pinned for peers.
+    /// Keep a snapshot of the database for peers.
+    Offer(Box<SnapshotFile<RealDisk>>),
+    /// Release a snapshot that was kept for peers.
     Remove { last: EntryId },
     /// Read a range of keys for a peer that is repairing its storage.
     Scan { peer: NodeId, ticket: Ticket, index: Index, from: Bytes, to: Bytes },
@@ -87,6 +89,7 @@ impl SnapshotWorker {
         while let Some(job) = self.jobs.blocking_recv() {
             let SnapshotJob::Write { meta, write } = job else {
                 self.verify();
+                let _ = self.inbox.blocking_send(Event::DamageChanged);
                 continue;
             };
             let last = meta.last;
@@ -175,12 +178,9 @@ impl CheckpointWorker {
                     }
                     self.shared.set_checkpoint(last);
                     report(&self.inbox, Input::CheckpointTaken { name });
-                    request_compaction(&*self.storage, &self.inbox, compaction);
+                    request_compaction(Some(&self.storage), &self.inbox, compaction);
                     let _ = self.saved.try_send(());
-                    // If the state was damaged, this checkpoint completes its replacement.
-                    if let Err(error) = self.state_dir.unmark_damaged() {
-                        tracing::warn!(%error, "cannot remove the marker of a damaged state");
-                    }
+                    self.state_dir.on_checkpoint();
                 }
                 Err(error @ LogError::Full { .. }) => {
                     tracing::debug!(%last, %error, "no disk space for a checkpoint");
@@ -206,13 +206,8 @@ impl CheckpointWorker {
 
     fn save(&self, checkpoint: PendingCheckpoint) -> Result<SnapshotId, LogError> {
         let PendingCheckpoint { meta, write, save, .. } = checkpoint;
-        let mut writer = SnapshotWriter::begin_checkpoint(self.disk.clone(), self.options, meta)?;
-        if let Err(error) = write(&mut writer) {
-            let error = writer.failure(error);
-            writer.discard()?;
-            return Err(error);
-        }
-        let name = writer.finish()?;
+        let writer = SnapshotWriter::begin_checkpoint(self.disk.clone(), self.options, meta)?;
+        let name = writer.fill(write)?.finish()?;
         // The file stays even if this fails, because the changes may be durable all the same.
         match save() {
             Ok(()) => Ok(name),
@@ -225,14 +220,16 @@ impl CheckpointWorker {
 }
 
 /// Starts the compaction that the entry `through` has asked for, unless that is done already. The
-/// storage must have saved that entry.
+/// storage must have saved that entry. With a database, only the log is compacted.
 pub(super) fn request_compaction(
-    storage: &dyn Storage,
+    storage: Option<&Arc<dyn Storage>>,
     inbox: &mpsc::Sender<Event>,
     through: Index,
 ) {
     if through > Index(0) {
-        storage.compact(through);
+        if let Some(storage) = storage {
+            storage.compact(through);
+        }
         report(inbox, Input::CompactionWanted { through });
     }
 }
@@ -260,9 +257,10 @@ pub(crate) struct ChunkWorker {
     /// Whether `incoming` is known to fit on the disk.
     pub(super) has_space: bool,
     pub(super) data_dir: PathBuf,
-    /// Set if the state is on disk.
+    pub(super) is_on_disk: bool,
+    /// Set if the state is in a store.
     pub(super) storage: Option<Arc<dyn Storage>>,
-    pub(super) exports: BTreeMap<EntryId, Export>,
+    pub(super) exports: BTreeMap<EntryId, Outgoing<RealDisk>>,
     pub(super) shared: Arc<Shared>,
     pub(super) peers: Arc<Peers>,
 }
@@ -283,6 +281,7 @@ impl ChunkWorker {
                     continue;
                 }
                 ChunkJob::Export => self.export(),
+                ChunkJob::Offer(file) => self.offer(Outgoing::File(*file)),
                 ChunkJob::Scan { peer, ticket, index, from, to } => {
                     let entries = self.shared.scan(index, &from, &to);
                     let _ = self.peers.send(peer, &PeerMessage::ScanResponse { ticket, entries });
@@ -306,8 +305,7 @@ impl ChunkWorker {
             Ok(Some(export)) => {
                 let name = export.name();
                 tracing::info!(last = %name.last, bytes = name.bytes, "pinned a snapshot for a peer");
-                self.exports.insert(name.last, export);
-                Input::SnapshotTaken { name }
+                self.offer(Outgoing::Export(export))
             }
             Ok(None) => Input::SnapshotFailed,
             Err(error) => {
@@ -319,6 +317,12 @@ impl ChunkWorker {
                 Input::SnapshotFailed
             }
         }
+    }
+
+    fn offer(&mut self, snapshot: Outgoing<RealDisk>) -> Input {
+        let name = snapshot.name();
+        self.exports.insert(name.last, snapshot);
+        Input::SnapshotTaken { name }
     }
 
     fn read_export(&self, last: EntryId, chunk: u64) -> Chunk {
@@ -334,7 +338,7 @@ impl ChunkWorker {
     }
 
     fn read(&self, last: EntryId, chunk: u64) -> Result<Chunk, NodeError> {
-        if self.storage.is_some() {
+        if self.is_on_disk {
             return Ok(self.read_export(last, chunk));
         }
         let result = SnapshotFile::open(&self.disk, &self.options, last).and_then(|file| {

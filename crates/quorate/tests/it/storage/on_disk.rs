@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
+use quorate::on_disk::{Checkpoint, FileInfo, Files, KeyValue, PeerScan, Pinned, Storage};
 use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
 use quorate::{
-    BackupError, Checkpoint, Context, EntryId, FileInfo, Files, Index, KeyValue, Node, NodeError,
-    NodeId, OnDisk, PeerScan, Pinned, Proposal, ReadError, RequestId, Snapshot, StateMachine,
-    Storage, WasApplied, storage_failed,
+    BackupError, Context, EntryId, Index, Node, NodeError, NodeId, OnDisk, Proposal, ReadError,
+    RequestId, Snapshot, StateMachine, WasApplied, storage_failed,
 };
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -1,6 +1,7 @@
 //! Applies committed commands to the state machine in log order, exactly once each (thesis 6.3).
 
 mod checksums;
+pub(super) mod database;
 mod on_disk;
 
 use std::any::Any;
@@ -460,7 +461,7 @@ impl<S: StateMachine> Applier<S> {
         if let Some(storage) = &mut self.storage {
             storage.maintenance = Some(maintenance);
         } else if maintenance == Maintenance::Verify {
-            self.verification = Some((self.applied, self.machine.snapshot(self.level.machine)));
+            self.capture_verification();
         }
     }
 
@@ -556,7 +557,7 @@ impl<S: StateMachine> Applier<S> {
     /// Panics if no entry has been applied, since the membership is then unknown.
     pub fn snapshot(&self, term: Term) -> (SnapshotMeta, Snapshot) {
         let (meta, own) = self.capture(term, true);
-        let machine = self.machine.snapshot(self.level.machine);
+        let machine = self.capture_machine();
         (meta, Box::new(move |out| own(out).and_then(|()| machine(out))))
     }
 

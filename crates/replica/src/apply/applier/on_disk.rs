@@ -3,6 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
 use quorate_raft::snapshot::SnapshotMeta;
@@ -15,17 +16,32 @@ use crate::session::SavedChunks;
 use crate::session::codec::chunk_key;
 use crate::state_machine::{Checkpoint, Files, KeyValue, OnDisk, Snapshot, StateMachine, Storage};
 
+/// What keeps the state on disk.
+pub(super) enum Backend {
+    /// An implementation of [`OnDisk`].
+    Store {
+        handle: Arc<dyn Storage>,
+        /// A checkpoint is due at this many unsaved bytes, and entries are held back at twice as many.
+        max_unsaved_bytes: u64,
+    },
+    /// An implementation of [`Database`](crate::state_machine::Database).
+    Database {
+        /// Whether the last snapshot has met damage.
+        is_damaged: Arc<AtomicBool>,
+    },
+}
+
 /// What the applier knows about the storage of a state machine on disk.
 pub(super) struct StorageState {
-    handle: Arc<dyn Storage>,
-    /// A checkpoint is due at this many unsaved bytes, and entries are held back at twice as many.
-    max_unsaved_bytes: u64,
+    pub(super) backend: Backend,
     /// Whether the machine's state is that after `applied`. After opening, it may hold anything.
     is_valid: bool,
     /// The last index of the newest complete checkpoint.
     saved: Index,
     /// The last index of the checkpoint that is running.
     saving: Option<Index>,
+    /// Whether a checkpoint is due even if nothing has changed.
+    pub(super) is_wanted: bool,
     /// Whether the replica has been asked for a checkpoint.
     requested: bool,
     /// Whether the last checkpoint failed on a full disk.
@@ -39,6 +55,48 @@ pub(super) struct StorageState {
     /// The records that the storage had when it was opened, until they are loaded.
     opened_records: Vec<KeyValue>,
     pub(super) saved_keys: SavedChunks,
+}
+
+impl StorageState {
+    pub(super) fn new(
+        backend: Backend,
+        id: EntryId,
+        fatal_damage: Option<io::Error>,
+        opened_records: Vec<KeyValue>,
+    ) -> StorageState {
+        StorageState {
+            backend,
+            is_valid: false,
+            saved: id.index,
+            saving: None,
+            is_wanted: false,
+            requested: false,
+            is_full: false,
+            fatal_damage,
+            is_damage_reported: false,
+            maintenance: None,
+            opened_records,
+            saved_keys: SavedChunks::default(),
+        }
+    }
+
+    /// Returns the maintenance that has waited for this checkpoint.
+    pub(super) fn begin_checkpoint(&mut self, last: Index) -> Option<Maintenance> {
+        assert!(self.is_valid, "only a valid state is saved");
+        assert!(self.saving.is_none(), "one checkpoint runs at a time");
+        self.saving = Some(last);
+        self.is_wanted = false;
+        self.requested = false;
+        self.maintenance.take()
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.fatal_damage.is_some()
+            || match &self.backend {
+                Backend::Store { handle, .. } => handle.is_damaged(),
+                Backend::Database { is_damaged } => is_damaged.load(Ordering::Relaxed),
+            }
+    }
 }
 
 /// A captured checkpoint. Make its file durable first, and then call `save`: storage that has no
@@ -81,6 +139,9 @@ impl<S: StateMachine> Applier<S> {
         max_unsaved_bytes: u64,
         was_stopped_by_damage: bool,
     ) -> io::Result<Option<EntryId>> {
+        if self.has_database() {
+            return self.open_database(directory, was_stopped_by_damage).map(Some);
+        }
         let Some(machine) = self.machine.on_disk() else { return Ok(None) };
         let handle = machine.storage();
         let mut opened = machine.open(directory).and_then(|id| Ok((id, machine.records()?)));
@@ -94,20 +155,8 @@ impl<S: StateMachine> Applier<S> {
             }
             opened => (opened?, None),
         };
-        self.storage = Some(StorageState {
-            handle,
-            max_unsaved_bytes,
-            is_valid: false,
-            saved: id.index,
-            saving: None,
-            requested: false,
-            is_full: false,
-            fatal_damage,
-            is_damage_reported: false,
-            maintenance: None,
-            opened_records,
-            saved_keys: SavedChunks::default(),
-        });
+        let backend = Backend::Store { handle, max_unsaved_bytes };
+        self.storage = Some(StorageState::new(backend, id, fatal_damage, opened_records));
         Ok(Some(id))
     }
 
@@ -120,7 +169,7 @@ impl<S: StateMachine> Applier<S> {
     /// change. Call it after the start, and after each batch, read and restore.
     pub fn poll_damage(&mut self) -> Option<Input> {
         let storage = self.storage.as_mut()?;
-        let is_damaged = storage.fatal_damage.is_some() || storage.handle.is_damaged();
+        let is_damaged = storage.is_damaged();
         let was_reported = std::mem::replace(&mut storage.is_damage_reported, is_damaged);
         (is_damaged != was_reported).then_some(Input::StateDamaged(is_damaged))
     }
@@ -131,11 +180,13 @@ impl<S: StateMachine> Applier<S> {
     ///
     /// As [`restore`](Self::restore).
     pub fn resume(&mut self, meta: &SnapshotMeta, source: &mut dyn io::Read) -> io::Result<()> {
-        let records = std::mem::take(&mut self.on_disk().1.opened_records);
+        let records = std::mem::take(&mut self.opened().opened_records);
+        // With a database, the file has the keys too.
+        let records = (!self.has_database()).then_some(records);
         self.begin_load(meta, source)?;
-        self.load_own(source, Some(records))?;
+        self.load_own(source, records)?;
         self.finish_load(meta);
-        self.on_disk().1.saved = meta.last.index;
+        self.opened().saved = meta.last.index;
         Ok(())
     }
 
@@ -146,7 +197,7 @@ impl<S: StateMachine> Applier<S> {
         files: &dyn Files,
     ) -> io::Result<Vec<KeyValue>> {
         let Some(machine) = self.machine.on_disk() else {
-            let what = "the snapshot is of a state machine on disk, and this one is in memory";
+            let what = "the snapshot has the files of a store, and this state machine has no store";
             return Err(io::Error::new(io::ErrorKind::Unsupported, what));
         };
         if machine.install(files)? != meta.checkpoint_id() {
@@ -156,9 +207,12 @@ impl<S: StateMachine> Applier<S> {
         machine.records()
     }
 
-    /// The storage of a state machine on disk, once it has been opened.
+    /// The storage of an [`OnDisk`] state machine, once it has been opened.
     pub fn storage(&self) -> Option<&Arc<dyn Storage>> {
-        self.storage.as_ref().map(|storage| &storage.handle)
+        match &self.storage.as_ref()?.backend {
+            Backend::Store { handle, .. } => Some(handle),
+            Backend::Database { .. } => None,
+        }
     }
 
     /// The index of the last entry that has asked for a compaction, or 0. It is part of the
@@ -175,7 +229,8 @@ impl<S: StateMachine> Applier<S> {
     pub fn clear(&mut self) -> io::Result<()> {
         assert!(self.applied == EntryId::ZERO, "the state is cleared before any entry is applied");
         self.set_valid(false);
-        self.on_disk().0.clear()?;
+        // A database has been replaced by an empty one already.
+        self.machine.on_disk().map_or(Ok(()), OnDisk::clear)?;
         self.set_valid(true);
         Ok(())
     }
@@ -203,6 +258,7 @@ impl<S: StateMachine> Applier<S> {
     pub fn poll_checkpoint(&mut self) -> Option<Input> {
         let is_due = self.awaits_maintenance() || self.has_unsaved(1);
         let storage = self.storage.as_mut()?;
+        let is_due = is_due || storage.is_wanted;
         (is_due && storage.saving.is_none() && !std::mem::replace(&mut storage.requested, true))
             .then_some(Input::CheckpointWanted)
     }
@@ -216,10 +272,7 @@ impl<S: StateMachine> Applier<S> {
         let (meta, own) = self.capture(term, false);
         let opened = self.machine.on_disk().zip(self.storage.as_mut());
         let (machine, storage) = opened.expect("the storage has been opened");
-        assert!(storage.is_valid, "only a valid state is saved");
-        assert!(storage.saving.is_none(), "one checkpoint runs at a time");
-        storage.saving = Some(meta.last.index);
-        storage.requested = false;
+        let maintenance = storage.begin_checkpoint(meta.last.index);
         storage.saved_keys.update(&self.sessions.keys, |id, chunk| {
             machine.put_record(&chunk_key(id), chunk);
         });
@@ -228,7 +281,7 @@ impl<S: StateMachine> Applier<S> {
         PendingCheckpoint {
             write: Box::new(move |out| own(out).and_then(|()| out.write_all(&summary))),
             save: machine.checkpoint(meta.checkpoint_id()),
-            maintenance: storage.maintenance.take(),
+            maintenance,
             compaction: self.compaction,
             meta,
         }
@@ -236,7 +289,7 @@ impl<S: StateMachine> Applier<S> {
 
     /// Records the end of the running checkpoint. `saved` is false if the disk was full.
     pub fn on_checkpoint_finished(&mut self, saved: bool) {
-        let (_, storage) = self.on_disk();
+        let storage = self.opened();
         let index = storage.saving.take().expect("a checkpoint was running");
         storage.is_full = !saved;
         if saved {
@@ -253,9 +306,10 @@ impl<S: StateMachine> Applier<S> {
         let (Some(storage), Some(machine)) = (&self.storage, self.machine.on_disk()) else {
             return false;
         };
+        let Backend::Store { max_unsaved_bytes, .. } = storage.backend else { return false };
         storage.is_valid
             && self.applied.index > storage.saved
-            && machine.unsaved_bytes() >= storage.max_unsaved_bytes.saturating_mul(times)
+            && machine.unsaved_bytes() >= max_unsaved_bytes.saturating_mul(times)
     }
 
     pub(super) fn set_valid(&mut self, is_valid: bool) {
@@ -273,7 +327,7 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    fn on_disk(&mut self) -> (&mut dyn OnDisk, &mut StorageState) {
-        self.machine.on_disk().zip(self.storage.as_mut()).expect("the storage has been opened")
+    pub(super) fn opened(&mut self) -> &mut StorageState {
+        self.storage.as_mut().expect("the storage has been opened")
     }
 }

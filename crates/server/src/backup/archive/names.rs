@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate::FileInfo;
+use quorate::on_disk::FileInfo;
 
 use super::{Archive, Link};
 use crate::backup::Result;

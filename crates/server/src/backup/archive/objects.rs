@@ -11,7 +11,8 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use quorate::{ClusterId, Entry, FORMAT_VERSION, FileInfo, SnapshotMeta};
+use quorate::on_disk::FileInfo;
+use quorate::{ClusterId, Entry, FORMAT_VERSION, SnapshotMeta};
 use quorate_api::feed::Position;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

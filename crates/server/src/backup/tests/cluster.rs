@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate::on_disk::FileInfo;
 use quorate::{
-    ClusterId, Entry, EntryId, FileInfo, Index, Level, Membership, NodeId, SnapshotMeta,
-    read_verified,
+    ClusterId, Entry, EntryId, Index, Level, Membership, NodeId, SnapshotMeta, read_verified,
 };
 use quorate_api::feed::{LogPosition, Position};
 use quorate_api::storage::BackupStatus;

@@ -1,6 +1,7 @@
 //! What the upload needs from its cluster. The tests put a simulated one in its place.
 
-use quorate::{ClusterId, Entry, FileInfo, SnapshotMeta};
+use quorate::on_disk::FileInfo;
+use quorate::{ClusterId, Entry, SnapshotMeta};
 use quorate_api::feed::Position;
 use quorate_machine::Purge;
 

@@ -1,0 +1,152 @@
+//! The checkpoints and snapshots of a state machine with a database of its own (ADR 112).
+//!
+//! The applier's thread commits. A snapshot is captured directly after a commit, and only if somebody
+//! is waiting for one. The export thread then writes it to a file without a name.
+
+use std::time::Instant;
+
+use quorate_raft::snapshot::SnapshotMeta;
+use quorate_raft::types::Term;
+use quorate_replica::apply::PendingCommit;
+use quorate_replica::input::Input;
+use quorate_replica::request::Maintenance;
+use quorate_replica::state_machine::{Snapshot, StateMachine};
+use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+
+use super::applier::ApplierWorker;
+use super::{Cancellable, enqueue};
+use crate::error::NodeError;
+use crate::runtime::event::{Event, report};
+use crate::status::Verification;
+
+/// The replica and the backups each wait for one snapshot at a time.
+pub(super) const MAX_EXPORT_QUEUE_LEN: usize = 2;
+
+/// Who waits for a snapshot of the database.
+pub(crate) enum Recipient {
+    Peers,
+    /// The permit travels with the request, so that backups that were cancelled cannot pile up.
+    Backup(OwnedSemaphorePermit, oneshot::Sender<(SnapshotFile<RealDisk>, OwnedSemaphorePermit)>),
+}
+
+impl Recipient {
+    fn fail(self, inbox: &mpsc::Sender<Event>) {
+        match self {
+            Recipient::Peers => report(inbox, Input::SnapshotFailed),
+            // The caller sees its channel close.
+            Recipient::Backup(..) => {}
+        }
+    }
+}
+
+pub(super) struct ExportJob {
+    meta: SnapshotMeta,
+    write: Snapshot,
+    recipient: Recipient,
+}
+
+impl<S: StateMachine> ApplierWorker<S> {
+    pub(super) fn request_export(&mut self, recipient: Recipient) {
+        if !self.applier.is_valid() {
+            return recipient.fail(&self.inbox);
+        }
+        self.recipients.push(recipient);
+        self.applier.want_commit();
+    }
+
+    pub(super) fn fail_exports(&mut self) {
+        for recipient in self.recipients.drain(..) {
+            recipient.fail(&self.inbox);
+        }
+    }
+
+    /// Takes a checkpoint, and captures the snapshots that have waited for it.
+    pub(super) fn commit(&mut self, term: Term) -> Result<(), NodeError> {
+        let start = Instant::now();
+        let PendingCommit { meta, write, maintenance } = self.applier.prepare_commit(term);
+        let must_verify = maintenance == Some(Maintenance::Verify);
+        let last = meta.last;
+        let written =
+            SnapshotWriter::begin_checkpoint(self.disk.clone(), self.options, meta.clone())
+                .and_then(|writer| writer.fill(write)?.finish());
+        let name = match written {
+            Ok(name) => name,
+            Err(error @ LogError::Full { .. }) => {
+                tracing::debug!(%last, %error, "no disk space for a checkpoint");
+                report(&self.inbox, Input::CheckpointFull);
+                self.fail_exports();
+                if must_verify {
+                    let error = Some(error.to_string());
+                    self.maintenance.status().verification = Some(Verification {
+                        index: last.index.0,
+                        error,
+                        ..Verification::default()
+                    });
+                }
+                return Ok(());
+            }
+            Err(error) => return Err(NodeError::storage(error)),
+        };
+        self.applier.commit(&meta).map_err(NodeError::state)?;
+        self.counters.checkpoint.observe(start.elapsed());
+        tracing::debug!(%last, duration = ?start.elapsed(), "committed the database");
+        self.maintenance.set_checkpoint(last);
+        report(&self.inbox, Input::CheckpointTaken { name });
+        self.resume_compaction();
+        self.state_dir.on_checkpoint();
+
+        if must_verify {
+            self.applier.capture_verification();
+        }
+        for recipient in std::mem::take(&mut self.recipients) {
+            let (meta, write) = self.applier.snapshot(term);
+            enqueue("exports", &self.exports, ExportJob { meta, write, recipient })?;
+        }
+        self.counters.snapshot_pause.observe(start.elapsed());
+        Ok(())
+    }
+}
+
+/// Writes the snapshots of a database.
+pub(crate) struct ExportWorker {
+    pub(super) disk: RealDisk,
+    pub(super) options: SnapshotOptions,
+    pub(super) jobs: mpsc::Receiver<ExportJob>,
+    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) stop: CancellationToken,
+}
+
+impl ExportWorker {
+    /// Runs until the applier has exited.
+    pub(crate) fn run(mut self) -> Result<(), NodeError> {
+        SnapshotWriter::clean_up(&self.disk).map_err(NodeError::storage)?;
+        while let Some(ExportJob { meta, write, recipient }) = self.jobs.blocking_recv() {
+            let last = meta.last;
+            match (self.write(meta, write), recipient) {
+                (Ok(file), Recipient::Peers) => {
+                    tracing::info!(%last, bytes = file.name().bytes, "wrote a snapshot for a peer");
+                    let _ = self.inbox.blocking_send(Event::Exported(Box::new(file)));
+                }
+                (Ok(file), Recipient::Backup(permit, reply)) => drop(reply.send((file, permit))),
+                (Err(error), recipient) => {
+                    tracing::warn!(%last, %error, "cannot write a snapshot of the database");
+                    recipient.fail(&self.inbox);
+                }
+            }
+            let _ = self.inbox.blocking_send(Event::DamageChanged);
+        }
+        Ok(())
+    }
+
+    fn write(
+        &self,
+        meta: SnapshotMeta,
+        write: Snapshot,
+    ) -> Result<SnapshotFile<RealDisk>, LogError> {
+        SnapshotWriter::begin(self.disk.clone(), self.options, meta)?
+            .fill(|out| write(&mut Cancellable(out, &self.stop)))?
+            .finish_unnamed()
+    }
+}

@@ -99,7 +99,7 @@ impl UpgradeCheck {
             let snapshot = writer.snapshot().expect("a command has been applied");
             let restored = machine.restore(snapshot).and_then(|()| machine.state());
             let restored = restored.map_err(failed(reading_rule))?;
-            if hash_bytes(HASH_START, &restored) != expected.state_hash {
+            if Some(hash_bytes(HASH_START, &restored)) != expected.state_hash {
                 let what = format!(
                     "the {name} release has\n  {} after applying the log, but\n  {} from the snapshot of the other\n  {ADVICE}",
                     state(&expected.state_shown),

@@ -96,6 +96,9 @@ impl UserMachineCheck {
                 let rules = ["every node gives the same reply", "every node has the same state"];
                 let earlier = if *first == node { " before a restart" } else { "" };
                 self.compare(rules, (&format!("{first}{earlier}"), known), (&node, record))?;
+                if known.state_hash.is_none() && record.state_hash.is_some() {
+                    self.expect(&node, record.clone());
+                }
             }
             None => self.expect(&node, record.clone()),
         }
@@ -147,6 +150,10 @@ impl UserMachineCheck {
             let again = |user: &UserMachine| user.records_from(place).first().cloned();
             let expect = "every applied command is recorded";
             let again = [again(&alone).expect(expect), again(&restored).expect(expect)];
+            // Some checks of a database run only here.
+            if let Some(broken) = &again[0].broken {
+                return Err(self.violation(broken.rule, record, &broken.what));
+            }
             let rules = [
                 "replaying the log gives the same replies",
                 "replaying the log gives the same state",
@@ -154,7 +161,7 @@ impl UserMachineCheck {
             self.compare(rules, (node, record), ("a replay of the log", &again[0]))?;
             let rules = ["a restored state machine behaves like the original"; 2];
             let who = format!("a machine restored after index {restored_at}");
-            self.compare(rules, (node, record), (&who, &again[1]))?;
+            self.compare(rules, ("the original", &again[0]), (&who, &again[1]))?;
             if restores.chance(RESTORES_PER_MILLE) {
                 restored_at = index;
                 let snapshot = restored.snapshot().cloned();
@@ -204,7 +211,7 @@ impl UserMachineCheck {
             );
             return Err(self.violation(rules[1], one, &what));
         }
-        if one.state_hash != two.state_hash {
+        if one.state_hash.zip(two.state_hash).is_some_and(|(one, two)| one != two) {
             let reply = self.reply(one.reply.as_ref());
             let one_state = state(&one.state_shown);
             let two_state = state(&two.state_shown);

@@ -4,6 +4,7 @@
 //! flip bits, write to the wrong place, or report a sync that it did not do.
 
 pub mod corruption;
+mod database;
 mod inode;
 mod sim_store;
 mod stores;
@@ -15,6 +16,7 @@ use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 
 use quorate_wal::disk::Disk;
 
+pub(crate) use crate::disk::database::DatabaseDir;
 use crate::disk::inode::{Change, CrashEffect, Inode, SECTOR, sectors};
 pub use crate::disk::sim_store::SimStore;
 pub(crate) use crate::disk::stores::{StoreDamage, Stores};

@@ -12,7 +12,7 @@ use quorate_replica::state_machine::OnDisk;
 use quorate_store::{LsmStore, MemoryStore, Reader, Table};
 use quorate_wal::StateStorage;
 
-use super::{Fault, SimDisk, SimStore};
+use super::{DatabaseDir, Fault, SimDisk, SimStore};
 use crate::rng::Rng;
 use crate::runner::tuning::draw_store;
 use crate::workload::ledger::HEAD_KEY;
@@ -49,6 +49,8 @@ pub(crate) struct Stores {
     pub(crate) ledger: MemoryStore,
     /// For the extension or the user's state machine.
     pub(crate) guest: MemoryStore,
+    /// Takes the place of `guest` if the user's state machine has a database.
+    pub(super) database: Option<DatabaseDir>,
     /// The files of the ledger and the guest, if real stores take the place of the two models.
     disks: Option<[SimDisk; 2]>,
     /// The marker that a node leaves when damage stops it.
@@ -60,6 +62,7 @@ impl Stores {
         Stores {
             ledger: self.ledger.deep_copy(),
             guest: self.guest.deep_copy(),
+            database: self.database.as_ref().map(DatabaseDir::deep_copy),
             disks: self.disks.as_ref().map(|disks| disks.each_ref().map(copy)),
             is_marked: self.is_marked,
         }

@@ -9,15 +9,18 @@ use std::{fmt, io};
 use bytes::Bytes;
 use quorate_replica::session::SessionLimits;
 use quorate_replica::state_machine::{
-    BoxError, Codec, Context, Digest, MIN_FEATURE_LEVEL, OnDisk, StateMachine,
+    BoxError, Codec, Context, Database, Digest, MIN_FEATURE_LEVEL, OnDisk, Snapshot, StateMachine,
 };
 use quorate_store::MemoryStore;
 
 use crate::check::Violation;
+use crate::disk::DatabaseDir;
 use crate::rng::Rng;
 use crate::runner::outcome::{RunOutcome, run_to_end};
 use crate::runner::profile::{Profile, SECOND_US};
-use crate::workload::user_machine::{ACKNOWLEDGED, ApplyResult, FailedCheck, Machine, UserFactory};
+use crate::workload::user_machine::{
+    ACKNOWLEDGED, ApplyResult, FailedCheck, Machine, UserFactory, write_snapshot,
+};
 use crate::world::trace::{LEGEND, Trace, TraceMode};
 use crate::world::{Report, World};
 
@@ -102,6 +105,9 @@ where
 {
     /// `machine` creates a state machine in its initial state. `command` generates a client's
     /// command, and must use only the random generator that it is given.
+    ///
+    /// A state machine with a [`Database`] gets a temporary directory on each node. Nodes are also
+    /// killed directly before and after their commits, and lose their databases.
     pub fn new(
         machine: impl Fn() -> S + Send + Sync + 'static,
         command: impl Fn(&mut Rng) -> S::Command + Send + Sync + 'static,
@@ -302,9 +308,9 @@ where
     /// Runs one seed. Returns its result and its trace.
     pub fn replay(&self, seed: u64, mode: TraceMode) -> (RunOutcome, Trace) {
         let mut profile = Profile::draw(seed).lasting(self.seconds * SECOND_US);
-        profile.limits.on_disk = self.is_on_disk;
         let old_level = self.previous.as_ref().map(|old| old.fresh().max_feature_level());
         let factory = self.factory(old_level);
+        profile.limits.on_disk = factory.is_on_disk || factory.has_database;
         if let Some(old) = &self.previous {
             if let Err(what) = check_releases(old, &factory) {
                 let violation = Violation::safety("the upgrade can be simulated", what.into());
@@ -355,7 +361,14 @@ where
         let machine = move |store, cache_bytes| -> Box<dyn Machine> {
             let state = state.clone();
             let invariant = invariant.clone();
-            Box::new(Checked { machine: fresh(store, cache_bytes), state, invariant, old_level })
+            Box::new(Checked {
+                machine: fresh(store, cache_bytes),
+                state,
+                invariant,
+                old_level,
+                scratch: None,
+                commits: 0,
+            })
         };
         let part = self.reply.clone();
         let read_reply = move |bytes: &Bytes| {
@@ -365,6 +378,7 @@ where
         UserFactory {
             machine: Arc::new(machine),
             is_on_disk: self.is_on_disk,
+            has_database: (self.machine)(MemoryStore::new(), 0).database().is_some(),
             command: Arc::new(move |rng| encoded(&command(rng))),
             show_command: debug_text::<S::Command>,
             show_reply: debug_text::<S::Reply>,
@@ -409,7 +423,7 @@ fn check_releases(old: &UserFactory, new: &UserFactory) -> Result<(), &'static s
     if old.previous.is_some() {
         return Err("there are more than two releases: test each upgrade by itself");
     }
-    if old.is_on_disk != new.is_on_disk {
+    if old.is_on_disk != new.is_on_disk || old.has_database != new.has_database {
         return Err("both releases must keep their state in the same kind of storage");
     }
     if new.fresh().max_feature_level() < old.fresh().max_feature_level() {
@@ -425,6 +439,10 @@ struct Checked<S> {
     invariant: Option<Arc<Inspect<S, Result<(), BoxError>>>>,
     /// In an upgrade, the feature level of the old release.
     old_level: Option<u16>,
+    /// See [`Machine::open_scratch_database`]. It is dropped after `machine`.
+    scratch: Option<DatabaseDir>,
+    /// How often the scratch database has committed.
+    commits: u64,
 }
 
 impl<S: StateMachine> Checked<S> {
@@ -433,14 +451,88 @@ impl<S: StateMachine> Checked<S> {
         let previous = self.machine.max_feature_level().saturating_sub(1);
         self.old_level.unwrap_or(previous).max(MIN_FEATURE_LEVEL)
     }
+
+    /// The simulated nodes know only two levels, which stand for the last two of the user's.
+    fn user_level(&self, level: u16) -> u16 {
+        if level > MIN_FEATURE_LEVEL {
+            self.machine.max_feature_level()
+        } else {
+            self.first_level()
+        }
+    }
+
+    /// Applies one command, or calls `wake` for `None`. Checks the reply's codec, the snapshot and the
+    /// invariant.
+    fn apply_decoded(&mut self, context: &Context, command: Option<S::Command>) -> ApplyResult {
+        let held = self.hold_snapshot(context.level);
+        let reply = match command {
+            Some(command) => Some(encoded(&self.machine.apply(context, command))),
+            None => {
+                self.machine.wake(context);
+                None
+            }
+        };
+        let mut broken =
+            reply.as_ref().and_then(|reply| decoded::<S::Reply>(REPLY_RULE, reply).err());
+        let snapshot = self.snapshot_after_command(context.level, held).unwrap_or_else(|failed| {
+            broken = Some(failed);
+            None
+        });
+        if let Some(Err(error)) = self.invariant.as_ref().map(|invariant| invariant(&self.machine))
+        {
+            broken = Some(FailedCheck { rule: "the invariant holds", what: error.to_string() });
+        }
+        let state = self
+            .state
+            .as_ref()
+            .map(|state| state(&self.machine).into())
+            .or_else(|| snapshot.clone());
+        ApplyResult { reply, wake_at_ms: self.machine.wake_at_ms(), snapshot, state, broken }
+    }
+
+    /// Now and then, captures a snapshot of a scratch database that is written only after the next
+    /// commit. Returns it with the bytes that it must have. With `state`, those bytes may vary.
+    fn hold_snapshot(&self, level: u16) -> Option<(Snapshot, Bytes)> {
+        if self.commits % COMMITS_PER_HELD_SNAPSHOT != 1 || self.state.is_some() {
+            return None;
+        }
+        let expected = write_snapshot(self.machine.snapshot(level)).ok()?;
+        Some((self.machine.snapshot(level), expected))
+    }
+
+    fn snapshot_after_command(
+        &mut self,
+        level: u16,
+        held: Option<(Snapshot, Bytes)>,
+    ) -> Result<Option<Bytes>, FailedCheck> {
+        if self.scratch.is_none() && self.machine.database().is_some() {
+            return Ok(None);
+        }
+        self.commit_scratch().map_err(|error| FailedCheck {
+            rule: "a database commits, also while a snapshot is open",
+            what: error.to_string(),
+        })?;
+        if let Some((write, expected)) = held
+            && write_snapshot(write)? != expected
+        {
+            let what = "begin the read transaction in `snapshot`, and not in its closure".into();
+            return Err(FailedCheck { rule: "a snapshot does not see later commits", what });
+        }
+        write_snapshot(self.machine.snapshot(level)).map(Some)
+    }
+
+    fn commit_scratch(&mut self) -> io::Result<()> {
+        let (Some(_), Some(database)) = (&self.scratch, self.machine.database()) else {
+            return Ok(());
+        };
+        self.commits += 1;
+        database.commit(&u128::from(self.commits).to_le_bytes())
+    }
 }
 
 impl<S: StateMachine> Machine for Checked<S> {
     fn apply(&mut self, context: &Context, command: Option<&Bytes>) -> ApplyResult {
-        // The simulated nodes know only two levels, which stand for the last two of the user's.
-        let has_risen = context.level > MIN_FEATURE_LEVEL;
-        let level = if has_risen { self.machine.max_feature_level() } else { self.first_level() };
-        let context = &context.clone().with_level(level);
+        let context = &context.clone().with_level(self.user_level(context.level));
         let command = command.map(|bytes| {
             if self.old_level.is_none() {
                 return decoded(COMMAND_RULE, bytes);
@@ -449,7 +541,10 @@ impl<S: StateMachine> Machine for Checked<S> {
             S::Command::decode(bytes)
                 .map_err(|error| FailedCheck { rule: COMMAND_RULE, what: error.to_string() })
         });
-        apply(&mut self.machine, context, command, self.state.as_deref(), self.invariant.as_deref())
+        match command.transpose() {
+            Ok(command) => self.apply_decoded(context, command),
+            Err(broken) => ApplyResult { broken: Some(broken), ..ApplyResult::default() },
+        }
     }
 
     fn max_feature_level(&self) -> u16 {
@@ -475,43 +570,28 @@ impl<S: StateMachine> Machine for Checked<S> {
     }
 
     fn restore(&mut self, mut snapshot: &[u8]) -> io::Result<()> {
-        self.machine.restore(&mut snapshot)
+        self.machine.restore(&mut snapshot)?;
+        self.commit_scratch()
     }
 
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
         self.machine.on_disk()
     }
-}
 
-/// Applies one command to a user's state machine, or calls `wake` for `None`. Checks the codecs,
-/// the snapshot and the invariant.
-fn apply<S: StateMachine>(
-    machine: &mut S,
-    context: &Context,
-    command: Option<Result<S::Command, FailedCheck>>,
-    state: Option<&Inspect<S, String>>,
-    invariant: Option<&Inspect<S, Result<(), BoxError>>>,
-) -> ApplyResult {
-    let reply = match command {
-        Some(Ok(command)) => Some(encoded(&machine.apply(context, command))),
-        Some(Err(broken)) => return ApplyResult { broken: Some(broken), ..ApplyResult::default() },
-        None => {
-            machine.wake(context);
-            None
+    fn database(&mut self) -> Option<&mut dyn Database> {
+        self.machine.database()
+    }
+
+    fn open_scratch_database(&mut self) -> io::Result<()> {
+        if let Some(database) = self.machine.database() {
+            database.open(self.scratch.insert(DatabaseDir::new()).path())?;
         }
-    };
-    let mut broken = reply.as_ref().and_then(|reply| decoded::<S::Reply>(REPLY_RULE, reply).err());
-    let mut breaks = |rule, what| broken = Some(FailedCheck { rule, what });
-    let mut snapshot = Vec::new();
-    if let Err(error) = machine.snapshot(context.level)(&mut snapshot) {
-        breaks("a snapshot can be written", error.to_string());
+        Ok(())
     }
-    if let Some(Err(error)) = invariant.map(|invariant| invariant(machine)) {
-        breaks("the invariant holds", error.to_string());
+
+    fn capture(&self, level: u16) -> Snapshot {
+        self.machine.snapshot(self.user_level(level))
     }
-    let snapshot = Bytes::from(snapshot);
-    let state = state.map_or_else(|| snapshot.clone(), |state| state(machine).into());
-    ApplyResult { reply, wake_at_ms: machine.wake_at_ms(), snapshot, state, broken }
 }
 
 /// Decodes a command or a reply, and checks that encoding it again gives the same bytes.
@@ -549,6 +629,8 @@ fn command_to_repeat(seed: u64) -> String {
         }
     }
 }
+
+const COMMITS_PER_HELD_SNAPSHOT: u64 = 16;
 
 const COMMAND_RULE: &str = "a command survives encoding and decoding";
 const REPLY_RULE: &str = "a reply survives encoding and decoding";

@@ -7,17 +7,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_raft::types::{EntryId, NodeId};
+use quorate_replica::apply::decode_record;
 use quorate_replica::state_machine::{
-    Checkpoint, Codec, Context, DecodeError, Digest, Files, KeyValue, OnDisk, Snapshot,
+    Checkpoint, Codec, Context, Database, DecodeError, Digest, Files, KeyValue, OnDisk, Snapshot,
     StateMachine, Storage,
 };
 
-use crate::disk::SimDisk;
+use crate::disk::{DatabaseDir, SimDisk};
 use crate::rng::Rng;
 use crate::workload::combined_storage::{CombinedStorage, GUEST, LEDGER, Part};
 use crate::workload::extension::Extension;
 use crate::workload::ledger::{Append, Appended, Ledger, LedgerStorage};
-use crate::workload::user_machine::{UserFactory, UserMachine};
+use crate::workload::user_machine::{UserFactory, UserMachine, write_snapshot};
 
 /// The built-in test state machine (`Ledger`), combined with the user's state machine if there is
 /// one.
@@ -31,6 +32,14 @@ pub(crate) struct CombinedMachine {
     guest_unsaved_bytes: u64,
     /// The handle of the guest's storage, which is kept here for the same reason.
     guest_storage: Option<Arc<dyn Storage>>,
+    /// Set if the user's state machine has a database. It is dropped after `user`.
+    database: Option<DatabaseFiles>,
+}
+
+struct DatabaseFiles {
+    disk: SimDisk,
+    /// `None` before the first call of `open`.
+    opened: Option<DatabaseDir>,
 }
 
 /// A pair of commands or a pair of replies: one of the built-in state machine (`builtin`), and
@@ -60,7 +69,14 @@ impl CombinedMachine {
     ) -> CombinedMachine {
         let user = factory.map(|factory| UserMachine::new(factory.clone(), node.to_string()));
         let ledger = Ledger::new(extension.map(Extension::new_machine));
-        CombinedMachine { ledger, user, storage: None, guest_unsaved_bytes: 0, guest_storage: None }
+        CombinedMachine {
+            ledger,
+            user,
+            storage: None,
+            guest_unsaved_bytes: 0,
+            guest_storage: None,
+            database: None,
+        }
     }
 
     /// A state machine in the state directory of `disk`, or `None` if the extension cannot run there.
@@ -85,9 +101,19 @@ impl CombinedMachine {
         let storage = Some(LedgerStorage::new(ledger));
         disk.set_stores(stores);
         let ledger = Ledger::new(extension);
-        let mut machine =
-            CombinedMachine { ledger, user, storage, guest_unsaved_bytes: 0, guest_storage: None };
-        machine.guest_storage = machine.guest().map(|guest| guest.storage());
+        let mut machine = CombinedMachine {
+            ledger,
+            user,
+            storage,
+            guest_unsaved_bytes: 0,
+            guest_storage: None,
+            database: None,
+        };
+        if factory.is_some_and(|factory| factory.has_database) {
+            machine.database = Some(DatabaseFiles { disk: disk.clone(), opened: None });
+        } else {
+            machine.guest_storage = machine.guest().map(|guest| guest.storage());
+        }
         Some(machine)
     }
 
@@ -108,6 +134,10 @@ impl CombinedMachine {
 
     fn saved_ledger(&mut self) -> (&mut LedgerStorage, &mut Ledger) {
         (self.storage.as_mut().expect("the state is on disk"), &mut self.ledger)
+    }
+
+    fn user_mut(&mut self) -> &mut UserMachine {
+        self.user.as_mut().expect("only a user's state machine has a database")
     }
 
     pub(crate) fn ledger(&self) -> &Ledger {
@@ -165,9 +195,11 @@ impl StateMachine for CombinedMachine {
     }
 
     fn snapshot(&self, level: u16) -> Snapshot {
-        let user = self.user.as_ref().and_then(UserMachine::snapshot).cloned();
+        let user = self.user.as_ref().and_then(|user| user.capture(level));
         let ledger = self.ledger.snapshot(level);
         Box::new(move |out| {
+            let user = user.map(write_snapshot).transpose();
+            let user = user.map_err(|failed| io::Error::other(failed.what))?;
             // Write the length of the user's snapshot plus one, so that 0 means no snapshot and 1
             // means an empty snapshot.
             let len = user.as_ref().map_or(0, |user| user.len() as u64 + 1);
@@ -193,10 +225,70 @@ impl StateMachine for CombinedMachine {
         self.storage.as_mut().map_or(Ok(()), |storage| storage.on_restored(&self.ledger))
     }
 
+    fn database(&mut self) -> Option<&mut dyn Database> {
+        self.database.as_ref()?;
+        Some(self)
+    }
+
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
-        self.storage.as_ref()?;
+        self.storage.as_ref().filter(|_| self.database.is_none())?;
         self.guest_unsaved_bytes = self.guest().map_or(0, |guest| guest.unsaved_bytes());
         Some(self)
+    }
+}
+
+/// The ledger stays in its store, which goes first in each call. The faults of that store thus act
+/// as faults of the database.
+impl Database for CombinedMachine {
+    /// The first call opens what the disk has, and each later one a new database.
+    fn open(&mut self, directory: &Path) -> io::Result<Option<Vec<u8>>> {
+        let (storage, files) =
+            self.storage.as_mut().zip(self.database.as_mut()).expect("there is a database");
+        let is_first = files.opened.is_none();
+        let dir = files.disk.database().filter(|_| is_first).unwrap_or_else(DatabaseDir::new);
+        if !is_first {
+            storage.clear(&mut self.ledger)?;
+        }
+        files.disk.set_database(dir.clone());
+        // The old files stay until the new database is open, as on a real node.
+        let _old = files.opened.replace(dir.clone());
+        let id = storage.open(directory, &mut self.ledger)?;
+        let record = self.user_mut().open_database(dir.path());
+        let found = record.as_deref().map_or(Ok(EntryId::ZERO), decode_record)?;
+        if found != id {
+            let what = format!(
+                "`Database::open` must return the record of the last commit in its directory, \
+                 which was at index {}, and not at {}",
+                id.index, found.index
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
+        }
+        Ok(record)
+    }
+
+    fn commit(&mut self, record: &[u8]) -> io::Result<()> {
+        let (storage, ledger) = self.saved_ledger();
+        storage.checkpoint(decode_record(record)?, ledger)()?;
+        self.user_mut().commit(record);
+        Ok(())
+    }
+
+    fn check_integrity(&mut self) -> io::Result<()> {
+        if self.saved_ledger().0.table.storage().is_damaged() {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        self.user_mut().check_integrity();
+        Ok(())
+    }
+}
+
+impl Drop for CombinedMachine {
+    fn drop(&mut self) {
+        if let Some(DatabaseFiles { disk, opened: Some(dir) }) = &self.database
+            && !std::thread::panicking()
+        {
+            disk.detach_database(dir);
+        }
     }
 }
 

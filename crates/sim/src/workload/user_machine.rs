@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_replica::state_machine::{Context, DecodeError, Digest, OnDisk};
+use quorate_replica::state_machine::{Context, Database, DecodeError, Digest, OnDisk, Snapshot};
 use quorate_store::MemoryStore;
 
 use crate::rng::{HASH_START, Rng, hash_bytes};
@@ -22,6 +22,8 @@ pub(crate) struct UserFactory {
     pub(crate) machine: Arc<MakeMachine>,
     /// Whether the state machine uses the store that it is given.
     pub(crate) is_on_disk: bool,
+    /// Whether it has a database of its own instead.
+    pub(crate) has_database: bool,
     /// Generates a random, encoded command for the user's state machine.
     pub(crate) command: Arc<dyn Fn(&mut Rng) -> Bytes + Send + Sync>,
     /// Formats an encoded command as text.
@@ -39,12 +41,13 @@ pub(crate) struct UserFactory {
 pub(crate) type ReadReply = dyn Fn(&Bytes) -> Result<Bytes, DecodeError> + Send + Sync;
 
 impl UserFactory {
-    /// A state machine in its initial state, with a store of its own if it needs one.
+    /// A state machine in its initial state, with a store or a database of its own if it needs one.
     pub(crate) fn fresh(&self) -> Box<dyn Machine> {
         let mut machine = (self.machine)(MemoryStore::new(), 0);
         if let Some(storage) = machine.on_disk().filter(|_| self.is_on_disk) {
             storage.open(Path::new("state")).expect("an empty store opens");
         }
+        machine.open_scratch_database().expect("`Database::open` creates a database");
         machine
     }
 
@@ -76,6 +79,12 @@ pub(crate) trait Machine: Send {
     fn snapshot(&self) -> io::Result<Bytes>;
     fn restore(&mut self, snapshot: &[u8]) -> io::Result<()>;
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk>;
+    fn database(&mut self) -> Option<&mut dyn Database>;
+    /// Opens the database, if there is one, for a machine that is on no node. It then commits after
+    /// each change, so that it always has a snapshot.
+    fn open_scratch_database(&mut self) -> io::Result<()>;
+    /// Captures a snapshot at the feature level of the simulated cluster.
+    fn capture(&self, level: u16) -> Snapshot;
 }
 
 /// The result of applying one command to the user's state machine.
@@ -85,11 +94,11 @@ pub(crate) struct ApplyResult {
     pub(crate) reply: Option<Bytes>,
     /// The time of the next timer after the command.
     pub(crate) wake_at_ms: Option<u64>,
-    /// The snapshot of the state after the command.
-    pub(crate) snapshot: Bytes,
+    /// The snapshot of the state after the command. The database of a node has none until it commits.
+    pub(crate) snapshot: Option<Bytes>,
     /// The bytes by which states are compared: the snapshot, or the output of the user's `state`
     /// closure.
-    pub(crate) state: Bytes,
+    pub(crate) state: Option<Bytes>,
     /// A rule that the state machine broke at this command, such as the user's invariant.
     pub(crate) broken: Option<FailedCheck>,
 }
@@ -117,6 +126,8 @@ pub(crate) struct UserMachine {
     snapshot: Option<Bytes>,
     /// The result of each applied command, for the comparison between nodes.
     record: Vec<ApplyRecord>,
+    /// The last record, if its state will be known only at the next commit of the database.
+    incomplete: Option<ApplyRecord>,
 }
 
 /// The record of one command on the user's state machine: the reply, and the state afterwards.
@@ -131,13 +142,20 @@ pub(crate) struct ApplyRecord {
     pub(crate) reply: Option<Bytes>,
     /// The time of the next timer after the command.
     pub(crate) wake_at_ms: Option<u64>,
-    /// The hash of the state after the command.
-    pub(crate) state_hash: u64,
+    /// The hash of the state after the command, if that is known.
+    pub(crate) state_hash: Option<u64>,
     pub(crate) digest: Option<Digest>,
     /// The first bytes of the state after the command, for failure messages.
     pub(crate) state_shown: Bytes,
     /// A rule that the state machine broke at this command, such as the user's invariant.
     pub(crate) broken: Option<FailedCheck>,
+}
+
+impl ApplyRecord {
+    fn set_state(&mut self, state: &[u8]) {
+        self.state_hash = Some(hash_bytes(HASH_START, state));
+        self.state_shown = Bytes::copy_from_slice(&state[..state.len().min(MAX_STATE_SHOWN_BYTES)]);
+    }
 }
 
 impl UserMachine {
@@ -147,7 +165,16 @@ impl UserMachine {
         let wake_at_ms = machine.wake_at_ms();
         let snapshot = None;
         let record = Vec::new();
-        UserMachine { factory, place, machine, is_on_node: false, wake_at_ms, snapshot, record }
+        UserMachine {
+            factory,
+            place,
+            machine,
+            is_on_node: false,
+            wake_at_ms,
+            snapshot,
+            record,
+            incomplete: None,
+        }
     }
 
     /// Creates a state machine on a node's store. It must be opened before it is used.
@@ -161,7 +188,16 @@ impl UserMachine {
         let wake_at_ms = None;
         let snapshot = None;
         let record = Vec::new();
-        UserMachine { factory, place, machine, is_on_node: true, wake_at_ms, snapshot, record }
+        UserMachine {
+            factory,
+            place,
+            machine,
+            is_on_node: true,
+            wake_at_ms,
+            snapshot,
+            record,
+            incomplete: None,
+        }
     }
 
     /// The storage of a machine from [`on_store`](Self::on_store).
@@ -193,18 +229,23 @@ impl UserMachine {
                 );
                 resume_unwind(Box::new(text))
             });
-        self.snapshot = Some(snapshot);
+        self.snapshot = snapshot;
         self.wake_at_ms = wake_at_ms;
-        self.record.push(ApplyRecord {
+        let mut record = ApplyRecord {
             context: context.clone(),
             command: command.cloned(),
             wake_at_ms,
             reply: reply.clone(),
             digest: self.machine.digest(),
-            state_hash: hash_bytes(HASH_START, &state),
-            state_shown: Bytes::copy_from_slice(&state[..state.len().min(MAX_STATE_SHOWN_BYTES)]),
+            state_hash: None,
+            state_shown: Bytes::new(),
             broken,
-        });
+        };
+        match state {
+            Some(state) => record.set_state(&state),
+            None => self.incomplete = Some(record.clone()),
+        }
+        self.record.push(record);
         reply
     }
 
@@ -223,6 +264,15 @@ impl UserMachine {
         self.snapshot.as_ref()
     }
 
+    /// Captures the state for a node's snapshot; none if it is still the initial one.
+    pub(crate) fn capture(&self, level: u16) -> Option<Snapshot> {
+        if self.factory.has_database {
+            return Some(self.machine.capture(level));
+        }
+        let snapshot = self.snapshot.clone()?;
+        Some(Box::new(move |out| out.write_all(&snapshot)))
+    }
+
     /// Restores the state machine from `snapshot`. `None` resets it to its initial state.
     ///
     /// # Errors
@@ -237,6 +287,55 @@ impl UserMachine {
         self.snapshot = snapshot;
         self.wake_at_ms = self.machine.wake_at_ms();
         Ok(())
+    }
+}
+
+/// # Databases
+///
+/// No fault reaches the files of a database, so each error is a bug, and ends the run with a panic.
+impl UserMachine {
+    pub(crate) fn open_database(&mut self, directory: &Path) -> Option<Vec<u8>> {
+        let record = self.call_database("open", |database| database.open(directory));
+        self.incomplete = None;
+        self.wake_at_ms = self.machine.wake_at_ms();
+        record
+    }
+
+    pub(crate) fn check_integrity(&mut self) {
+        self.call_database("check_integrity", |database| database.check_integrity());
+    }
+
+    /// Commits, and records the last command again, now with its state.
+    pub(crate) fn commit(&mut self, record: &[u8]) {
+        self.call_database("commit", |database| database.commit(record));
+        if let Some(mut last) = self.incomplete.take() {
+            match write_snapshot(self.machine.capture(last.context.level)) {
+                Ok(snapshot) => last.set_state(&snapshot),
+                Err(failed) => last.broken = Some(failed),
+            }
+            self.record.push(last);
+        }
+    }
+
+    fn call_database<T>(
+        &mut self,
+        method: &str,
+        call: impl FnOnce(&mut dyn Database) -> io::Result<T>,
+    ) -> T {
+        let result = call(self.machine.database().expect("the state machine has a database"));
+        result.unwrap_or_else(|error| {
+            panic!("`Database::{method}` failed on {}: {error}", self.place)
+        })
+    }
+}
+
+pub(crate) fn write_snapshot(write: Snapshot) -> Result<Bytes, FailedCheck> {
+    let mut snapshot = Vec::new();
+    match write(&mut snapshot) {
+        Ok(()) => Ok(snapshot.into()),
+        Err(error) => {
+            Err(FailedCheck { rule: "a snapshot can be written", what: error.to_string() })
+        }
     }
 }
 

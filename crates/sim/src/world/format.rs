@@ -6,6 +6,7 @@ use std::any::Any;
 use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::ready::Write;
 use quorate_replica::apply::SkippablePanic;
+use quorate_replica::state_machine::StorageFailure;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use super::message_format;
@@ -95,6 +96,9 @@ pub fn ids(entries: &[Entry]) -> String {
 pub fn panic(panic: &(dyn Any + Send)) -> String {
     if let Some(panic) = panic.downcast_ref::<SkippablePanic>() {
         return panic.message.clone();
+    }
+    if let Some(StorageFailure(error)) = panic.downcast_ref() {
+        return format!("the storage failed: {error}");
     }
     match (panic.downcast_ref::<String>(), panic.downcast_ref::<&str>()) {
         (Some(text), _) => text.clone(),

@@ -1,6 +1,7 @@
 //! Integration tests of the simulator.
 
 mod calm;
+mod database;
 mod disk;
 mod linearizability;
 mod network;

@@ -40,7 +40,8 @@ impl Process {
     /// Starts a checkpoint unless one is running, and stalls it. Returns false if there is nothing
     /// to save.
     pub(crate) fn stall_checkpoint(&mut self, env: &mut Env, deaf_until_us: u64) -> bool {
-        let has_changes = self.raft().takes_checkpoints()
+        // Only a store saves its checkpoints in the background.
+        let has_changes = self.applier.storage().is_some()
             && self.applier.is_valid()
             && self.applier.applied().index > self.raft().snapshot().index;
         if has_changes {
@@ -133,7 +134,7 @@ impl Process {
             self.snapshots.checkpoint.take().expect("a checkpoint was taken");
         let options = self.snapshot_options(env);
         let written = SnapshotWriter::begin_checkpoint(self.disk.clone(), options, meta)
-            .and_then(|writer| super::snapshots::fill(writer, write));
+            .and_then(|writer| writer.fill(write));
         if written.is_ok() && is_unlucky(env) {
             env.count("power lost before a snapshot was durable");
             return Stopped::Power;
@@ -212,7 +213,7 @@ impl Process {
         Ok(Stopped::No)
     }
 
-    fn checkpoint_full(&mut self, env: &mut Env) -> Stopped {
+    pub(super) fn checkpoint_full(&mut self, env: &mut Env) -> Stopped {
         env.count("checkpoint: no space");
         env.log(self.pid.node, || "has no space for a checkpoint".into());
         self.enqueue(env, Input::CheckpointFull);

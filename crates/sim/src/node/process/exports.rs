@@ -5,7 +5,7 @@ use quorate_raft::types::{EntryId, Index};
 use quorate_replica::input::{Chunk, Input};
 use quorate_replica::request::Maintenance;
 use quorate_replica::state_machine::Storage;
-use quorate_wal::{Export, LogError};
+use quorate_wal::{Export, LogError, Outgoing};
 
 use crate::check::Violation;
 use crate::node::process::{Process, Stopped};
@@ -28,7 +28,7 @@ impl Process {
                 let name = export.name();
                 env.count("state: snapshot pinned");
                 env.log(self.pid.node, || format!("pins the snapshot up to {}", name.last));
-                self.snapshots.exports.insert(name.last, export);
+                self.snapshots.exports.insert(name.last, Outgoing::Export(export));
                 Input::SnapshotTaken { name }
             }
             Ok(None) => Input::SnapshotFailed,
@@ -89,10 +89,12 @@ impl Process {
     /// Starts the compaction that the entry `through` has asked for, unless that is done already.
     pub(super) fn request_compaction(&mut self, env: &mut Env, through: Index) {
         if through > Index(0) {
-            if self.storage().compacted() < through {
-                env.count("maintenance: store compacted");
+            if let Some(storage) = self.applier.storage() {
+                if storage.compacted() < through {
+                    env.count("maintenance: store compacted");
+                }
+                storage.compact(through);
             }
-            self.storage().compact(through);
             self.enqueue(env, Input::CompactionWanted { through });
         }
     }

@@ -5,6 +5,7 @@
 
 mod checkpoints;
 mod damage;
+mod database;
 mod exports;
 mod handshake;
 mod log_worker;
@@ -33,7 +34,7 @@ use quorate_replica::state_machine::StateMachine;
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
 use quorate_wal::{
-    Export, Identity, IncomingSnapshot, Log, LogError, Owner, PreallocatedSegment, ReadPlan,
+    Identity, IncomingSnapshot, Log, LogError, Outgoing, Owner, PreallocatedSegment, ReadPlan,
     SnapshotWriter, StateStorage,
 };
 
@@ -133,7 +134,9 @@ pub(crate) struct SnapshotWork {
     /// Whether an event is already scheduled for the next job.
     is_job_due: bool,
     /// The checkpoints that are pinned for peers.
-    exports: BTreeMap<EntryId, Export>,
+    exports: BTreeMap<EntryId, Outgoing<SimDisk>>,
+    /// Whether the peers wait for a snapshot of the database.
+    is_export_wanted: bool,
     /// The snapshot that the node is receiving from a peer, chunk by chunk.
     pub(crate) incoming: Option<IncomingSnapshot<SimDisk>>,
 }
@@ -173,6 +176,7 @@ enum ToApply {
     TakeCheckpoint { term: Term },
     CheckpointFinished { saved: bool },
     Restore { last: EntryId },
+    Export,
 }
 
 impl Process {
@@ -571,6 +575,9 @@ impl Process {
             Effect::CheckpointFinished { saved } => {
                 self.hand_to_applier(env, ToApply::CheckpointFinished { saved })
             }
+            Effect::ExportSnapshot if self.applier.has_database() => {
+                self.hand_to_applier(env, ToApply::Export)
+            }
             Effect::ExportSnapshot => self.queue_chunk_job(env, ChunkJob::Export),
             Effect::RemoveSnapshot { last } => self.queue_chunk_job(env, ChunkJob::Remove { last }),
             Effect::CloseSegment { through } => {
@@ -702,6 +709,10 @@ impl Process {
                 self.respond(env, ticket, ResponseKind::Read { saw, list_len: len });
             }
             Some(ToApply::TakeSnapshot { term }) => self.take_snapshot(env, term)?,
+            Some(ToApply::Export) => self.request_export(env),
+            Some(ToApply::TakeCheckpoint { term }) if self.applier.has_database() => {
+                stopped = self.commit(env, term)?;
+            }
             Some(ToApply::TakeCheckpoint { term }) => self.take_checkpoint(env, term)?,
             Some(ToApply::CheckpointFinished { saved }) => {
                 self.applier.on_checkpoint_finished(saved)

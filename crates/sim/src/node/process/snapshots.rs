@@ -8,7 +8,7 @@ use std::io;
 use bytes::Bytes;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::input::{Chunk, Input};
-use quorate_replica::state_machine::{FileInfo, Files, Snapshot};
+use quorate_replica::state_machine::{FileInfo, Files};
 use quorate_wal::{
     IncomingSnapshot, LogError, SnapshotFile, SnapshotOptions, SnapshotReader, SnapshotWriter,
     incoming, read_verified,
@@ -103,10 +103,14 @@ impl Process {
             file.map(|file| (file.meta(), Source { reader: file.reader(), failed: false }));
         let loaded = match &mut source {
             Some((meta, source)) if resumes => self.applier.resume(meta, source),
-            Some((meta, source)) => {
-                self.write_store(env, |node| node.applier.install(meta, source, &attachments))
-            }
-            None => self.write_store(env, |node| node.applier.clear()),
+            Some((meta, source)) => self.write_store(env, |node| {
+                node.replace_database()?;
+                node.applier.install(meta, source, &attachments)
+            }),
+            None => self.write_store(env, |node| {
+                node.replace_database()?;
+                node.applier.clear()
+            }),
         };
         let on_disk = self.raft().takes_checkpoints();
         match loaded {
@@ -169,7 +173,7 @@ impl Process {
         let (meta, write) = self.snapshots.taken.take().expect("a snapshot was taken");
         let options = self.snapshot_options(env);
         let written = SnapshotWriter::begin(self.disk.clone(), options, meta)
-            .and_then(|writer| fill(writer, write));
+            .and_then(|writer| writer.fill(write));
         match written {
             Ok(writer) => {
                 self.snapshots.written = Some(writer);
@@ -188,6 +192,9 @@ impl Process {
             env.count("power lost before a snapshot was durable");
             return Stopped::Power;
         }
+        if self.applier.has_database() {
+            return self.finish_export(env, writer);
+        }
         match writer.finish() {
             Ok(name) => {
                 env.count("snapshot taken");
@@ -198,7 +205,7 @@ impl Process {
         }
     }
 
-    fn snapshot_failed(&mut self, env: &mut Env, error: &LogError) -> Stopped {
+    pub(super) fn snapshot_failed(&mut self, env: &mut Env, error: &LogError) -> Stopped {
         env.log(self.pid.node, || format!("writes no snapshot: {error}"));
         if matches!(error, LogError::Full { .. }) {
             env.count("no space for a snapshot");
@@ -232,6 +239,7 @@ impl Process {
     /// Replaces the applier's state by the state in a received snapshot.
     pub(crate) fn restore(&mut self, env: &mut Env, last: EntryId) -> Result<Stopped, Violation> {
         self.check_no_checkpoint(last)?;
+        self.fail_export(env);
         let options = self.snapshot_options(env);
         let found = match SnapshotFile::open(&self.disk, &options, last) {
             Ok(found) => found,
@@ -389,17 +397,6 @@ impl Process {
         env.log(self.pid.node, || format!("stops: {error}"));
         Stopped::Disk
     }
-}
-
-/// Writes the contents of a snapshot or a checkpoint.
-pub(super) fn fill(
-    mut writer: SnapshotWriter<SimDisk>,
-    write: Snapshot,
-) -> Result<SnapshotWriter<SimDisk>, LogError> {
-    let Err(error) = write(&mut writer) else { return Ok(writer) };
-    let error = writer.failure(error);
-    writer.discard()?;
-    Err(error)
 }
 
 /// Labels for failure messages: the occasion on which a node's whole state was compared.

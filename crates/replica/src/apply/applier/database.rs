@@ -3,6 +3,7 @@
 //! Its checkpoints are those of ADR 44, but both steps run between two entries: the runtime makes
 //! the file durable, and then the database commits the id of that file as its record.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +15,7 @@ use quorate_raft::types::{EntryId, Term};
 use super::Applier;
 use super::on_disk::{Backend, StorageState};
 use crate::request::Maintenance;
-use crate::state_machine::{Database, Snapshot, StateMachine};
+use crate::state_machine::{Database, Snapshot, StateMachine, StorageFailure};
 
 /// The first step of a database's checkpoint. Make its file durable, and then call
 /// [`Applier::commit`] before any further entry is applied.
@@ -120,7 +121,8 @@ impl<S: StateMachine> Applier<S> {
     /// Captures the state machine. Damage that the snapshot of a database meets is
     /// [reported](Self::poll_damage), because a leader that cannot serve its peers must make way.
     pub(super) fn capture_machine(&self) -> Snapshot {
-        let write = self.machine.snapshot(self.level.machine);
+        let captured = catch_storage_failure(|| Ok(self.machine.snapshot(self.level.machine)));
+        let write: Snapshot = Box::new(|out| catch_storage_failure(|| captured?(out)));
         let backend = self.storage.as_ref().map(|storage| &storage.backend);
         let Some(Backend::Database { is_damaged }) = backend else { return write };
         let is_damaged = Arc::clone(is_damaged);
@@ -140,6 +142,16 @@ impl<S: StateMachine> Applier<S> {
     fn database(&mut self) -> &mut dyn Database {
         self.machine.database().expect("`StateMachine::database` always gives the same answer")
     }
+}
+
+/// In a snapshot, [`storage_failed`](crate::state_machine::storage_failed) fails only that snapshot.
+fn catch_storage_failure<T>(call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| {
+        match panic.downcast::<StorageFailure>() {
+            Ok(failure) => Err(failure.0),
+            Err(panic) => resume_unwind(panic),
+        }
+    })
 }
 
 /// Returns the [`SnapshotMeta::checkpoint_id`] in the record of a [`Database`].

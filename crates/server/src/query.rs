@@ -44,10 +44,11 @@ async fn run_erased(
     Ok(run_blocking(run).await.map_err(ApiError::internal)??)
 }
 
-/// Returns this node's state, which may be stale. Waits while the node is overloaded.
+/// Returns this node's state, even if it has not recovered. So use it only for diagnostics, or after
+/// a linearizable read. Waits while the node is overloaded.
 pub(crate) async fn local_view(node: &Node<Registry>) -> Result<View> {
     loop {
-        match node.read_stale(Registry::view).await {
+        match node.peek(Registry::view).await {
             Ok(read) => return Ok(read.value),
             Err(ReadError::Overloaded) => tokio::time::sleep(OVERLOAD_BACKOFF).await,
             Err(error) => return Err(error.into()),

@@ -83,6 +83,8 @@ pub(crate) struct Inner {
     pub(crate) inbox_budget: Arc<InboxBudget>,
     pub(crate) read_permits: Arc<Semaphore>,
     pub(crate) wait_permits: Semaphore,
+    /// Those of `read_at_least`, which long waits for a condition must not use up.
+    pub(crate) index_wait_permits: Semaphore,
     /// Cancelled by the first linearizable read that succeeds.
     pub(crate) recovered: CancellationToken,
     pub(crate) config: Config,
@@ -213,7 +215,8 @@ impl<S> Node<S> {
     }
 
     /// Waits until this node [has recovered](Self::has_recovered) and knows a leader. A new cluster
-    /// needs all its initial members for that.
+    /// needs all its initial members for that. There is no timeout: a node with a full disk waits
+    /// for space, and logs that.
     ///
     /// Proposals and linearizable reads do not need this: they wait too, up to their timeouts.
     ///

@@ -114,8 +114,9 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     ///
     /// Fails with [`ReadError::Recovering`] until the node [has recovered](Self::has_recovered), so
-    /// that its reads never go back in time, even across a restart. Also fails if the node is
-    /// overloaded or stopped.
+    /// that its reads never go back in time, even across a restart. The error is
+    /// [`ReadError::DiskFull`] or [`ReadError::Removed`] if that keeps it from recovering. Also fails
+    /// if the node is overloaded or stopped.
     ///
     /// # Examples
     ///
@@ -141,19 +142,32 @@ impl<S: StateMachine> Node<S> {
     ) -> Result<Stale<T>, ReadError> {
         // The applier is asked either way, because a lost state is the more useful error.
         let f = self.has_recovered().then_some(f);
-        let read =
-            move |applier: &mut Applier<S>, position| (f.map(|f| f(applier.state())), position);
+        let Stale { value, applied, timestamp_ms, last_contact } =
+            self.peek(|state| f.map(|f| f(state))).await?;
+        let value = value.ok_or_else(|| self.why_not_recovered())?;
+        Ok(Stale { value, applied, timestamp_ms, last_contact })
+    }
+
+    /// Like [`read_stale`](Self::read_stale), but also works before the node has recovered. Use it
+    /// for diagnostics, or to rescue data from a node that has restarted without a quorum.
+    ///
+    /// The state may be the initial one, or that of an old snapshot with data that has since been
+    /// deleted. [`Stale::applied`] says how far it has come.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node is overloaded or stopped, or has lost its state.
+    pub async fn peek<T: Send + 'static>(
+        &self,
+        f: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Result<Stale<T>, ReadError> {
+        let read = move |applier: &mut Applier<S>, position| (f(applier.state()), position);
         let (request, result) = ReadRequest::new(read, self.read_permit()?);
         let (sender, last_contact) = oneshot::channel();
         self.enqueue_read(Event::ReadStale(request, sender))?;
         let last_contact = last_contact.await.map_err(|_| ReadError::Stopped)?;
         let (value, AppliedPosition { applied, timestamp_ms }) = read_result(result).await?;
-        Ok(Stale {
-            value: value.ok_or(ReadError::Recovering)?,
-            applied,
-            timestamp_ms,
-            last_contact,
-        })
+        Ok(Stale { value, applied, timestamp_ms, last_contact })
     }
 
     /// Like [`read_stale`](Self::read_stale), but first waits until this node has recovered and has
@@ -162,6 +176,10 @@ impl<S: StateMachine> Node<S> {
     /// With [`Proposed::index`](crate::Proposed::index), a client reads its own writes on any node.
     /// With the index of [`Stale::applied`], it never sees an older state than it saw on another
     /// node (Raft thesis, section 6.4.1).
+    ///
+    /// An index belongs to one cluster. A [restore](crate::recovery) creates a new one, in which it
+    /// may name another entry. So keep the [`cluster_id`](Self::cluster_id) with an index that you
+    /// hand out, and compare it when the index comes back.
     ///
     /// # Errors
     ///
@@ -188,16 +206,27 @@ impl<S: StateMachine> Node<S> {
         index: u64,
         f: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Result<Stale<T>, ReadError> {
-        if !self.has_recovered() || self.inspect(|status| status.applied_index) < index {
-            let applied =
-                self.wait_with_index(move |_, applied| (applied.0 >= index).then_some(()));
-            match self.inner.executor.timeout(self.inner.config.read_timeout, applied).await {
-                Some(result) => result?,
-                None if self.has_recovered() => return Err(ReadError::Behind { index }),
-                None => return Err(ReadError::Recovering),
+        let read = async {
+            if !self.has_recovered() || self.inspect(|status| status.applied_index) < index {
+                let permits = &self.inner.index_wait_permits;
+                self.wait_with_index(permits, move |_, applied| (applied.0 >= index).then_some(()))
+                    .await?;
             }
+            self.peek(f).await
+        };
+        match self.inner.executor.timeout(self.inner.config.read_timeout, read).await {
+            Some(result) => result,
+            None if self.has_recovered() => Err(ReadError::Behind { index }),
+            None => Err(self.why_not_recovered()),
         }
-        self.read_stale(f).await
+    }
+
+    fn why_not_recovered(&self) -> ReadError {
+        match self.inspect(|status| (status.removed, status.disk_full)) {
+            (true, _) => ReadError::Removed,
+            (false, true) => ReadError::DiskFull,
+            (false, false) => ReadError::Recovering,
+        }
     }
 
     /// Returns whether a proposal with this request id has been applied, so that proposing it again

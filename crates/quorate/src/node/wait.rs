@@ -1,10 +1,11 @@
 //! Waiting for the recovery, for a condition on the state, and for leadership (ADR 113).
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use quorate_raft::types::Index;
 use quorate_replica::error::ReadError;
 use quorate_replica::state_machine::StateMachine;
+use tokio::sync::Semaphore;
 
 use super::Node;
 use crate::error::NodeError;
@@ -47,7 +48,8 @@ impl<S: StateMachine> Node<S> {
     ///
     /// Fails with [`ReadError::Overloaded`] if 4,096 calls are already waiting or the node's queues
     /// are full, and with [`ReadError::Stopped`] if the node stops. Fails with
-    /// [`ReadError::Storage`] if `condition` calls [`storage_failed`](crate::storage_failed).
+    /// [`ReadError::Storage`] if `condition` calls [`storage_failed`](crate::storage_failed), and
+    /// with [`ReadError::Removed`] if the node is removed before it has recovered.
     ///
     /// # Panics
     ///
@@ -69,17 +71,26 @@ impl<S: StateMachine> Node<S> {
     /// ```
     pub async fn wait_for<T: Send + 'static>(
         &self,
-        mut condition: impl FnMut(&S) -> Option<T> + Send + 'static,
+        condition: impl FnMut(&S) -> Option<T> + Send + 'static,
     ) -> Result<T, ReadError> {
-        self.wait_with_index(move |state, _| condition(state)).await
+        // An idle applier keeps a cancelled wait. If that owned the closure, a `Node` in it would
+        // keep itself running.
+        let condition = Arc::new(Mutex::new(condition));
+        let weak = Arc::downgrade(&condition);
+        let check = move |state: &S, _| weak.upgrade()?.lock().ok()?(state);
+        self.wait_with_index(&self.inner.wait_permits, check).await
     }
 
     pub(super) async fn wait_with_index<T: Send + 'static>(
         &self,
+        permits: &Semaphore,
         condition: impl FnMut(&S, Index) -> Option<T> + Send + 'static,
     ) -> Result<T, ReadError> {
-        let _permit = self.inner.wait_permits.try_acquire().map_err(|_| self.read_overloaded())?;
-        self.until_recovered().await.map_err(|_| ReadError::Stopped)?;
+        let _permit = permits.try_acquire().map_err(|_| self.read_overloaded())?;
+        let removal = self.wait(|status| status.removed);
+        if let Some(removal) = self.inner.recovered.run_until_cancelled(removal).await {
+            return Err(removal.map_or(ReadError::Stopped, |_| ReadError::Removed));
+        }
         let (waiter, result) = waiter(condition);
         self.enqueue_read(Event::WaitFor(waiter, self.read_permit()?))?;
         read_result(result).await
@@ -90,6 +101,10 @@ impl<S: StateMachine> Node<S> {
     /// `task` gets the term. It starts once the node has applied all that earlier leaders have
     /// committed, so its local reads miss none of that. Its future is dropped when the node stops
     /// leading, and `task` is called again for the next term that the node wins.
+    ///
+    /// Any output ends the call, even an error that a change of leader has caused. So a lasting task
+    /// must retry instead of using `?`. Other nodes do not learn that a run has completed; record
+    /// that in the state if the next leader must not repeat it.
     ///
     /// This is not a lock: a deposed leader may not know it yet, so the tasks of two nodes can
     /// overlap. If that would do harm, pass the term to the other system as a fencing token.
@@ -108,11 +123,13 @@ impl<S: StateMachine> Node<S> {
     /// # let node = cluster.node(cluster.leader().await);
     /// # node.propose(120).await?;
     /// let announce = |_term| async {
-    ///     let total = node.wait_for(|it| (it.value() >= 100).then_some(it.value())).await?;
-    ///     println!("the total has reached {total}");
-    ///     Ok::<_, quorate::ReadError>(())
+    ///     // Returning an error would end the task for good.
+    ///     while node.wait_for(|counter| (counter.value() >= 100).then_some(())).await.is_err() {
+    ///         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    ///     }
+    ///     println!("the total has reached 100");
     /// };
-    /// node.while_leader(announce).await??;
+    /// node.while_leader(announce).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -150,13 +167,22 @@ impl<S: StateMachine> Node<S> {
         let mut published = self.inner.published.clone();
         let recovered = self.inner.recovered.clone();
         let pause = self.inner.config.heartbeat;
+        let node = self.id().get();
         async move {
+            let mut last_error = None;
             while published.wait_for(|now| now.status.leader.is_some()).await.is_ok() {
                 let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
                 let (read, result) = ReadRequest::new::<S, ()>(|_, _| (), permit);
-                if inbox.send(Event::Read(read)).await.is_ok() && read_result(result).await.is_ok()
-                {
-                    return recovered.cancel();
+                // If the node has stopped, this drops the request, which then fails.
+                let _ = inbox.send(Event::Read(read)).await;
+                match read_result(result).await {
+                    Ok(()) => return recovered.cancel(),
+                    Err(ReadError::Stopped) => return,
+                    Err(error) if last_error.as_ref() == Some(&error) => {}
+                    Err(error) => {
+                        tracing::warn!(node, %error, "this node has not caught up yet, and serves no reads");
+                        last_error = Some(error);
+                    }
                 }
                 tokio::time::sleep(pause).await;
             }

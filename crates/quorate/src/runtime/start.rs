@@ -264,6 +264,7 @@ async fn assemble<S: StateMachine>(
         inbox_budget: Arc::new(InboxBudget::new(config.max_inbox_bytes, config.max_pending_bytes)),
         read_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_READS)),
         wait_permits: Semaphore::new(MAX_WAITERS),
+        index_wait_permits: Semaphore::new(MAX_WAITERS),
         recovered: CancellationToken::new(),
         config: config.clone(),
         published,

@@ -67,8 +67,12 @@ impl Waiters {
         applier: &Applier<S>,
     ) {
         if must_wait(&mut *waiter, applier) {
-            // On an idle node, no batch removes the callers that have given up.
-            self.0.retain(|waiter| waiter.is_waiting());
+            // On an idle node, no batch removes the callers that have given up. Leaving half of the
+            // list free makes these scans rare.
+            if self.0.len() == self.0.capacity() {
+                self.0.retain(|waiter| waiter.is_waiting());
+                self.0.reserve(self.0.len());
+            }
             self.0.push(waiter);
         }
     }

@@ -69,6 +69,7 @@ async fn a_restarted_node_never_shows_an_older_state() {
         let mut first_state = pin!(wait_for_len(&node, 0));
         assert!(is_pending(first_state.as_mut()) && !node.has_recovered());
         assert_eq!(node.read_stale(len).await, Err(ReadError::Recovering));
+        assert_eq!(node.peek(len).await.unwrap().value, 0);
         cluster.heal();
         assert_eq!(bounded(first_state).await, Ok(5));
         assert_eq!(node.read_stale(len).await.unwrap().value, 5);
@@ -103,6 +104,7 @@ async fn waits_are_limited_and_survive_each_others_panics() {
     let mut waits: Vec<_> = (0..4_096).map(|_| Box::pin(wait_for_len(&node, 2))).collect();
     assert!(waits.iter_mut().all(|wait| is_pending(wait.as_mut())));
     assert_eq!(wait_for_len(&node, 0).await, Err(ReadError::Overloaded));
+    assert!(is_pending(pin!(node.read_at_least(u64::MAX, len))), "it has a limit of its own");
     waits.truncate(1);
 
     let handle = node.clone();
@@ -154,6 +156,35 @@ async fn a_task_starts_only_when_its_leader_has_caught_up() {
     assert!(is_pending(task.as_mut()), "the node leads, but applies nothing");
     drop(unblock);
     assert_eq!(bounded(task).await.unwrap(), node.status().term);
+}
+
+#[tokio::test]
+async fn a_cancelled_wait_drops_its_condition_on_an_idle_node() {
+    let mut cluster = new_cluster(1);
+    let node = start_all(&mut cluster).await.remove(0);
+    propose(&node, 0, 1).await;
+    let (sender, mut checks) = mpsc::unbounded_channel();
+    let mut wait = Box::pin(node.wait_for(move |_| sender.send(()).err()));
+    assert!(is_pending(wait.as_mut()));
+    assert_eq!(bounded(checks.recv()).await, Some(()));
+    drop(wait);
+    assert_eq!(bounded(checks.recv()).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_node_says_why_it_cannot_recover() {
+    let mut cluster = new_cluster(3);
+    let node = start_all(&mut cluster).await.remove(0);
+    transfer_to(&node, n(1)).await;
+    cluster.stop_node(n(3)).await.unwrap();
+    bounded(node.remove_member(n(3))).await.unwrap();
+    // The members stay in touch with a removed node for a while, which could let it recover.
+    for id in [n(1), n(2)] {
+        cluster.restart_node(id).await.unwrap();
+    }
+    let removed = start(&mut cluster, n(3)).await;
+    assert_eq!(bounded(wait_for_len(&removed, 1)).await, Err(ReadError::Removed));
+    assert_eq!(removed.read_stale(len).await, Err(ReadError::Removed));
 }
 
 #[tokio::test]

@@ -68,6 +68,7 @@ fn call_with_good_input(node: &Node<Words>, is_running: bool) {
     check!(node.read(|_| ()));
     check!(node.read_with_time(|_, _| ()));
     check!(node.read_stale(|_| ()));
+    check!(node.peek(|_| ()));
     check!(node.read_at_least(0, |_| ()));
     check!(node.wait_for(|_| Some(())));
     check!(node.while_leader(future::ready));
@@ -145,10 +146,10 @@ fn no_call_panics_on_a_running_or_a_stopped_node() {
 
 #[test]
 fn backups_are_restored_and_clusters_recovered() {
-    let cluster = block_on(Cluster::start(1, Words::default)).unwrap();
+    let cluster = block_on(Cluster::start(2, Words::default)).unwrap();
     let node = cluster.node(n(1));
     let backup = block_on(node.backup()).unwrap();
-    block_on(node.stop()).unwrap();
+    block_on(node.shutdown_now()).unwrap();
     assert!(backup.export().is_none() && backup.check_disk().is_ok());
     let (last, size) = (backup.last_entry(), backup.size());
     let bytes = backup.collect::<Result<Vec<_>, _>>().unwrap().concat();
@@ -157,7 +158,9 @@ fn backups_are_restored_and_clusters_recovered() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name| dir.path().join(name);
     fs::write(path("backup"), bytes).unwrap();
-    let restored = restore(path("backup"), path("restored"), &RestoreOptions::default()).unwrap();
+    let mut options = RestoreOptions::default();
+    options.max_feature_level = 2;
+    let restored = restore(path("backup"), path("restored"), &options).unwrap();
     assert!(restored.last > Some(last));
     let identity = NodeIdentity::read(cluster.data_dir(n(1))).unwrap().unwrap();
     let survey = Survey::open([cluster.data_dir(n(1))], 2);

@@ -71,7 +71,7 @@ impl Service {
             return Err(ClusterError::Removed.into());
         }
         let timeout = status_timeout(timeout);
-        // This comes first, so that it explains the reads below if they are refused.
+        // This comes first, because the replay may end after the reads below have seen an old state.
         let replay = self.replay_progress();
         let (reports, queues, blocked, suspended, webhooks, time_zones, usage) = tokio::join!(
             self.node.cluster_status(timeout),

@@ -139,7 +139,10 @@ impl Service {
     /// If the scrape stops waiting for the disk, the next one gets the result.
     async fn update_machine_metrics(&self, context: &RequestContext) -> Result<()> {
         let permit = self.scrapes.acquire(context.client.clone()).await;
-        if let Ok(suspensions) = self.local_suspensions(context).await {
+        // The rest of the log may still pause or resume the cluster.
+        if self.node.has_recovered()
+            && let Ok(suspensions) = self.local_suspensions(context).await
+        {
             self.telemetry.set_cluster_paused(suspensions.is_cluster_paused);
         }
         let view = query::local_view(&self.node).await?;

@@ -76,8 +76,7 @@ impl Service {
         &self,
         timeout: Duration,
     ) -> Option<(u64, StorageUsage)> {
-        let read =
-            self.node.read_stale(|registry| (registry.instances(), registry.storage_usage()));
+        let read = self.node.peek(|registry| (registry.instances(), registry.storage_usage()));
         Some(tokio::time::timeout(timeout, read).await.ok()?.ok()?.value)
     }
 }

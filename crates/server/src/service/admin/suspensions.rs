@@ -57,7 +57,7 @@ impl Service {
     }
 
     pub(super) async fn local_suspensions(&self, context: &RequestContext) -> Result<Suspensions> {
-        let read = self.node.read_stale(|it| (it.is_paused(), it.suspended_machines())).await?;
+        let read = self.node.peek(|it| (it.is_paused(), it.suspended_machines())).await?;
         let (is_cluster_paused, mut machines) = read.value;
         machines.retain(|machine| context.may_monitor(machine));
         Ok(Suspensions { is_cluster_paused, machines })

@@ -61,7 +61,7 @@ impl Service {
         timeout: Duration,
     ) -> Option<TimeZoneRules> {
         let read = async {
-            let version = self.node.read_stale(version_in).await.ok()?.value?;
+            let version = self.node.peek(version_in).await.ok()?.value?;
             let available = available_version().await.ok()?;
             Some(TimeZoneRules { version: Some(version), available })
         };

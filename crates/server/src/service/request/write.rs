@@ -237,7 +237,7 @@ impl Service {
             return rejected.into();
         }
         let fallback = rejected.clone();
-        let lookup = self.node.read_stale(move |registry| registry.describe(rejected));
+        let lookup = self.node.peek(move |registry| registry.describe(rejected));
         match Box::pin(tokio::time::timeout(DESCRIBE_TIMEOUT, lookup)).await {
             Ok(Ok(described)) => described.value,
             _ => fallback.into(),

@@ -126,11 +126,12 @@ pub enum NodeError {
     #[error("the node stopped because the state machine rejected a snapshot: {0}")]
     Restore(#[source] Arc<LogError>),
     /// This node's [digest](crate::StateMachine::digest) differs from that of a quorum. After a
-    /// restart it applies its log again, and stops at the same entry unless it then agrees.
+    /// restart it serves nothing, unless applying its log again shows that it now agrees.
     #[error(
         "the node stopped because its state differs from that of a quorum after entry {index}. Either `apply` is not \
          deterministic, the nodes run different releases, or the hardware is faulty. Fix the cause or roll the release back, and \
-         restart the node. If it stops again, start it with an empty data directory to fetch the state from its peers"
+         restart the node. If it does not recover, move its data directory aside, so that it fetches the state from its peers. \
+         Only if they were the ones at fault, delete the file DIVERGED in that directory instead"
     )]
     Diverged {
         /// The index at which the difference was detected. It may have arisen earlier.
@@ -285,8 +286,8 @@ pub enum BackupError {
         "this node could not write a snapshot: check its log and its free disk space, or use another node"
     )]
     SnapshotFailed,
-    /// The storage of the node's [`OnDisk`](crate::OnDisk) state machine is damaged, so the node
-    /// cannot read all of its state. It keeps running.
+    /// The node's store or database is damaged, so the node cannot read all of its state. It
+    /// keeps running.
     #[error("this node cannot take a backup because its storage is damaged: use another node")]
     StorageDamaged,
     /// The latest snapshot is unreadable. The node is replacing it.

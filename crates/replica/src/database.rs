@@ -107,7 +107,7 @@ pub trait Database {
     /// start goes on from whichever record `open` finds.
     fn commit(&mut self, record: &[u8]) -> io::Result<()>;
 
-    /// Looks for damage in the whole database. If `InvalidData` has stopped the node, it calls this
+    /// Looks for damage in the whole database. If the node has met `InvalidData`, it calls this
     /// at its next start, after `open`.
     ///
     /// The default finds nothing, so the node never gives up a database that opens.

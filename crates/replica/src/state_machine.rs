@@ -120,6 +120,9 @@ pub trait StateMachine: Send + 'static {
     /// It is called after every entry, and must depend only on the state. Return the index of the
     /// current entry once it has deleted data that must also leave the disk. That has the effect of
     /// `Node::compact_storage`.
+    ///
+    /// With a [`Database`], the node erases only from its log and its cached replies. It then calls
+    /// [`commit`](Database::commit), in which you must erase from the files of the database.
     fn compaction_index(&self) -> u64 {
         0
     }

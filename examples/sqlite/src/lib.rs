@@ -11,6 +11,7 @@ const SETUP: &str = "
     PRAGMA journal_mode = WAL; -- A snapshot can read while commands write.
     PRAGMA synchronous = FULL; -- A commit survives a power loss.
     PRAGMA fullfsync = ON;     -- On macOS, too.
+    PRAGMA journal_size_limit = 67108864; -- The WAL shrinks again after a restore.
     BEGIN;
     CREATE TABLE IF NOT EXISTS quorate (id INTEGER PRIMARY KEY, record BLOB NOT NULL) STRICT;
     CREATE TABLE IF NOT EXISTS accounts (name TEXT PRIMARY KEY, cents INTEGER NOT NULL) STRICT;
@@ -153,7 +154,11 @@ impl Database for Bank {
     fn check_integrity(&mut self) -> io::Result<()> {
         let finding: String =
             self.sql().query_row("PRAGMA integrity_check", [], |row| row.get(0)).map_err(to_io)?;
-        if finding == "ok" { Ok(()) } else { Err(io::Error::new(ErrorKind::InvalidData, finding)) }
+        if finding != "ok" {
+            return Err(io::Error::new(ErrorKind::InvalidData, finding));
+        }
+        // SQLite does not check that text is UTF-8, but a snapshot reads every value.
+        self.snapshot(self.max_feature_level())(&mut io::sink())
     }
 }
 
@@ -163,9 +168,13 @@ fn read_record(connection: &Connection) -> rusqlite::Result<Option<Vec<u8>>> {
 
 /// The node tells damage and a full disk from other failures by the kind of the error.
 fn to_io(error: rusqlite::Error) -> io::Error {
+    // The tables are strict, so only damage can give a value another type.
+    let is_garbled =
+        matches!(error, rusqlite::Error::InvalidColumnType(..) | rusqlite::Error::Utf8Error(..));
     let kind = match error.sqlite_error_code() {
         Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => ErrorKind::InvalidData,
         Some(ErrorCode::DiskFull) => ErrorKind::StorageFull,
+        None if is_garbled => ErrorKind::InvalidData,
         Some(_) | None => ErrorKind::Other,
     };
     io::Error::new(kind, error)

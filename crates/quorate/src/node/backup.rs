@@ -17,7 +17,7 @@ use tokio::task::JoinError;
 use super::Node;
 use crate::error::BackupError;
 use crate::runtime::event::Event;
-use crate::runtime::workers::database::Recipient;
+use crate::runtime::workers::database::{ExportedBackup, Recipient};
 use crate::runtime::workers::snapshot::export;
 use crate::status::Published;
 
@@ -150,16 +150,13 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    async fn export_database(
-        &self,
-        permit: OwnedSemaphorePermit,
-    ) -> Result<(SnapshotFile<RealDisk>, OwnedSemaphorePermit), BackupError> {
+    async fn export_database(&self, permit: OwnedSemaphorePermit) -> ExportedBackup {
         // Any snapshot that is captured after this read has all writes that were acknowledged before it.
         self.read(|_| ()).await?;
         let (reply, exported) = oneshot::channel();
         let request = Event::ExportWanted(Recipient::Backup(permit, reply));
         self.inner.inbox.send(request).await.map_err(|_| ReadError::Stopped)?;
-        exported.await.map_err(|_| BackupError::SnapshotFailed)
+        exported.await.map_err(|_| ReadError::Stopped)?
     }
 
     async fn open_snapshot(&self) -> Result<SnapshotFile<RealDisk>, BackupError> {

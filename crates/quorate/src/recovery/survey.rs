@@ -20,7 +20,7 @@ use super::new_cluster::{Destination, LastEntry, invalid, sole_voter};
 use super::restore::first_entries;
 use super::{Recovered, RecoveryError, RecoveryRefusal};
 use crate::node::encode_decodable;
-use crate::runtime::state_dir::{STATE_DIR, StateDir};
+use crate::runtime::state_dir::StateDir;
 
 /// The data directories of the nodes that survived the loss of a quorum. They stay locked until
 /// this value is dropped.
@@ -119,8 +119,8 @@ impl Survey {
         Survey::open_verified(directories, max_feature_level, |_| Ok(()))
     }
 
-    /// Like [`open`](Self::open), for an [`OnDisk`](crate::OnDisk) state machine. `verify` gets the
-    /// path of each directory's storage, and should read all of it, as `LsmStore::verify` does.
+    /// Like [`open`](Self::open), for a state on disk. For each node, `verify` gets the directory
+    /// of its store or database, and should read all of it, as `LsmStore::verify` does.
     /// Storage for which it fails counts as lost, so no cluster is built on it.
     pub fn open_verified(
         directories: impl IntoIterator<Item = impl AsRef<Path>>,
@@ -326,8 +326,9 @@ impl NodeData {
             owner_of(&disk)?.ok_or_else(|| missing("not a data directory"))?;
         let dir = DataDir::open(Overlay::new(disk.clone()))?;
         let tombstone = Tombstone::read(&disk)?;
-        let state_dir = Some(StateDir(directory.to_owned()))
-            .filter(|dir| dir.seems_intact() && verify(&directory.join(STATE_DIR)).is_ok());
+        let state_dir = Some(StateDir(directory.to_owned())).filter(|dir| {
+            dir.seems_intact() && dir.current().and_then(|path| verify(&path)).is_ok()
+        });
         let storage =
             if state_dir.is_some() { StateStorage::Unknown } else { StateStorage::InMemory };
         let (log, stored) = Log::open(

@@ -137,8 +137,15 @@ impl ReadRequest {
         let job = move |state: Result<(&mut dyn Any, AppliedPosition), ReadError>| {
             let _permit = permit;
             let result = state.and_then(|(applier, position)| {
-                let applier = applier.downcast_mut().expect("a node has one type of state machine");
-                run_isolated(|| f(applier, position))
+                let applier: &mut Applier<S> =
+                    applier.downcast_mut().expect("a node has one type of state machine");
+                let result = catch_unwind(AssertUnwindSafe(|| f(applier, position)));
+                if let Some(StorageFailure(error)) =
+                    result.as_ref().err().and_then(|panic| panic.downcast_ref())
+                {
+                    applier.on_read_failed(error);
+                }
+                read_outcome(result)
             });
             let _ = sender.send(result);
         };
@@ -156,7 +163,11 @@ impl ReadRequest {
 
 /// Runs a closure of a caller, whose panic must not take down the applier.
 pub(crate) fn run_isolated<T>(f: impl FnOnce() -> T) -> ReadOutcome<T> {
-    match catch_unwind(AssertUnwindSafe(f)).map_err(|panic| panic.downcast::<StorageFailure>()) {
+    read_outcome(catch_unwind(AssertUnwindSafe(f)))
+}
+
+fn read_outcome<T>(result: std::thread::Result<T>) -> ReadOutcome<T> {
+    match result.map_err(|panic| panic.downcast::<StorageFailure>()) {
         Ok(value) => Ok(Ok(value)),
         Err(Ok(failure)) => {
             tracing::warn!(error = %failure.0, "a read has failed");

@@ -51,7 +51,10 @@ impl StateDir {
             let mut directory = self.0.join(STATE_DIR);
             if applier.has_database() {
                 fs::create_dir_all(&directory)?;
-                directory = self.database(self.databases()?.into_iter().max().unwrap_or(0));
+                let mut numbers = self.databases()?;
+                directory = self.database(numbers.pop().unwrap_or(0));
+                // A crash has interrupted the replacement of these.
+                self.remove_databases(&numbers)?;
                 fs::create_dir_all(&directory)?;
             }
             let opened = applier.open(&directory, max_unsaved_bytes, is_marked)?;
@@ -95,29 +98,38 @@ impl StateDir {
             return Ok(());
         }
         let old = self.databases()?;
-        let directory = self.database(old.iter().max().map_or(0, |last| last.saturating_add(1)));
+        let directory = self.database(old.last().map_or(0, |last| last.saturating_add(1)));
         fs::create_dir(&directory)?;
         let replaced = applier.replace_database(&directory);
         // They go even after a failure, because the next attempt may need their space.
-        for number in old {
-            fs::remove_dir_all(self.database(number))?;
-        }
+        self.remove_databases(&old)?;
         replaced?;
         sync(&directory)?;
         sync(&self.0.join(STATE_DIR))
+    }
+
+    fn remove_databases(&self, numbers: &[u64]) -> io::Result<()> {
+        numbers.iter().try_for_each(|number| fs::remove_dir_all(self.database(*number)))
+    }
+
+    /// The directory that the state machine would open.
+    pub(crate) fn current(&self) -> io::Result<PathBuf> {
+        let number = self.databases()?.pop();
+        Ok(number.map_or_else(|| self.0.join(STATE_DIR), |number| self.database(number)))
     }
 
     fn database(&self, number: u64) -> PathBuf {
         self.0.join(STATE_DIR).join(format!("{DATABASE_PREFIX}{number}"))
     }
 
-    /// Lists the numbers of the directories that hold a database.
+    /// Lists the numbers of the directories that hold a database, in ascending order.
     fn databases(&self) -> io::Result<Vec<u64>> {
         let number = |name: &str| name.strip_prefix(DATABASE_PREFIX)?.parse::<u64>().ok();
         let mut numbers = Vec::new();
         for entry in fs::read_dir(self.0.join(STATE_DIR))? {
             numbers.extend(entry?.file_name().to_str().and_then(number));
         }
+        numbers.sort_unstable();
         Ok(numbers)
     }
 

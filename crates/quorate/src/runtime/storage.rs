@@ -10,7 +10,7 @@ use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::apply::{Applier, VersionedHash};
 use quorate_replica::input::Input;
-use quorate_replica::state_machine::StateMachine;
+use quorate_replica::state_machine::{Digest, StateMachine};
 use quorate_wal::{
     DataDir, DivergenceMark, Identity, Log, LogError, LogOptions, NodeRecord, Owner, RealDisk,
     SnapshotFile, SnapshotOptions, StateStorage,
@@ -138,6 +138,10 @@ pub(super) fn load_state<S: StateMachine>(
     stored: &Stored,
 ) -> Result<Option<Input>, LogError> {
     if stored.snapshot_lost.is_some() {
+        // Empty storage looks intact, and a recovery from a lost quorum must not choose it.
+        if state != StateStorage::InMemory {
+            state_dir.mark_damaged().map_err(state_dir::error)?;
+        }
         return Ok(None);
     }
     let last = stored.snapshot.as_ref().map_or(EntryId::ZERO, |meta| meta.last);
@@ -186,10 +190,14 @@ pub(super) fn check_divergence<S: StateMachine>(
     let Some(DivergenceMark { index, version, hash }) = DivergenceMark::read(disk)? else {
         return Ok(());
     };
-    // The log cannot undo what a snapshot has saved.
-    if stored.snapshot_lost.is_none()
-        && stored.snapshot.as_ref().is_some_and(|meta| meta.last.index >= index)
-    {
+    let saved = stored.snapshot.as_ref().filter(|_| stored.snapshot_lost.is_none());
+    let digest = applier.is_valid().then(|| applier.state().digest()).flatten();
+    let is_comparable =
+        matches!(digest, Some(Digest::State { version: own, .. }) if u64::from(own) == version);
+    // A snapshot may have saved the wrong state, and only a later digest of the state can clear it.
+    // With `Digest::Replies`, equal replies would not show that the state is right again.
+    let is_of_replies = u32::try_from(version).is_err();
+    if is_of_replies || saved.is_some_and(|meta| meta.last.index >= index || !is_comparable) {
         return Err(LogError::Diverged);
     }
     tracing::warn!(%index, "this node had diverged: it stops again unless it now agrees with the quorum");

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate::recovery::{RestoreOptions, restore};
+use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
 use quorate::{BackupError, BoxError, Node, NodeError, NodeId, NodeStatus};
 use sqlite::Bank;
@@ -79,7 +79,7 @@ async fn damage_fails_a_snapshot_stops_apply_and_is_repaired_at_the_next_start()
 -> Result<(), BoxError> {
     let mut cluster = compacted_cluster().await?;
     let node = damage(&mut cluster, 2 * PAGE_BYTES).await?;
-    assert!(matches!(node.backup().await, Err(BackupError::SnapshotFailed)));
+    assert!(matches!(node.backup().await, Err(BackupError::StorageDamaged)));
     wait(&node, |status| status.store_damaged).await?;
 
     cluster.node(FIRST).propose(deposit("ada", 1)).await?;
@@ -138,5 +138,54 @@ async fn a_verification_finds_a_row_that_was_changed_by_hand() -> Result<(), Box
     let after = hashes(&cluster).await?;
     assert_eq!(after[..2], before[..2]);
     assert_ne!(after[2], before[2]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_that_a_read_or_a_snapshot_has_met_is_repaired_by_a_restart() -> Result<(), BoxError>
+{
+    let mut cluster = compacted_cluster().await?;
+    let node = damage(&mut cluster, 2 * PAGE_BYTES).await?;
+    assert!(balance(&node).await.is_err());
+    wait(&node, |status| status.store_damaged).await?;
+    assert_eq!(balance(&cluster.restart_node(VICTIM).await?).await?, 7);
+
+    let node = damage(&mut cluster, 2 * PAGE_BYTES).await?;
+    assert!(node.backup().await.is_err());
+    wait(&node, |status| status.store_damaged).await?;
+    // The commit for this backup must not make the node forget.
+    assert!(node.backup().await.is_err());
+    assert_eq!(balance(&cluster.restart_node(VICTIM).await?).await?, 7);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_does_not_choose_a_database_that_waits_for_its_replacement()
+-> Result<(), BoxError> {
+    let mut cluster = compacted_cluster().await?;
+    for id in cluster.ids() {
+        cluster.node(id).shutdown_now().await?;
+        cluster.stop_node(id).await?;
+    }
+    fs::remove_dir_all(cluster.data_dir(FIRST).join("state"))?;
+    cluster.start_node(FIRST).await?;
+    cluster.stop_node(FIRST).await?;
+
+    let verify =
+        |directory: &std::path::Path| fs::metadata(directory.join("bank.sqlite")).map(drop);
+    let is_usable = |id| Survey::open_verified([cluster.data_dir(id)], 1, verify).best().is_some();
+    assert!(!is_usable(FIRST));
+    assert!(is_usable(VICTIM));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_does_not_take_the_reserved_space() -> Result<(), BoxError> {
+    let mut cluster = TestCluster::new(1, Bank::default)?;
+    cluster.config_mut().reserved_bytes = Some(1 << 60);
+    let node = cluster.start_all().await?.remove(0);
+    wait(&node, |status| status.storage.is_space_low()).await?;
+    assert!(matches!(node.backup().await, Err(BackupError::SnapshotFailed)));
+    node.propose(deposit("ada", 7)).await?;
     Ok(())
 }

@@ -11,7 +11,7 @@ use quorate_replica::apply::{Applier, PendingCheckpoint};
 use quorate_replica::effect::{ApplyBatch, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::state_machine::StateMachine;
+use quorate_replica::state_machine::{Snapshot, StateMachine};
 use quorate_wal::{
     DivergenceMark, LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorage,
 };
@@ -120,6 +120,9 @@ impl<S: StateMachine> ApplierWorker<S> {
     fn report_damage(&mut self) {
         if let Some(input) = self.applier.poll_damage() {
             let is_damaged = matches!(input, Input::StateDamaged(true));
+            if is_damaged && self.applier.has_database() && self.applier.is_valid() {
+                self.remember_damage();
+            }
             self.maintenance.is_damage_reported.store(is_damaged, Ordering::Relaxed);
             report(&self.inbox, input);
         }
@@ -194,7 +197,10 @@ impl<S: StateMachine> ApplierWorker<S> {
         let Some((entry, write)) = self.applier.take_verification() else { return Ok(()) };
         // The peers may have answered an old request with another release than this one.
         let is_replayed = entry.term <= self.log_end.term && entry.index <= self.log_end.index;
-        if is_replayed || self.maintenance.unverified().replace((entry.index, write)).is_some() {
+        let skipped = "the node has restarted since this verification was requested: verify again";
+        let write: Snapshot =
+            if is_replayed { Box::new(move |_| Err(io::Error::other(skipped))) } else { write };
+        if self.maintenance.unverified().replace((entry.index, write)).is_some() {
             return Ok(());
         }
         enqueue("snapshots", &self.snapshots, SnapshotJob::Verify)

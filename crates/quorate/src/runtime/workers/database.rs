@@ -3,6 +3,10 @@
 //! The applier's thread commits. A snapshot is captured directly after a commit, and only if somebody
 //! is waiting for one. The export thread then writes it to a file without a name.
 
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use quorate_raft::snapshot::SnapshotMeta;
@@ -16,27 +20,37 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::applier::ApplierWorker;
-use super::{Cancellable, enqueue};
-use crate::error::NodeError;
+use super::enqueue;
+use crate::error::{BackupError, NodeError};
 use crate::runtime::event::{Event, report};
+use crate::runtime::maintenance::Shared;
+use crate::runtime::maintenance::space::Space;
 use crate::status::Verification;
 
 /// The replica and the backups each wait for one snapshot at a time.
 pub(super) const MAX_EXPORT_QUEUE_LEN: usize = 2;
+/// How much of a snapshot is written between two looks at the free space.
+const BYTES_PER_CHECK: usize = 1 << 20;
+
+pub(crate) type ExportedBackup =
+    Result<(SnapshotFile<RealDisk>, OwnedSemaphorePermit), BackupError>;
 
 /// Who waits for a snapshot of the database.
 pub(crate) enum Recipient {
     Peers,
     /// The permit travels with the request, so that backups that were cancelled cannot pile up.
-    Backup(OwnedSemaphorePermit, oneshot::Sender<(SnapshotFile<RealDisk>, OwnedSemaphorePermit)>),
+    Backup(OwnedSemaphorePermit, oneshot::Sender<ExportedBackup>),
 }
 
 impl Recipient {
-    fn fail(self, inbox: &mpsc::Sender<Event>) {
+    fn fail(self, inbox: &mpsc::Sender<Event>, error: BackupError) {
         match self {
             Recipient::Peers => report(inbox, Input::SnapshotFailed),
-            // The caller sees its channel close.
-            Recipient::Backup(..) => {}
+            Recipient::Backup(permit, reply) => {
+                // The caller may try again at once.
+                drop(permit);
+                let _ = reply.send(Err(error));
+            }
         }
     }
 }
@@ -50,7 +64,7 @@ pub(super) struct ExportJob {
 impl<S: StateMachine> ApplierWorker<S> {
     pub(super) fn request_export(&mut self, recipient: Recipient) {
         if !self.applier.is_valid() {
-            return recipient.fail(&self.inbox);
+            return recipient.fail(&self.inbox, BackupError::SnapshotFailed);
         }
         self.recipients.push(recipient);
         self.applier.want_commit();
@@ -58,7 +72,17 @@ impl<S: StateMachine> ApplierWorker<S> {
 
     pub(super) fn fail_exports(&mut self) {
         for recipient in self.recipients.drain(..) {
-            recipient.fail(&self.inbox);
+            recipient.fail(&self.inbox, BackupError::SnapshotFailed);
+        }
+    }
+
+    /// Makes the next start check the database, and keeps a recovery from choosing it.
+    pub(super) fn remember_damage(&self) {
+        tracing::error!(
+            "the database is damaged: restart this node to have it checked and replaced"
+        );
+        if let Err(error) = self.state_dir.mark_damaged() {
+            tracing::error!(%error, "cannot mark the state as damaged, so the next start will use it again");
         }
     }
 
@@ -95,7 +119,9 @@ impl<S: StateMachine> ApplierWorker<S> {
         self.maintenance.set_checkpoint(last);
         report(&self.inbox, Input::CheckpointTaken { name });
         self.resume_compaction();
-        self.state_dir.on_checkpoint();
+        if !self.maintenance.is_damage_reported.load(Ordering::Relaxed) {
+            self.state_dir.on_checkpoint();
+        }
 
         if must_verify {
             self.applier.capture_verification();
@@ -115,6 +141,8 @@ pub(crate) struct ExportWorker {
     pub(super) options: SnapshotOptions,
     pub(super) jobs: mpsc::Receiver<ExportJob>,
     pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) data_dir: PathBuf,
+    pub(super) shared: Arc<Shared>,
     pub(super) stop: CancellationToken,
 }
 
@@ -124,15 +152,23 @@ impl ExportWorker {
         SnapshotWriter::clean_up(&self.disk).map_err(NodeError::storage)?;
         while let Some(ExportJob { meta, write, recipient }) = self.jobs.blocking_recv() {
             let last = meta.last;
-            match (self.write(meta, write), recipient) {
+            match (self.write(meta, write, &recipient), recipient) {
                 (Ok(file), Recipient::Peers) => {
                     tracing::info!(%last, bytes = file.name().bytes, "wrote a snapshot for a peer");
                     let _ = self.inbox.blocking_send(Event::Exported(Box::new(file)));
                 }
-                (Ok(file), Recipient::Backup(permit, reply)) => drop(reply.send((file, permit))),
+                (Ok(file), Recipient::Backup(permit, reply)) => {
+                    drop(reply.send(Ok((file, permit))))
+                }
                 (Err(error), recipient) => {
                     tracing::warn!(%last, %error, "cannot write a snapshot of the database");
-                    recipient.fail(&self.inbox);
+                    let is_damage = matches!(&error, LogError::Io { source, .. } if source.kind() == io::ErrorKind::InvalidData);
+                    let error = if is_damage {
+                        BackupError::StorageDamaged
+                    } else {
+                        BackupError::SnapshotFailed
+                    };
+                    recipient.fail(&self.inbox, error);
                 }
             }
             let _ = self.inbox.blocking_send(Event::DamageChanged);
@@ -144,9 +180,56 @@ impl ExportWorker {
         &self,
         meta: SnapshotMeta,
         write: Snapshot,
+        recipient: &Recipient,
     ) -> Result<SnapshotFile<RealDisk>, LogError> {
         SnapshotWriter::begin(self.disk.clone(), self.options, meta)?
-            .fill(|out| write(&mut Cancellable(out, &self.stop)))?
+            .fill(|out| write(&mut Guarded { out, worker: self, recipient, allowance: 0 }))?
             .finish_unnamed()
+    }
+}
+
+/// Ends a snapshot that nobody waits for any more, or that would fill the disk. A full disk can stop a
+/// node with a database, and one peer may ask all nodes for a snapshot.
+struct Guarded<'a> {
+    out: &'a mut dyn io::Write,
+    worker: &'a ExportWorker,
+    recipient: &'a Recipient,
+    /// How many bytes may be written before the next check.
+    allowance: usize,
+}
+
+impl Guarded<'_> {
+    fn check(&self) -> io::Result<()> {
+        let is_abandoned =
+            matches!(self.recipient, Recipient::Backup(_, reply) if reply.is_closed());
+        if is_abandoned || self.worker.stop.is_cancelled() {
+            return Err(io::Error::other("the snapshot is no longer needed"));
+        }
+        let reserved = self.worker.shared.status().reserved_bytes;
+        if Space::of(&self.worker.data_dir)?.available
+            < reserved.saturating_add(BYTES_PER_CHECK as u64)
+        {
+            return Err(io::Error::other(format!(
+                "the snapshot would leave less than {reserved} bytes free: \
+                 add disk space, or lower `Config::reserved_bytes`"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl io::Write for Guarded<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.allowance == 0 {
+            self.check()?;
+            self.allowance = BYTES_PER_CHECK;
+        }
+        let written = self.out.write(&bytes[..bytes.len().min(self.allowance)])?;
+        self.allowance -= written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
     }
 }

@@ -153,19 +153,6 @@ impl<T: io::Read> io::Read for Cancellable<'_, T> {
     }
 }
 
-impl<T: io::Write> io::Write for Cancellable<'_, T> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.1.is_cancelled() {
-            return Err(io::Error::other(NodeError::Stopped));
-        }
-        self.0.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
-}
-
 /// What the workers need besides the log and the applier.
 pub(super) struct WorkerContext {
     pub(super) disk: RealDisk,
@@ -240,6 +227,8 @@ impl WorkerContext {
                 disk: disk.clone(),
                 options,
                 jobs: export_queue,
+                data_dir: data_dir.clone(),
+                shared: Arc::clone(&shared),
                 inbox: inbox.clone(),
                 stop: stop.clone(),
             }),

@@ -113,6 +113,9 @@ impl SnapshotWorker {
         let Some((Index(index), write)) = self.shared.unverified().take() else { return };
         let mut out = HashWriter { hasher: Xxh3Default::new(), bytes: 0 };
         let error = write(&mut out).err().map(|error| error.to_string());
+        if let Some(error) = &error {
+            tracing::warn!(index, error, "cannot verify the state");
+        }
         let hash = error.is_none().then(|| out.hasher.digest());
         self.shared.status().verification =
             Some(Verification { index, bytes: out.bytes, hash, error, ..Verification::default() });
@@ -387,12 +390,21 @@ impl ChunkWorker {
         Ok(Input::ChunkStored { name, next, chunks, meta })
     }
 
+    fn needed_bytes(&self, snapshot: &IncomingSnapshot<RealDisk>) -> Result<Option<u64>, LogError> {
+        if self.is_on_disk && self.storage.is_none() {
+            // The snapshot of a database is one stream, in chunks of equal size.
+            let chunk_bytes = snapshot.name().bytes / snapshot.chunks();
+            return Ok(Some(chunk_bytes * (snapshot.chunks() - snapshot.next())));
+        }
+        snapshot.missing_bytes()
+    }
+
     /// Refuses a snapshot whose files do not fit, rather than filling the disk with a part of them.
     fn check_space(&mut self, snapshot: &IncomingSnapshot<RealDisk>) -> Result<(), LogError> {
         if self.has_space {
             return Ok(());
         }
-        let Some(bytes) = snapshot.missing_bytes()? else { return Ok(()) };
+        let Some(bytes) = self.needed_bytes(snapshot)? else { return Ok(()) };
         self.has_space =
             Space::of(&self.data_dir).ok().is_none_or(|space| space.available >= bytes);
         self.shared.status().snapshot_needs_bytes = (!self.has_space).then_some(bytes);

@@ -6,7 +6,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
 
 use quorate_raft::snapshot::SnapshotMeta;
@@ -126,22 +126,24 @@ impl<S: StateMachine> Applier<S> {
         let backend = self.storage.as_ref().map(|storage| &storage.backend);
         let Some(Backend::Database { is_damaged }) = backend else { return write };
         let is_damaged = Arc::clone(is_damaged);
-        Box::new(move |out| {
-            let result = write(out);
-            match &result {
-                Ok(()) => is_damaged.store(false, Ordering::Relaxed),
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    is_damaged.store(true, Ordering::Relaxed);
-                }
-                Err(_) => {}
-            }
-            result
-        })
+        Box::new(move |out| write(out).inspect_err(|error| note_damage(&is_damaged, error)))
+    }
+
+    /// Takes note of a read that has failed. Unlike a store, a database does not remember its damage.
+    pub fn on_read_failed(&self, error: &io::Error) {
+        let backend = self.storage.as_ref().map(|storage| &storage.backend);
+        if let Some(Backend::Database { is_damaged }) = backend {
+            note_damage(is_damaged, error);
+        }
     }
 
     fn database(&mut self) -> &mut dyn Database {
         self.machine.database().expect("`StateMachine::database` always gives the same answer")
     }
+}
+
+fn note_damage(is_damaged: &AtomicBool, error: &io::Error) {
+    is_damaged.fetch_or(error.kind() == io::ErrorKind::InvalidData, Ordering::Relaxed);
 }
 
 /// In a snapshot, [`storage_failed`](crate::state_machine::storage_failed) fails only that snapshot.

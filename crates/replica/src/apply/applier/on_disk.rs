@@ -26,7 +26,7 @@ pub(super) enum Backend {
     },
     /// An implementation of [`Database`](crate::state_machine::Database).
     Database {
-        /// Whether the last snapshot has met damage.
+        /// Whether a read or a snapshot has met damage.
         is_damaged: Arc<AtomicBool>,
     },
 }

@@ -86,7 +86,8 @@ impl<S: StateMachine> Node<S> {
     /// is not a transaction: each command has its own result, whatever the results before it.
     ///
     /// A group ends early if the state machine reports that its
-    /// [entry is full](StateMachine::is_entry_full), or once the replies take 256 KiB. The remaining
+    /// [entry is full](StateMachine::is_entry_full), or, with `Digest::Replies`, once the replies
+    /// take 256 KiB; without it, replies beyond 1 MiB become errors. The remaining
     /// commands then have the result [`ProposeError::EntryFull`]; submit them again in a new group.
     /// The first command is always applied, so this makes progress.
     ///

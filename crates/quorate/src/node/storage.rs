@@ -21,7 +21,8 @@ impl<S: StateMachine> Node<S> {
     ///
     /// Each node reports the result in [`StorageStatus::verification`](crate::StorageStatus), and
     /// compares it with those of its peers. A difference is logged and counted, but stops no node. A
-    /// node that restarts meanwhile may give no result.
+    /// node that restarts meanwhile reports an error, and one that skips the entry by a snapshot has
+    /// no result.
     ///
     /// For a state in memory or in a [`Database`](crate::Database), the hash is that of its
     /// [snapshot](StateMachine::snapshot), so call this while all nodes run the same release. A node
@@ -39,9 +40,11 @@ impl<S: StateMachine> Node<S> {
     /// let index = node.verify_storage().await?;
     /// let is_done = |status: &quorate::NodeStatus| {
     ///     let own = status.storage.verification.as_ref().filter(|own| own.index >= index);
-    ///     own.is_some_and(|own| status.peers.iter().all(|peer| own.has_compared(peer.node)))
+    ///     own.is_some_and(|own| {
+    ///         own.error.is_some() || status.peers.iter().all(|peer| own.has_compared(peer.node))
+    ///     })
     /// };
-    /// // A peer that is down never answers.
+    /// // A peer that is down, or has no hash, is never compared.
     /// let status = tokio::time::timeout(std::time::Duration::from_secs(60), node.wait(is_done));
     /// println!("{:?}", status.await??.storage.verification);
     /// # Ok(())

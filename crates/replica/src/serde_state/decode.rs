@@ -1,6 +1,6 @@
 //! Reads a state, and refuses to drop any of its data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
@@ -10,6 +10,7 @@ use super::{
     ARRAY, BIG_NEGATIVE_TAG, BIG_UNSIGNED_TAG, BREAK, BYTES, Error, FALSE, FLOAT, INDEFINITE,
     MAGIC, MAP, NEGATIVE, NULL, Result, SOME_TAG, TAG, TEXT, TRUE, UNSIGNED, encode,
 };
+use crate::hash::mix_bytes;
 
 /// This keeps a snapshot from overflowing the stack.
 const MAX_DEPTH: usize = 128;
@@ -21,29 +22,55 @@ pub(super) fn from_slice<T: Serialize + DeserializeOwned>(snapshot: &[u8]) -> Re
         return Err(malformed());
     }
     if !decoder.buffered.is_empty() {
-        check_kept(&encode::to_vec(&state)?, decoder.buffered)?;
+        let before = count_fields(snapshot, &decoder.buffered)?;
+        let after = count_fields(&encode::to_vec(&state)?, &decoder.buffered)?;
+        if let Some(lost) = before.keys().find(|field| after.get(*field) < before.get(*field)) {
+            return Err(unknown_field(lost));
+        }
     }
     Ok(state)
 }
 
-/// Checks that each of `fields` is named in the snapshot of the restored state.
-fn check_kept(snapshot: &[u8], mut fields: BTreeSet<&str>) -> Result {
+/// Counts how often each of `fields` is followed by data.
+fn count_fields<'a>(snapshot: &[u8], fields: &BTreeSet<&'a str>) -> Result<BTreeMap<&'a str, u64>> {
+    let mut counts = BTreeMap::new();
+    for_each_token(snapshot, |token, _, after| {
+        if let Token::Text(name) = token
+            && let Some(field) = fields.get(name)
+            && after.look_ahead().skip_empty().is_err()
+        {
+            *counts.entry(*field).or_default() += 1;
+        }
+    })?;
+    Ok(counts)
+}
+
+/// A hash of all values in a snapshot that ignores their order, which not every collection keeps.
+pub(super) fn fingerprint(snapshot: &[u8]) -> Result<u64> {
+    let mut sum = 0_u64;
+    for_each_token(snapshot, |_, bytes, _| sum = sum.wrapping_add(mix_bytes(0, bytes)))?;
+    Ok(sum)
+}
+
+/// Passes each token to `visit`, with its bytes and what follows it.
+fn for_each_token(snapshot: &[u8], mut visit: impl FnMut(Token, &[u8], &Decoder)) -> Result {
     let mut decoder = Decoder::new(snapshot)?;
-    while let [first, rest @ ..] = decoder.rest {
+    while let before @ [first, rest @ ..] = decoder.rest {
         if *first == BREAK {
             decoder.rest = rest;
-        } else if let Token::Text(name) = decoder.token()? {
-            fields.remove(name);
+        } else {
+            let token = decoder.token()?;
+            visit(token, &before[..before.len() - decoder.rest.len()], &decoder);
         }
     }
-    fields.first().map_or(Ok(()), |field| Err(unknown_field(field)))
+    Ok(())
 }
 
 fn unknown_field(name: &str) -> Error {
     Error(format!(
         "the snapshot has data in the field `{name}`, which this release does not know and would \
          lose. Start the release that wrote it. To allow a rollback, fill a new field only at a new \
-         feature level, and leave out a default that is not empty with `skip_serializing_if`"
+         feature level, and make it an `Option` if its default is not empty"
     ))
 }
 

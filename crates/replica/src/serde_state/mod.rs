@@ -129,8 +129,11 @@ impl<S: SerdeStateMachine> StateMachine for S {
             drop(state);
             // The log is deleted after this, and serde's attributes can make a type write what it
             // cannot read.
-            decode::from_slice::<S>(&bytes)
+            let restored = decode::from_slice::<S>(&bytes)
                 .map_err(|error| Error(format!("the state cannot be read back: {error}")))?;
+            if decode::fingerprint(&encode::to_vec(&restored)?)? != decode::fingerprint(&bytes)? {
+                return Err(Error("the state reads back as another one".to_owned()).into());
+            }
             out.write_all(&bytes)
         })
     }

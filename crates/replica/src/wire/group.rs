@@ -17,7 +17,11 @@ use crate::wire::fixed::{Reader, Wire, Writer};
 pub const MAX_GROUP_LEN: usize = 128;
 /// No further command of a group is applied once the results so far have this size, in bytes. The
 /// reply to a group is cached, and even a retry, which does no work, adds its old reply to it.
+///
+/// This holds only with `Digest::Replies`, which promises that all releases give the same bytes.
 pub const MAX_GROUP_REPLY_BYTES: usize = 256 << 10;
+/// Without that promise, the commands beyond this size are applied, but their replies are left out.
+pub const MAX_KEPT_REPLY_BYTES: usize = 1 << 20;
 
 /// Encodes one command of a group. The body of the group is the concatenation of its commands.
 ///

@@ -137,8 +137,8 @@ fn unknown_fields_that_serde_buffers_are_noticed_too() {
     for added in [false, true] {
         let new = New { added, id: 7 };
         assert_eq!(read::<Flat<Old>>(&write(Flat { inner: new.clone() })).is_err(), added);
-        let tagged = write(vec![Internal::Variant(new)]);
-        assert_eq!(read::<Vec<Internal<Old>>>(&tagged).is_err(), added);
+        let tagged = write((new.clone(), vec![Internal::Variant(new)]));
+        assert_eq!(read::<(New<bool>, Vec<Internal<Old>>)>(&tagged).is_err(), added);
     }
 }
 
@@ -147,6 +147,15 @@ fn a_snapshot_that_cannot_be_restored_is_not_written() {
     let deep = (0..200).fold(Shape::Unit, |inner, _| Shape::Newtype(Box::new(inner)));
     let error = State(deep).snapshot(1)(&mut io::sink()).unwrap_err();
     assert!(error.to_string().contains("cannot be read back: values are nested"), "{error}");
+
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Number {
+        Float(f64),
+        Integer(u64),
+    }
+    let error = State(Some(Number::Integer(u64::MAX))).snapshot(1)(&mut io::sink()).unwrap_err();
+    assert!(error.to_string().contains("reads back as another"), "{error}");
 }
 
 #[test]

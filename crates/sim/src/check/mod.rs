@@ -24,7 +24,7 @@ mod rejoin;
 pub(crate) mod replay;
 mod rounds;
 mod stores;
-mod upgrade;
+pub(crate) mod upgrade;
 pub(crate) mod user_machine;
 mod violation;
 

@@ -18,6 +18,8 @@ pub(super) struct UpgradeCheck {
     pub(super) raises_level: bool,
     /// Whether the cluster has reached that level, which locks the old release out.
     pub(super) is_final: bool,
+    /// The [`NOTICES`] that apply, until they are counted.
+    pub(super) notices: Vec<&'static str>,
 }
 
 impl std::fmt::Debug for UpgradeCheck {
@@ -34,6 +36,7 @@ impl UpgradeCheck {
             new: UserMachine::new(new.clone(), "the new release".into()),
             raises_level: new.fresh().max_feature_level() > old.fresh().max_feature_level(),
             is_final: false,
+            notices: Vec::new(),
         }
     }
 
@@ -50,6 +53,7 @@ impl UpgradeCheck {
         let new = apply(&mut self.new, record)?;
         if let (Some(old), Some(new)) = (&old.reply, &new.reply) {
             self.check_replies(old, new)?;
+            self.notices.extend((old.len() != new.len()).then_some(REPLY_LENGTHS));
         }
         self.check_states(&old, &new)?;
         check_digests(&old, &new)?;
@@ -57,11 +61,12 @@ impl UpgradeCheck {
         Ok(new)
     }
 
-    fn check_command(&self, command: &Bytes) -> Result<(), FailedCheck> {
+    fn check_command(&mut self, command: &Bytes) -> Result<(), FailedCheck> {
         let recoded = (self.new.factory.recode_command)(command)
             .map_err(failed("the new release reads the old commands"))?;
         (self.old.factory.recode_command)(&recoded)
             .map_err(failed("the old release reads the new commands until the level rises"))?;
+        self.notices.extend((recoded != *command).then_some(COMMAND_BYTES));
         Ok(())
     }
 
@@ -124,8 +129,9 @@ fn apply(machine: &mut UserMachine, like: &ApplyRecord) -> Result<ApplyRecord, F
 }
 
 fn check_digests(old: &ApplyRecord, new: &ApplyRecord) -> Result<(), FailedCheck> {
+    let hashes_replies = [old.digest, new.digest].contains(&Some(Digest::Replies));
     let what = match old.digest.zip(new.digest) {
-        Some((Digest::Replies, Digest::Replies)) if old.reply != new.reply => {
+        _ if hashes_replies && old.reply != new.reply => {
             "with `Digest::Replies`, a reply may change only at a new feature level".to_owned()
         }
         Some((one @ Digest::State { version, .. }, two @ Digest::State { version: other, .. }))
@@ -141,6 +147,13 @@ fn check_digests(old: &ApplyRecord, new: &ApplyRecord) -> Result<(), FailedCheck
 fn failed<E: ToString>(rule: &'static str) -> impl Fn(E) -> FailedCheck {
     move |error| FailedCheck { rule, what: error.to_string() }
 }
+
+/// Changes that are safe only for some applications. Each is also the name of a counter.
+pub(crate) const NOTICES: [&str; 2] = [COMMAND_BYTES, REPLY_LENGTHS];
+const COMMAND_BYTES: &str = "the releases encode a command differently, so a retry through the \
+    other one gets `IdempotencyConflict`: leave out defaults with `skip_serializing_if`";
+const REPLY_LENGTHS: &str = "the replies of the releases differ in length, which needs a feature \
+    level if your cached replies can reach their limit in bytes";
 
 const ADVICE: &str =
     "raise `max_feature_level`, and keep the old behavior while `Context::level` is below it";

@@ -61,6 +61,10 @@ impl UserMachineCheck {
         (self.factory(stage).command)(rng)
     }
 
+    pub(crate) fn take_notices(&mut self) -> Vec<&'static str> {
+        self.upgrade.iter_mut().flat_map(|upgrade| upgrade.notices.drain(..)).collect()
+    }
+
     /// Records the result that all nodes must have.
     pub(super) fn expect(&mut self, who: &str, record: ApplyRecord) {
         self.first.insert(record.context.entry.index, (who.to_owned(), record));

@@ -14,6 +14,7 @@ use quorate_replica::state_machine::{
 use quorate_store::MemoryStore;
 
 use crate::check::Violation;
+use crate::check::upgrade::NOTICES;
 use crate::disk::DatabaseDir;
 use crate::rng::Rng;
 use crate::runner::outcome::{RunOutcome, run_to_end};
@@ -245,6 +246,9 @@ where
         match self.run() {
             Ok(report) => {
                 println!("{}", self.summary(&report));
+                for notice in NOTICES.iter().filter(|it| report.counters.contains_key(*it)) {
+                    println!("note: {notice}");
+                }
                 report
             }
             Err(failure) => panic!("{failure}"),

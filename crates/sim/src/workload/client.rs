@@ -407,8 +407,11 @@ impl Client {
         reply: Bytes,
         is_open: bool,
     ) -> Result<(), Violation> {
-        let differs =
-            |first: &&Bytes| **first != reply && redacted(env, first) != redacted(env, &reply);
+        let differs = |first: &&Bytes| {
+            **first != reply
+                && redacted(env, first) != redacted(env, &reply)
+                && !is_of_another_release(env, first, &reply)
+        };
         if let Some(first) = self.replies.get(&operation).filter(differs) {
             let first = describe(first, self.formats);
             let later = describe(&reply, self.formats);
@@ -688,3 +691,11 @@ const MAX_TIMEOUT_US: u64 = 2_000_000;
 const LOST_RESPONSE_US: u64 = (KEY_DELAY_MS + 1_000) * 1_000;
 /// The mean pause within a burst of operations, in microseconds.
 const BURST_PAUSE_US: u64 = 200;
+
+/// Whether `later` differs from `first` only in that the other release of an upgrade has computed it.
+fn is_of_another_release(env: &Env, first: &Bytes, later: &Bytes) -> bool {
+    let decoded = [first, later].map(Combined::<Appended>::decode);
+    let (Some(check), [Ok(first), Ok(later)]) = (&env.user_check, decoded) else { return false };
+    let is_computed = |reply| check.on_acknowledged("a retry", later.builtin.entry.index, &reply);
+    first.builtin == later.builtin && later.user.is_some_and(|reply| is_computed(reply).is_ok())
+}

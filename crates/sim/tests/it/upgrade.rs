@@ -75,6 +75,7 @@ const OTHER_REPLY: u8 = 1;
 const OTHER_DIGEST: u8 = 2;
 const COUNTS_AT_ONCE: u8 = 3;
 const COUNTS_AT_LEVEL_2: u8 = 4;
+const HASHES_REPLIES: u8 = 5;
 
 #[derive(Serialize, Deserialize, Clone, Default)]
 struct Second<const CHANGE: u8, C, R> {
@@ -102,6 +103,9 @@ impl<const CHANGE: u8, C: Fields, R: Fields> SerdeStateMachine for Second<CHANGE
     }
 
     fn digest(&self) -> Option<Digest> {
+        if CHANGE == HASHES_REPLIES {
+            return Some(Digest::Replies);
+        }
         Some(Digest::State { version: 1, hash: self.balance + u64::from(CHANGE == OTHER_DIGEST) })
     }
 }
@@ -126,6 +130,9 @@ fn assert_fails<const CHANGE: u8, C: Fields, R: Fields>(rule: &str, detail: &str
 #[test]
 fn new_fields_in_the_command_the_reply_and_the_state_pass() {
     let report = upgrade::<NO_CHANGE, Optional, Optional>().check();
+    for notice in ["encode a command differently", "differ in length"] {
+        assert!(report.counters.keys().any(|name| name.contains(notice)), "{notice}");
+    }
     for event in ["node upgraded", "node rolled back", "replies differ"] {
         assert!(report.counters.contains_key(format!("upgrade: {event}").as_str()), "{event}");
     }
@@ -158,6 +165,7 @@ fn a_field_without_a_default_fails() {
 #[test]
 fn a_changed_digest_needs_a_new_version() {
     assert_fails::<OTHER_DIGEST, Nothing, Nothing>("have the same digest", "raise its version");
+    assert_fails::<HASHES_REPLIES, Nothing, Optional>("have the same digest", "Digest::Replies");
 }
 
 #[test]

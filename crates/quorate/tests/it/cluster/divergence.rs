@@ -52,6 +52,7 @@ async fn verification_finds_a_difference_that_no_reply_shows() {
 async fn a_rollout_that_changes_the_digest_stops_one_node_and_can_be_rolled_back() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
+    drop(bounded(nodes[0].backup()).await.expect("a snapshot is taken"));
     stop(&nodes[0]).await;
     let first = run(&mut cluster, 1, Release::Doubling).await;
     wait(&first, |status| status.peers.iter().filter(|peer| peer.connected).count() == 2).await;
@@ -59,6 +60,10 @@ async fn a_rollout_that_changes_the_digest_stops_one_node_and_can_be_rolled_back
     let cause = failure(&first).await;
     let NodeError::Diverged { index, peers } = &cause else { panic!("unexpected cause: {cause}") };
     assert_eq!((index.0, peers.as_slice()), (64, &[n(2), n(3)][..]), "{cause}");
+
+    // This release could not tell whether the snapshot is from before the fault.
+    let refused = cluster.builder(n(1)).unwrap().start(Words::of(Release::OtherDigest)).await;
+    assert!(matches!(refused, Err(StartError::Data { source: LogError::Diverged, .. })));
 
     // The rollout goes on, and a supervisor restarts the first node. That must not outvote the third.
     stop(&nodes[1]).await;

@@ -47,6 +47,8 @@ pub(crate) enum Release {
     Capitals,
     /// Stores each word twice, which the digest shows.
     Doubling,
+    /// Has another version of the digest.
+    OtherDigest,
 }
 
 impl Words {
@@ -78,7 +80,8 @@ impl StateMachine for Words {
     }
 
     fn digest(&self) -> Option<Digest> {
-        Some(Digest::State { version: 1, hash: self.list.len() as u64 })
+        let version = 1 + u32::from(self.release == Release::OtherDigest);
+        Some(Digest::State { version, hash: self.list.len() as u64 })
     }
 
     fn wake_at_ms(&self) -> Option<u64> {

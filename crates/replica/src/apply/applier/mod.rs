@@ -23,14 +23,14 @@ use crate::apply::decode::{decode_command, stop_at};
 use crate::apply::divergence::{CHECKSUM_INTERVAL, StateChecksum, VersionedHash};
 use crate::apply::skip::{SkippablePanic, SkippedEntry};
 use crate::effect::{ApplyBatch, ProposalResponse, ProposeResult};
-use crate::error::{CommandError, ProposeError};
+use crate::error::{CommandError, ProposeError, ReplyError};
 use crate::hash::{mix, mix_bytes};
 use crate::input::{Input, Ticket};
 use crate::request::{CommandEnvelope, CommandKind, Maintenance, PrincipalId, RequestId};
 use crate::session::table::{CachedReply, SessionLimits, Sessions};
 use crate::session::{KeyRate, codec as session_codec};
 use crate::state_machine::{
-    Codec, Context, DecodeError, Files, KeyValue, Snapshot, StateMachine, StorageFailure,
+    Codec, Context, DecodeError, Digest, Files, KeyValue, Snapshot, StateMachine, StorageFailure,
 };
 use crate::trace::Trace;
 use crate::wire::fixed::Writer;
@@ -409,7 +409,10 @@ impl<S: StateMachine> Applier<S> {
         };
         let mut results = Writer(BytesMut::with_capacity(body.len()));
         for (request_id, body) in commands {
-            if self.is_entry_full || results.0.len() >= group::MAX_GROUP_REPLY_BYTES {
+            // Otherwise another release, with longer replies, would apply fewer commands.
+            let is_reply_full = results.0.len() >= group::MAX_GROUP_REPLY_BYTES
+                && self.machine.digest() == Some(Digest::Replies);
+            if self.is_entry_full || is_reply_full {
                 // Nothing is cached under the command's id, so a later entry can apply it.
                 group::put_result(&mut results, Err(ProposeError::EntryFull));
                 continue;
@@ -421,7 +424,15 @@ impl<S: StateMachine> Applier<S> {
             } else {
                 self.apply_envelope(CommandEnvelope { request_id, body, ..shared.clone() })
             };
-            group::put_result(&mut results, result.map(|()| &self.reply[..]));
+            let result = result.and_then(|()| {
+                let max_bytes = group::MAX_KEPT_REPLY_BYTES;
+                if results.0.len() < max_bytes {
+                    return Ok(&self.reply[..]);
+                }
+                let bytes = results.0.len() + self.reply.len();
+                Err(ProposeError::InvalidReply(ReplyError::TooLarge { bytes, max_bytes }))
+            });
+            group::put_result(&mut results, result);
             self.reply.clear();
         }
         self.reply.extend_from_slice(&results.0);

@@ -13,7 +13,7 @@ use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::session::SessionLimits;
-use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
+use quorate_replica::state_machine::{Context, Digest, Snapshot, StateMachine};
 use quorate_replica::wire::group::{MAX_GROUP_LEN, encode_command};
 
 /// A state machine that adds up amounts and replies with the sum. So a reply shows whether a
@@ -59,6 +59,10 @@ impl StateMachine for Tally {
     fn wake(&mut self, context: &Context) {
         assert_ne!(self.timer_ms.take(), Some(PANIC), "the timer was asked to panic");
         self.woken.push(context.clone());
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        Some(Digest::Replies)
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {

@@ -6,11 +6,11 @@ use quorate_raft::level::Level;
 use quorate_raft::types::EntryId;
 use quorate_replica::apply::Applier;
 use quorate_replica::effect::{ApplyBatch, ProposeResult, Waiter};
-use quorate_replica::error::{CommandError, ProposeError};
+use quorate_replica::error::{CommandError, ProposeError, WasApplied};
 use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::session::SessionLimits;
-use quorate_replica::state_machine::{Codec, Context, Snapshot, StateMachine};
+use quorate_replica::state_machine::{Codec, Context, Digest, Snapshot, StateMachine};
 use quorate_replica::wire::group::{
     MAX_GROUP_LEN, MAX_GROUP_REPLY_BYTES, decode_results, encode_command,
 };
@@ -136,7 +136,7 @@ fn commands_that_do_not_fit_in_their_entry_are_neither_applied_nor_cached() {
 }
 
 /// Replies with as many bytes as the command says.
-struct Verbose;
+struct Verbose(Option<Digest>);
 
 impl StateMachine for Verbose {
     type Command = u64;
@@ -144,6 +144,10 @@ impl StateMachine for Verbose {
 
     fn apply(&mut self, _: &Context, bytes: u64) -> Vec<u8> {
         vec![0; bytes.try_into().unwrap()]
+    }
+
+    fn digest(&self) -> Option<Digest> {
+        self.0
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {
@@ -156,9 +160,20 @@ impl StateMachine for Verbose {
 }
 
 #[test]
+fn the_length_of_replies_that_may_change_does_not_decide_what_is_applied() {
+    let mut applier = Applier::new(Verbose(None), Level::FIRST, SessionLimits::default());
+    let commands = vec![add(None, 100_000); MAX_GROUP_LEN];
+    let group = CommandEnvelope { request_id: None, ..group(1, &commands) };
+    let results = decode_results(&apply(&mut applier, &group).unwrap()).unwrap();
+    assert!(results[..11].iter().all(Result::is_ok));
+    assert!(results[11..].iter().all(|it| it.as_ref().unwrap_err().applied() == WasApplied::Yes));
+}
+
+#[test]
 fn the_reply_to_a_group_is_bounded_even_if_its_commands_are_retries() {
     const REPLY_BYTES: usize = 100_000;
-    let mut applier = Applier::new(Verbose, Level::FIRST, SessionLimits::default());
+    let mut applier =
+        Applier::new(Verbose(Some(Digest::Replies)), Level::FIRST, SessionLimits::default());
     let commands = vec![add(key("same"), REPLY_BYTES as u64); MAX_GROUP_LEN];
     let group = CommandEnvelope { request_id: None, ..group(1, &commands) };
     let reply = apply(&mut applier, &group).unwrap();

@@ -21,7 +21,7 @@ use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
 use quorate_replica::request::{CommandEnvelope, RequestId};
 use quorate_replica::session::SessionLimits;
-use quorate_replica::state_machine::{Context, Digest, Snapshot, StateMachine};
+use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
 
@@ -44,10 +44,6 @@ impl StateMachine for Ledger {
         assert!(self.set.insert(command), "command {command} was applied twice");
         self.order.push(command);
         self.order.len() as u64
-    }
-
-    fn digest(&self) -> Option<Digest> {
-        Some(Digest::Replies)
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {

@@ -818,6 +818,9 @@ impl Process {
             });
             user_check.on_record(self.pid.node, self.stage, record)?;
         }
+        for notice in user_check.take_notices() {
+            env.count(notice);
+        }
         self.records_seen = user.records_len();
         Ok(())
     }

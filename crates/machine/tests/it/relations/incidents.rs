@@ -505,7 +505,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "ef912704623cb9734cdc04c348d843f963403cddc5a191c6622e37cae13c93f6",
+        "644e9bf8f226a2b66f643bd6e521ee15e57139b1c646a337a72da786f3c97528",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

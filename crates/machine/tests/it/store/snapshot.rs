@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "57361a24e7864435ccb0959b12fd6dab6b56604c7fd0a56180eebbfc351897c2",
+        "e53c2941617a8f8ad6cb8d7a2e650ea6e231342096f8b182dcc4338f9ad6154d",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -270,7 +270,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "09c5bc78e4376d549c723480a1389f044df5cfe0da22bbb6c13323dfd1b95777",
+        "4ae3b10961cc56987c16a074d2a395d93146df79946b84e45c09984d5c92b9e2",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

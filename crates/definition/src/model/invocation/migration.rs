@@ -57,9 +57,13 @@ impl Invocation {
         unreadable(reads, self.item_field()?, stored, meter)
     }
 
-    /// Likewise for the outputs that `onDone` collects, of which `earlier` has accepted some.
+    /// Likewise for the outputs that `onDone` gets, of which `earlier` has accepted some.
     pub fn unreadable_output(&self, earlier: &Invocation, meter: &Meter) -> Option<String> {
-        self.for_each.as_ref()?;
+        if self.for_each.is_none() {
+            // The event has the whole output, even if no expression reads it.
+            let path = misfit(&self.output, Some(&earlier.output), meter)?;
+            return Some(format!("{}{path}", self.output.name));
+        }
         let reads = [self.done_reads.member("outputs").map(Reads::items), self.collected("output")];
         unreadable(reads, &self.output, &earlier.output, meter)
     }

@@ -201,11 +201,15 @@ impl Apply<'_> {
         {
             return Err(Mismatch::TooManyItems);
         }
+        // An operator can resolve such an incident with a new output, which may be why the type changes.
+        let can_replace_output =
+            later.for_each.is_none() && run.hold.is_some_and(|hold| hold.is_incident());
         let field = self
             .item_origin(run)
             .and_then(|it| later.unreadable_item(it, self.meter))
             .or_else(|| {
                 self.output_origins(run, false)
+                    .filter(|_| !can_replace_output)
                     .find_map(|it| later.unreadable_output(it, self.meter))
             });
         if let Some(field) = field {

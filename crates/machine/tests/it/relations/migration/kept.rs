@@ -156,3 +156,23 @@ fn a_renamed_state_does_not_get_invoke_stopped_again() {
     machines.migrate_to(&(chart("C") + "migrate = { from = 2, states.C = 'D' }"));
     assert_eq!(machines.field("m/p", "x"), 2);
 }
+
+/// Regression test: the migration was accepted, and `onDone` became an incident once it had a place.
+#[test]
+fn an_output_that_waits_for_a_place_must_fit_the_new_type() {
+    let chart = |max| {
+        invoke("task = 't', input.n = '3', onDone = 'B'")
+            + "states.A.on.go = 'B'\nstates.B = { limit.max = 1, on.go = 'Done' }\n"
+            + &format!("tasks.t.output.square = {{ type = 'int', max = {max} }}")
+    };
+    let mut machines = start(&chart(9));
+    machines.create("m/q", json!({}));
+    machines.propose("m/q go");
+    machines.work_off("m/t");
+    machines.revise(&chart(8));
+    let (id, reason) = machines.checked_step(plain()).failure().cloned().expect("p is refused");
+    assert!(id == "p" && reason.to_string().contains("output.square"), "{id}: {reason}");
+    machines.propose("m/q go");
+    machines.wait(60_000);
+    assert_eq!(machines.state("m/p"), "B");
+}

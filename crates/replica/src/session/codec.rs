@@ -15,7 +15,7 @@ use crate::wire::command::MAX_KEY_BYTES;
 
 /// Writes the session tables in this order: the counter `uses`, the open sessions, the ids of
 /// closed sessions, `Keys::since_ms`, and the request keys of each principal.
-/// Unless `with_keys` is set, each principal has only the position of its oldest key.
+/// Unless `with_keys` is set, each principal has only the positions of its oldest keys.
 pub(crate) fn write(tables: &Sessions, with_keys: bool, out: &mut dyn Write) -> io::Result<()> {
     write_number(out, tables.uses)?;
     write_number(out, tables.sessions.len() as u64)?;
@@ -30,6 +30,8 @@ pub(crate) fn write(tables: &Sessions, with_keys: bool, out: &mut dyn Write) -> 
             write_number(out, *sequence)?;
             write_record(out, record)?;
         }
+        write_number(out, session.bare.size() as u64)?;
+        session.bare.iter().try_for_each(|sequence| write_number(out, *sequence))?;
     }
     write_number(out, tables.closed.values().map(|ids| ids.len() as u64).sum())?;
     for (principal, ids) in &tables.closed {
@@ -43,11 +45,11 @@ pub(crate) fn write(tables: &Sessions, with_keys: bool, out: &mut dyn Write) -> 
     for (principal, share) in &tables.keys.shares {
         write_number(out, principal.0)?;
         write_number(out, share.since_ms)?;
-        write_number(out, share.len as u64)?;
+        write_number(out, share.len() as u64)?;
         if with_keys {
             share.encoded().try_for_each(|records| out.write_all(records))?;
         } else {
-            write_number(out, share.front)?;
+            share.fronts().into_iter().try_for_each(|front| write_number(out, front))?;
         }
     }
     Ok(())
@@ -94,7 +96,11 @@ pub(crate) fn read(
         for _ in 0..len {
             session.replies.insert_mut(read_number(source)?, read_record(source)?);
         }
-        let complete = session.replies.size() == len;
+        let bare_len = read_len(source, limits.max_session_replies_len - len)?;
+        for _ in 0..bare_len {
+            session.bare.insert_mut(read_number(source)?);
+        }
+        let complete = session.len() == len + bare_len;
         if !complete || !tables.restore_session(id, session) {
             return Err(invalid("a session is invalid"));
         }
@@ -117,8 +123,9 @@ pub(crate) fn read(
         let len = read_len(source, limits.max_keys_len - tables.keys.len())?;
         if let Some(chunks) = &mut chunks {
             let chunks = chunks.remove(&principal).unwrap_or_default();
-            let is_valid = tables.keys.load_chunks(principal, read_number(source)?, chunks);
-            if !is_valid || tables.keys.share(principal).len != len {
+            let fronts = [read_number(source)?, read_number(source)?];
+            let is_valid = tables.keys.load_chunks(principal, fronts, chunks);
+            if !is_valid || tables.keys.share(principal).len() != len {
                 return Err(invalid("the stored keys do not match the checkpoint"));
             }
             continue;
@@ -126,7 +133,7 @@ pub(crate) fn read(
         for _ in 0..len {
             let header = Header(read_array(source)?);
             let key_len = header.key_len();
-            let reply_len = header.reply_len().unwrap_or(0);
+            let reply_len = header.reply_len();
             if key_len > MAX_KEY_BYTES || reply_len > MAX_REPLY_BYTES {
                 return Err(invalid("a key or its reply is too long"));
             }

@@ -3,6 +3,9 @@
 //! The table holds half a million keys. So the keys of a principal are packed into chunks, oldest
 //! first, in the encoding that snapshots use: a clone shares the chunks, and writing it copies them
 //! without decoding. A checkpoint saves only the chunks that have changed.
+//!
+//! The limit in bytes evicts only replies. Their keys move to a second queue of the principal, and
+//! stay there until the table has too many keys.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -15,7 +18,12 @@ use crate::session::table::{RECORD_OVERHEAD_BYTES, SessionLimits};
 /// A chunk has at most this size, unless it holds a single longer record.
 const CHUNK_BYTES: usize = 8 << 10;
 /// The reply length that stands for a skipped command.
-const NO_REPLY: u32 = u32::MAX;
+const SKIPPED: u32 = u32::MAX;
+/// The reply length that stands for an evicted reply.
+const EVICTED: u32 = u32::MAX - 1;
+/// The first position in [`PrincipalKeys::bare`]. The other queue never gets this far, so a position
+/// also names its queue.
+const FIRST_BARE_POSITION: u64 = 1 << 63;
 
 /// The keys of all principals.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -24,29 +32,38 @@ pub(crate) struct Keys {
     /// [`PrincipalKeys::since_ms`] for the principals that have no share.
     pub(crate) since_ms: u64,
     len: usize,
-    /// The bytes charged for all records.
+    /// The bytes charged for all records that have their replies.
     bytes: usize,
     index: Index,
 }
 
-/// The keys of one principal: a queue of records.
-#[derive(Clone, Debug, Default)]
+/// The keys of one principal.
+#[derive(Clone, Debug)]
 pub(crate) struct PrincipalKeys {
     /// Every key that the principal logged at or after this cluster uptime is still stored.
     pub(crate) since_ms: u64,
-    pub(crate) len: usize,
-    /// The bytes charged for the records.
-    bytes: usize,
     /// The uptime of the newest record; 0 if there is none.
     newest_ms: u64,
-    /// Invariant: each chunk ends with a record that has not been evicted.
+    /// The older keys, whose replies have been evicted.
+    bare: Queue,
+    /// The newer keys, with their replies.
+    whole: Queue,
+}
+
+/// Records in the order of the log.
+#[derive(Clone, Debug, Default)]
+struct Queue {
+    len: usize,
+    /// The bytes charged for the records.
+    bytes: usize,
+    /// Invariant: each chunk ends with a record that is still in the queue.
     chunks: VecDeque<Arc<Vec<u8>>>,
     /// The position of the oldest record: `CHUNK_BYTES` for each chunk that was ever dropped, plus
     /// the offset in the first chunk.
-    pub(crate) front: u64,
+    front: u64,
 }
 
-/// Names a chunk: its principal, and the number of chunks that the principal had before it.
+/// Names a chunk: its principal, and its position divided by `CHUNK_BYTES`.
 pub(crate) type ChunkId = (PrincipalId, u64);
 
 /// The chunks that the storage of a state machine on disk has. A chunk that is changed while it has
@@ -59,7 +76,7 @@ impl SavedChunks {
     pub(crate) fn update(&mut self, keys: &Keys, mut save: impl FnMut(ChunkId, Option<&[u8]>)) {
         let mut before = std::mem::take(&mut self.0);
         for (principal, share) in &keys.shares {
-            for (number, chunk) in (split(share.front).0..).zip(&share.chunks) {
+            for (number, chunk) in share.queues().flat_map(Queue::numbered_chunks) {
                 let id = (*principal, number);
                 let now = Arc::downgrade(chunk);
                 if before.remove(&id).is_none_or(|saved| !saved.ptr_eq(&now)) {
@@ -88,8 +105,15 @@ pub(crate) struct Record<'a> {
     pub(crate) uptime_ms: u64,
     pub(crate) command_hash: u64,
     pub(crate) key: &'a [u8],
-    /// `None` if the command was skipped.
-    pub(crate) reply: Option<&'a [u8]>,
+    pub(crate) outcome: Outcome<'a>,
+}
+
+/// What a retry with a known key gets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Outcome<'a> {
+    Reply(&'a [u8]),
+    Skipped,
+    Evicted,
 }
 
 /// The uptime and the command hash as `u64`, then the lengths of the key and the reply as `u32`,
@@ -119,19 +143,19 @@ impl Keys {
     pub(crate) fn share(&mut self, principal: PrincipalId) -> &mut PrincipalKeys {
         // The principal may have had a share before, which was dropped with its keys.
         let since_ms = self.since_ms;
-        self.shares
-            .entry(principal)
-            .or_insert_with(|| PrincipalKeys { since_ms, ..PrincipalKeys::default() })
+        self.shares.entry(principal).or_insert_with(|| PrincipalKeys::new(since_ms))
     }
 
     /// Appends a record. Returns false if it is older than the last one of its principal.
     #[must_use]
     pub(crate) fn push(&mut self, principal: PrincipalId, record: Record<'_>) -> bool {
         let share = self.share(principal);
-        if record.uptime_ms < share.newest_ms {
+        let is_bare = record.outcome == Outcome::Evicted;
+        if record.uptime_ms < share.newest_ms || (is_bare && share.whole.len > 0) {
             return false;
         }
-        let position = share.push(record);
+        share.newest_ms = record.uptime_ms;
+        let position = if is_bare { share.bare.push(record) } else { share.whole.push(record) };
         self.len += 1;
         self.bytes += record.charged_bytes();
         if let Some(entries) = &mut self.index.entries {
@@ -140,32 +164,26 @@ impl Keys {
         true
     }
 
-    /// Restores the records of a principal from its chunks. The oldest is at the position `front`.
+    /// Restores the records of a principal from its chunks and its [`PrincipalKeys::fronts`].
     /// Returns false if they are invalid.
     #[must_use]
     pub(crate) fn load_chunks(
         &mut self,
         principal: PrincipalId,
-        front: u64,
-        chunks: impl IntoIterator<Item = (u64, Vec<u8>)>,
+        [bare_front, whole_front]: [u64; 2],
+        chunks: Vec<(u64, Vec<u8>)>,
     ) -> bool {
-        let share = self.shares.entry(principal).or_default();
-        let (first, mut offset) = split(front);
-        share.front = front;
-        for (number, chunk) in chunks {
-            let rest = chunk.get(std::mem::take(&mut offset)..).filter(|rest| !rest.is_empty());
-            let is_next = number == first + share.chunks.len() as u64;
-            let Some(mut rest) = rest.filter(|_| is_next) else { return false };
-            while !rest.is_empty() {
-                let Some(record) = Record::split_off(&mut rest) else { return false };
-                share.len += 1;
-                share.bytes += record.charged_bytes();
-                share.newest_ms = record.uptime_ms;
-            }
-            share.chunks.push_back(Arc::new(chunk));
-        }
-        self.len += share.len;
-        self.bytes += share.bytes;
+        let (bare, whole) =
+            chunks.into_iter().partition(|(number, _)| *number >= split(FIRST_BARE_POSITION).0);
+        let queues = Queue::load(bare_front, bare).zip(Queue::load(whole_front, whole));
+        let are_apart = whole_front < FIRST_BARE_POSITION && FIRST_BARE_POSITION <= bare_front;
+        let Some((bare, whole)) = queues.filter(|_| are_apart) else { return false };
+        self.len += bare.len + whole.len;
+        self.bytes += bare.bytes + whole.bytes;
+        let share = self.share(principal);
+        share.bare = bare;
+        share.whole = whole;
+        share.newest_ms = share.records().last().map_or(0, |(_, record)| record.uptime_ms);
         true
     }
 
@@ -176,8 +194,9 @@ impl Keys {
         for (principal, share) in old.shares {
             self.share(principal).since_ms = share.since_ms;
             for (_, record) in share.records() {
-                let redacted = record.reply.and_then(|reply| redact(record.command_hash, reply));
-                let record = Record { reply: redacted.as_deref().or(record.reply), ..record };
+                let redacted = record.reply().and_then(|reply| redact(record.command_hash, reply));
+                let outcome = redacted.as_deref().map_or(record.outcome, Outcome::Reply);
+                let record = Record { outcome, ..record };
                 assert!(self.push(principal, record), "the records are still in order");
             }
         }
@@ -199,14 +218,14 @@ impl Keys {
         false
     }
 
-    /// Evicts keys until the table is within its limits. `current` has just added a key.
+    /// Evicts keys and replies until the table is within its limits. `current` has just added a key.
     pub(crate) fn trim(&mut self, limits: &SessionLimits, current: PrincipalId, uptime_ms: u64) {
         if self.shares.len() > limits.max_principals_len {
             let others = self.shares.iter().filter(|(principal, _)| **principal != current);
             let idle =
                 others.min_by_key(
                     |(_, share)| {
-                        if share.len > 0 { share.newest_ms } else { share.since_ms }
+                        if share.len() > 0 { share.newest_ms } else { share.since_ms }
                     },
                 );
             let idle = *idle.expect("there are at least two principals").0;
@@ -214,44 +233,142 @@ impl Keys {
             let share = self.shares.remove(&idle).expect("it was found above");
             self.since_ms = self.since_ms.max(share.since_ms);
         }
-        loop {
-            let (limit, size): (usize, fn(&PrincipalKeys) -> usize) =
-                if self.len > limits.max_keys_len {
-                    (limits.max_keys_len, |share| share.len)
-                } else if self.bytes > limits.max_keys_bytes && self.len > 1 {
-                    (limits.max_keys_bytes, |share| share.bytes)
-                } else {
-                    return;
-                };
-            let usages = self.shares.iter().filter_map(|(principal, share)| {
-                let oldest = (share.oldest()?.uptime_ms, principal.0);
-                Some(Usage { principal: *principal, size: size(share), oldest })
+        while self.len > limits.max_keys_len {
+            let principal = self.victim(limits.max_keys_len, uptime_ms, |share| {
+                Some((share.len(), share.oldest()?))
             });
-            let principal = victim(usages, self.shares.len(), limit, uptime_ms);
-            let is_evicted = principal.is_some_and(|principal| self.evict(principal));
-            assert!(is_evicted, "a full table has a key to evict");
+            assert!(self.evict(principal), "the victim has a key");
         }
+        while self.bytes > limits.max_keys_bytes {
+            let principal = self.victim(limits.max_keys_bytes, uptime_ms, |share| {
+                Some((share.whole.bytes, share.whole.oldest()?))
+            });
+            let whole = &self.shares[&principal].whole;
+            let is_only_reply = whole.len == 1 && whole.bytes == self.bytes;
+            if is_only_reply {
+                return;
+            }
+            self.evict_reply(principal);
+        }
+    }
+
+    /// Chooses who must make room. `usage` returns a share's part of `limit`, and its oldest record.
+    fn victim(
+        &self,
+        limit: usize,
+        uptime_ms: u64,
+        usage: impl Fn(&PrincipalKeys) -> Option<(usize, Record<'_>)>,
+    ) -> PrincipalId {
+        let usages = self.shares.iter().filter_map(|(principal, share)| {
+            let (size, oldest) = usage(share)?;
+            Some(Usage { principal: *principal, size, oldest: (oldest.uptime_ms, principal.0) })
+        });
+        victim(usages, self.shares.len(), limit, uptime_ms).expect("a full table has records")
     }
 
     /// Evicts the oldest key of a principal. Returns false if it has none.
     fn evict(&mut self, principal: PrincipalId) -> bool {
         let share =
             self.shares.get_mut(&principal).expect("only principals with a share lose keys");
-        let Some(oldest) = share.oldest() else { return false };
+        let queue = if share.bare.len > 0 { &mut share.bare } else { &mut share.whole };
+        let Some(oldest) = queue.oldest() else { return false };
         if let Some(entries) = &mut self.index.entries {
-            let entry = (self.index.hasher.hash_one(oldest.key), principal, share.front);
+            let entry = (self.index.hasher.hash_one(oldest.key), principal, queue.front);
             assert!(entries.remove(&entry), "each record is in the index");
         }
         self.len -= 1;
         self.bytes -= oldest.charged_bytes();
-        share.pop();
+        share.since_ms = share.since_ms.max(oldest.uptime_ms.saturating_add(1));
+        queue.pop();
+        if share.len() == 0 {
+            share.newest_ms = 0;
+        }
         true
+    }
+
+    /// Evicts the oldest reply of a principal, and keeps its key.
+    fn evict_reply(&mut self, principal: PrincipalId) {
+        let share = self.shares.get_mut(&principal).expect("the victim has a share");
+        let oldest = share.whole.oldest().expect("the victim has a reply");
+        let position = share.bare.push(Record { outcome: Outcome::Evicted, ..oldest });
+        if let Some(entries) = &mut self.index.entries {
+            let hash = self.index.hasher.hash_one(oldest.key);
+            assert!(
+                entries.remove(&(hash, principal, share.whole.front)),
+                "each record is in the index"
+            );
+            entries.insert((hash, principal, position));
+        }
+        self.bytes -= oldest.charged_bytes();
+        share.whole.pop();
     }
 }
 
 impl PrincipalKeys {
+    fn new(since_ms: u64) -> PrincipalKeys {
+        let bare = Queue { front: FIRST_BARE_POSITION, ..Queue::default() };
+        PrincipalKeys { since_ms, newest_ms: 0, bare, whole: Queue::default() }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.bare.len + self.whole.len
+    }
+
+    /// The positions at which the two queues begin.
+    pub(crate) fn fronts(&self) -> [u64; 2] {
+        [self.bare.front, self.whole.front]
+    }
+
     /// The encoded records, oldest first, in pieces.
     pub(crate) fn encoded(&self) -> impl Iterator<Item = &[u8]> {
+        self.queues().flat_map(Queue::encoded)
+    }
+
+    fn queues(&self) -> impl Iterator<Item = &Queue> {
+        [&self.bare, &self.whole].into_iter()
+    }
+
+    fn records(&self) -> impl Iterator<Item = (u64, Record<'_>)> {
+        self.queues().flat_map(Queue::records)
+    }
+
+    fn oldest(&self) -> Option<Record<'_>> {
+        self.queues().find_map(Queue::oldest)
+    }
+
+    fn at(&self, position: u64) -> Record<'_> {
+        if position < FIRST_BARE_POSITION {
+            self.whole.at(position)
+        } else {
+            self.bare.at(position)
+        }
+    }
+}
+
+impl Queue {
+    /// Returns `None` if the chunks are invalid.
+    fn load(front: u64, chunks: Vec<(u64, Vec<u8>)>) -> Option<Queue> {
+        let mut queue = Queue { front, ..Queue::default() };
+        let (first, mut offset) = split(front);
+        for (expected, (number, chunk)) in (first..).zip(chunks) {
+            let mut rest = chunk.get(std::mem::take(&mut offset)..)?;
+            if number != expected || rest.is_empty() {
+                return None;
+            }
+            while !rest.is_empty() {
+                queue.bytes += Record::split_off(&mut rest)?.charged_bytes();
+                queue.len += 1;
+            }
+            queue.chunks.push_back(Arc::new(chunk));
+        }
+        Some(queue)
+    }
+
+    fn numbered_chunks(&self) -> impl Iterator<Item = (u64, &Arc<Vec<u8>>)> {
+        (split(self.front).0..).zip(&self.chunks)
+    }
+
+    fn encoded(&self) -> impl Iterator<Item = &[u8]> {
         let mut offset = split(self.front).1;
         self.chunks.iter().map(move |chunk| &chunk[std::mem::take(&mut offset)..])
     }
@@ -303,23 +420,15 @@ impl PrincipalKeys {
         record.encode(chunk);
         self.len += 1;
         self.bytes += record.charged_bytes();
-        self.newest_ms = record.uptime_ms;
         number * CHUNK_BYTES as u64 + offset as u64
     }
 
     fn pop(&mut self) {
-        let oldest = self.at(self.front);
-        let bytes = oldest.charged_bytes();
-        let uptime_ms = oldest.uptime_ms;
         self.len -= 1;
-        self.bytes -= bytes;
-        self.since_ms = self.since_ms.max(uptime_ms.saturating_add(1));
+        self.bytes -= self.at(self.front).charged_bytes();
         self.front = self.after(self.front);
         if split(self.front).1 == 0 {
             self.chunks.pop_front();
-        }
-        if self.len == 0 {
-            self.newest_ms = 0;
         }
     }
 }
@@ -374,18 +483,24 @@ impl<'a> Record<'a> {
         let (header, rest) = bytes.split_first_chunk()?;
         let header = Header(*header);
         let body;
-        (body, *bytes) =
-            rest.split_at_checked(header.key_len() + header.reply_len().unwrap_or(0))?;
+        (body, *bytes) = rest.split_at_checked(header.key_len() + header.reply_len())?;
         Some(header.record(body))
     }
 
+    fn reply(&self) -> Option<&'a [u8]> {
+        if let Outcome::Reply(reply) = self.outcome { Some(reply) } else { None }
+    }
+
     fn encoded_len(&self) -> usize {
-        Header::BYTES + self.key.len() + self.reply.map_or(0, <[u8]>::len)
+        Header::BYTES + self.key.len() + self.reply().map_or(0, <[u8]>::len)
     }
 
     /// The size that counts against `max_keys_bytes`. It covers the index entry too.
     pub(crate) fn charged_bytes(&self) -> usize {
-        RECORD_OVERHEAD_BYTES + 2 * self.key.len() + self.reply.map_or(0, <[u8]>::len)
+        if self.outcome == Outcome::Evicted {
+            return 0;
+        }
+        RECORD_OVERHEAD_BYTES + 2 * self.key.len() + self.reply().map_or(0, <[u8]>::len)
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -393,9 +508,14 @@ impl<'a> Record<'a> {
         out.extend_from_slice(&self.uptime_ms.to_le_bytes());
         out.extend_from_slice(&self.command_hash.to_le_bytes());
         out.extend_from_slice(&len(self.key).to_le_bytes());
-        out.extend_from_slice(&self.reply.map_or(NO_REPLY, len).to_le_bytes());
+        let reply_len = match self.outcome {
+            Outcome::Reply(reply) => len(reply),
+            Outcome::Skipped => SKIPPED,
+            Outcome::Evicted => EVICTED,
+        };
+        out.extend_from_slice(&reply_len.to_le_bytes());
         out.extend_from_slice(self.key);
-        out.extend_from_slice(self.reply.unwrap_or_default());
+        out.extend_from_slice(self.reply().unwrap_or_default());
     }
 }
 
@@ -406,33 +526,43 @@ impl Header {
         u32::from_le_bytes(self.0.as_chunks().0[4]) as usize
     }
 
-    pub(crate) fn reply_len(&self) -> Option<usize> {
-        let len = u32::from_le_bytes(self.0.as_chunks().0[5]);
-        (len != NO_REPLY).then_some(len as usize)
+    pub(crate) fn reply_len(&self) -> usize {
+        match self.reply_field() {
+            SKIPPED | EVICTED => 0,
+            len => len as usize,
+        }
+    }
+
+    fn reply_field(&self) -> u32 {
+        u32::from_le_bytes(self.0.as_chunks().0[5])
     }
 
     /// Returns the record whose key and reply are at the start of `body`.
     pub(crate) fn record<'a>(&self, body: &'a [u8]) -> Record<'a> {
         let (key, rest) = body.split_at(self.key_len());
         let [uptime_ms, command_hash] = [0, 1].map(|n| u64::from_le_bytes(self.0.as_chunks().0[n]));
-        Record { uptime_ms, command_hash, key, reply: self.reply_len().map(|len| &rest[..len]) }
+        let outcome = match self.reply_field() {
+            SKIPPED => Outcome::Skipped,
+            EVICTED => Outcome::Evicted,
+            len => Outcome::Reply(&rest[..len as usize]),
+        };
+        Record { uptime_ms, command_hash, key, outcome }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
+    use std::collections::{BTreeMap, VecDeque};
 
-    use super::{CHUNK_BYTES, Header, Keys, PrincipalId, Record};
+    use super::{CHUNK_BYTES, Header, Keys, Outcome, PrincipalId, Record, SavedChunks};
     use crate::hash::mix;
 
-    /// A key, and the length of its reply.
-    type Stored = ([u8; 8], Option<usize>);
+    type Stored = ([u8; 8], Outcome<'static>);
     static REPLY: [u8; 3 * CHUNK_BYTES] = [7; 3 * CHUNK_BYTES];
 
-    fn record((key, reply_len): &Stored) -> Record<'_> {
+    fn record((key, outcome): &Stored) -> Record<'_> {
         let uptime_ms = u64::from_le_bytes(*key);
-        Record { uptime_ms, command_hash: !uptime_ms, key, reply: reply_len.map(|n| &REPLY[..n]) }
+        Record { uptime_ms, command_hash: !uptime_ms, key, outcome: *outcome }
     }
 
     #[test]
@@ -440,6 +570,8 @@ mod tests {
         let mut keys = Keys::default();
         let mut model = [const { VecDeque::<Stored>::new() }; 2];
         let mut copies = Vec::new();
+        let mut saved = SavedChunks::default();
+        let mut storage = BTreeMap::new();
         let fills_a_chunk = CHUNK_BYTES - Header::BYTES - 8;
         for step in 0..6_000_u64 {
             let [share, action, size, len, ..] = mix(1, step).to_le_bytes().map(usize::from);
@@ -450,20 +582,36 @@ mod tests {
                 keys.share(principal);
                 assert_eq!(keys.evict(principal), !queue.is_empty());
                 assert!(queue.pop_front().is_none_or(|(key, _)| keys.get(&key).is_none()));
+            } else if action % 4 == 0
+                && let Some((_, outcome)) = queue.iter_mut().find(|(_, it)| *it != Outcome::Evicted)
+            {
+                keys.evict_reply(principal);
+                *outcome = Outcome::Evicted;
             } else {
-                let reply_len = match size {
-                    0..4 => None,
-                    4..10 => Some(fills_a_chunk - 1 + size % 3),
-                    10 => Some(REPLY.len()),
-                    _ => Some(len),
+                let outcome = match size {
+                    0..4 => Outcome::Skipped,
+                    4..10 => Outcome::Reply(&REPLY[..fills_a_chunk - 1 + size % 3]),
+                    10 => Outcome::Reply(&REPLY),
+                    _ => Outcome::Reply(&REPLY[..len]),
                 };
-                let stored = (step.to_le_bytes(), reply_len);
+                let stored = (step.to_le_bytes(), outcome);
                 assert!(keys.push(principal, record(&stored)));
                 assert_eq!(keys.get(&stored.0), Some(record(&stored)));
                 queue.push_back(stored);
             }
             if step % 250 == 0 {
-                copies.push((keys.clone(), model.clone()));
+                saved.update(&keys, |id, chunk| match chunk {
+                    Some(chunk) => drop(storage.insert(id, chunk.to_vec())),
+                    None => drop(storage.remove(&id)),
+                });
+                let mut loaded = Keys::default();
+                for (&principal, share) in &keys.shares {
+                    let own = storage.range((principal, 0)..(principal, u64::MAX));
+                    let chunks = own.map(|((_, number), chunk)| (*number, chunk.clone())).collect();
+                    assert!(loaded.load_chunks(principal, share.fronts(), chunks));
+                }
+                assert_eq!(loaded.bytes, keys.bytes);
+                copies.extend([(keys.clone(), model.clone()), (loaded, model.clone())]);
             }
         }
         for (mut keys, model) in copies {
@@ -484,7 +632,7 @@ mod tests {
     #[test]
     fn duplicates_and_records_out_of_order_are_detected() {
         let mut keys = Keys::default();
-        let [old, new] = [1_u64, 2].map(|n| (n.to_le_bytes(), None));
+        let [old, new] = [1_u64, 2].map(|n| (n.to_le_bytes(), Outcome::Skipped));
         assert!(keys.push(PrincipalId(1), record(&new)));
         assert!(!keys.push(PrincipalId(1), record(&old)));
         assert!(keys.push(PrincipalId(2), record(&old)) && !keys.has_duplicates());

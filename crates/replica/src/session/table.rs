@@ -5,6 +5,9 @@
 //! clients without a session. Both tables are bounded. A request whose reply may have been evicted
 //! fails with `RequestIdExpired` and is never applied, since it could be a retry.
 //!
+//! The limits in bytes evict replies, but never the ids of their requests. The ids decide what is
+//! applied, so they must be the same in two releases whose replies differ in length (ADR 111).
+//!
 //! A principal that overflows a table evicts its own entries; see `fair_share`.
 //!
 //! No command is applied while the tables are cloned for a snapshot, so their large parts are
@@ -18,7 +21,7 @@ use rpds::{QueueSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
 use crate::error::ProposeError;
 use crate::request::{PrincipalId, RequestId};
 use crate::session::fair_share::{Usage, victim};
-use crate::session::keys::{Keys, Record};
+use crate::session::keys::{Keys, Outcome, Record};
 
 /// Size limits of the session and key tables. They decide what is evicted, so they must be the same
 /// on all nodes.
@@ -42,13 +45,14 @@ pub struct SessionLimits {
     pub max_session_bytes: usize,
     /// The most reply bytes across all sessions. Above this limit, the largest session of the
     /// largest principal is trimmed, so a client that never acknowledges loses its own replies
-    /// first.
+    /// first. The number of all unacknowledged requests is limited in the same way, to as many as
+    /// would fit if their replies were empty.
     pub max_sessions_bytes: usize,
     /// The most request keys that are kept. Above this limit, a principal above its fair share
     /// loses its oldest key.
     pub max_keys_len: usize,
     /// The maximum total size of the stored request keys and their replies, in bytes, including
-    /// overhead. It is shared like `max_keys_len`.
+    /// overhead. It is shared like `max_keys_len`. A key that has lost its reply no longer counts.
     pub max_keys_bytes: usize,
     /// The most principals with request keys. Above this limit, the principal that has been idle
     /// longest loses all its keys.
@@ -96,9 +100,22 @@ pub struct Sessions {
     /// The ids of closed sessions as a set, for fast lookup. Invariant: holds each id of `closed`
     /// once, and no open session.
     closed_ids: RedBlackTreeSetSync<u128>,
-    /// The total size of the stored replies of all sessions, in bytes.
-    bytes: usize,
+    totals: Totals,
     pub(crate) keys: Keys,
+}
+
+/// The size of all sessions.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Totals {
+    requests: usize,
+    bytes: usize,
+}
+
+/// What a session must give up.
+#[derive(Copy, Clone)]
+enum Excess {
+    Requests,
+    Bytes,
 }
 
 /// One open session.
@@ -114,6 +131,8 @@ pub(crate) struct Session {
     pub(crate) floor: u64,
     /// The replies by sequence. Invariant: all are above `floor`.
     pub(crate) replies: RedBlackTreeMapSync<u64, ReplyRecord>,
+    /// The sequences whose replies have been evicted. Invariant: all are above `floor`.
+    pub(crate) bare: RedBlackTreeSetSync<u64>,
     /// The total size of this session's stored replies, in bytes.
     bytes: usize,
 }
@@ -187,7 +206,8 @@ impl Sessions {
         let closed =
             self.sessions.remove(&id).expect("each session in the order of use is in the table");
         assert!(closed.last_use == last_use, "the order of use is that of the sessions");
-        self.bytes -= closed.bytes;
+        self.totals.requests -= closed.len();
+        self.totals.bytes -= closed.bytes;
         self.remember_closed(id, principal);
     }
 
@@ -225,17 +245,19 @@ impl Sessions {
                 }
                 // A client cannot acknowledge the request that it is still sending.
                 let floor = (*acknowledged).min(sequence.saturating_sub(1));
-                while session.replies.first().is_some_and(|(lowest, _)| *lowest <= floor) {
-                    self.bytes -= session.evict_lowest();
+                while session.lowest().is_some_and(|lowest| lowest <= floor) {
+                    session.evict(Excess::Requests, &mut self.totals);
                 }
                 session.floor = session.floor.max(floor);
                 assert!(
-                    session.bytes <= self.bytes,
+                    session.bytes <= self.totals.bytes,
                     "a session's bytes are part of all sessions' bytes"
                 );
                 match session.replies.get(sequence) {
                     Some(record) => record.replay(command_hash),
-                    None if *sequence <= session.floor => Err(ProposeError::RequestIdExpired),
+                    None if *sequence <= session.floor || session.bare.contains(sequence) => {
+                        Err(ProposeError::RequestIdExpired)
+                    }
                     None => Ok(None),
                 }
             }
@@ -245,11 +267,11 @@ impl Sessions {
                     Some(record) if record.command_hash != command_hash => {
                         Err(ProposeError::IdempotencyConflict)
                     }
-                    Some(Record { reply, .. }) => {
-                        Ok(Some(reply.map_or(CachedReply::Skipped, |reply| {
-                            CachedReply::Reply(reply.into())
-                        })))
-                    }
+                    Some(Record { outcome, .. }) => match outcome {
+                        Outcome::Reply(reply) => Ok(Some(CachedReply::Reply(reply.into()))),
+                        Outcome::Skipped => Ok(Some(CachedReply::Skipped)),
+                        Outcome::Evicted => Err(ProposeError::RequestIdExpired),
+                    },
                     None if may_have_evicted => Err(ProposeError::RequestIdExpired),
                     None => Ok(None),
                 }
@@ -257,12 +279,14 @@ impl Sessions {
         }
     }
 
-    /// Whether a reply to `request` is cached. This changes nothing that is replicated; `self` is
+    /// Whether `request` is known to be applied. This changes nothing that is replicated; `self` is
     /// mutable because the index of the keys is built on first use.
     pub(crate) fn has_reply(&mut self, request: &RequestId) -> bool {
         match request {
             RequestId::Session { session, sequence, .. } => {
-                self.sessions.get(session).is_some_and(|open| open.replies.contains_key(sequence))
+                self.sessions.get(session).is_some_and(|open| {
+                    open.replies.contains_key(sequence) || open.bare.contains(sequence)
+                })
             }
             RequestId::Key(key) => self.keys.get(key).is_some(),
         }
@@ -280,7 +304,7 @@ impl Sessions {
 
     /// The part of the key table that a key takes, by the limit that such keys would reach first.
     pub(crate) fn key_fraction(&self, key: &[u8], cached: &CachedReply) -> f64 {
-        let record = Record { uptime_ms: 0, command_hash: 0, key, reply: cached.reply() };
+        let record = Record { uptime_ms: 0, command_hash: 0, key, outcome: cached.outcome() };
         let of_bytes = record.charged_bytes() as f64 / self.limits.max_keys_bytes as f64;
         of_bytes.max(1.0 / self.limits.max_keys_len as f64)
     }
@@ -308,23 +332,25 @@ impl Sessions {
                 );
                 let len = record.len();
                 session.bytes += len;
-                self.bytes += len;
+                self.totals.bytes += len;
+                self.totals.requests += 1;
                 let before = session.replies.size();
                 session.replies.insert_mut(*sequence, record);
                 assert!(session.replies.size() > before, "a request of a session is applied once");
-                while session.replies.size() > self.limits.max_session_replies_len
-                    || (session.bytes > self.limits.max_session_bytes && session.replies.size() > 1)
-                {
-                    self.bytes -= session.evict_lowest();
+                while session.len() > self.limits.max_session_replies_len {
+                    session.evict(Excess::Requests, &mut self.totals);
                 }
-                assert!(
-                    session.replies.size() <= self.limits.max_session_replies_len,
-                    "the number of a session's replies is bounded"
-                );
-                while self.bytes > self.limits.max_sessions_bytes && self.shrink_largest(*id) {}
+                while session.bytes > self.limits.max_session_bytes && session.replies.size() > 1 {
+                    session.evict(Excess::Bytes, &mut self.totals);
+                }
+                let max_bytes = self.limits.max_sessions_bytes;
+                while self.totals.requests > max_bytes / RECORD_OVERHEAD_BYTES
+                    && self.shrink_largest(Excess::Requests, *id)
+                {}
+                while self.totals.bytes > max_bytes && self.shrink_largest(Excess::Bytes, *id) {}
             }
             RequestId::Key(key) => {
-                let record = Record { uptime_ms, command_hash, key, reply: cached.reply() };
+                let record = Record { uptime_ms, command_hash, key, outcome: cached.outcome() };
                 let fresh = self.keys.get(key).is_none() && self.keys.push(principal, record);
                 assert!(fresh, "a request with a key is applied once, in the order of the log");
                 self.keys.trim(&self.limits, principal, uptime_ms);
@@ -332,29 +358,29 @@ impl Sessions {
         }
     }
 
-    /// Evicts replies of the largest session of the largest principal, lowest sequence first, until
-    /// a sixteenth of its bytes is freed. In the session `current`, the reply with the highest
-    /// sequence is never evicted. Returns false if there is nothing to evict.
-    fn shrink_largest(&mut self, current: u128) -> bool {
-        let spared = |id: u128, session: &Session| {
-            let last = session.replies.last().filter(|_| id == current);
-            last.map_or(0, |(_, record)| record.len())
+    /// Shrinks the largest session of the largest principal by a sixteenth, lowest sequence first. The
+    /// session `current` keeps its highest sequence. Returns false if there is nothing to evict.
+    fn shrink_largest(&mut self, excess: Excess, current: u128) -> bool {
+        let evictable = |id: u128, session: &Session| match excess {
+            Excess::Requests => session.len().saturating_sub(usize::from(id == current)),
+            Excess::Bytes => {
+                let spared = session.replies.last().filter(|_| id == current);
+                session.bytes - spared.map_or(0, |(_, record)| record.len())
+            }
         };
-        let mut totals: BTreeMap<PrincipalId, usize> = BTreeMap::new();
+        let mut by_principal: BTreeMap<PrincipalId, usize> = BTreeMap::new();
         for (id, session) in &self.sessions {
-            *totals.entry(session.principal).or_default() += session.bytes - spared(*id, session);
+            *by_principal.entry(session.principal).or_default() += evictable(*id, session);
         }
         let size = |(id, session): &(&u128, &mut Session)| {
-            (totals[&session.principal], session.bytes - spared(**id, session), **id)
+            (by_principal[&session.principal], evictable(**id, session), **id)
         };
         let Some((id, session)) = self.sessions.iter_mut().max_by_key(size) else { return false };
-        let before = session.bytes;
-        let spared = spared(*id, session);
-        let wanted = before - before / SHRINK_SHARE;
-        while session.bytes > spared && (session.bytes == before || session.bytes > wanted) {
-            self.bytes -= session.evict_lowest();
+        let before = evictable(*id, session);
+        while evictable(*id, session) > before - before.div_ceil(SHRINK_SHARE) {
+            session.evict(excess, &mut self.totals);
         }
-        session.bytes < before
+        before > 0
     }
 
     /// Remembers the id of a closed session. Returns false if it is remembered already.
@@ -390,7 +416,7 @@ impl Sessions {
                 };
                 let new = ReplyRecord { cached: CachedReply::Reply(reply.into()), ..old.clone() };
                 session.bytes = session.bytes - old.len() + new.len();
-                self.bytes = self.bytes - old.len() + new.len();
+                self.totals.bytes = self.totals.bytes - old.len() + new.len();
                 session.replies.insert_mut(*sequence, new);
             }
         }
@@ -406,11 +432,13 @@ impl Sessions {
     /// duplicate.
     pub(crate) fn restore_session(&mut self, id: u128, mut session: Session) -> bool {
         session.bytes = session.replies.values().map(ReplyRecord::len).sum();
-        let above = session.replies.first().is_none_or(|(lowest, _)| *lowest > session.floor);
-        self.bytes += session.bytes;
+        let above = session.lowest().is_none_or(|lowest| lowest > session.floor);
+        let distinct = !session.bare.iter().any(|sequence| session.replies.contains_key(sequence));
+        self.totals.requests += session.len();
+        self.totals.bytes += session.bytes;
         let by_use = self.by_use.entry(session.principal).or_default();
         let fresh = session.last_use <= self.uses && by_use.insert(session.last_use, id).is_none();
-        fresh && above && self.sessions.insert(id, session).is_none()
+        fresh && above && distinct && self.sessions.insert(id, session).is_none()
     }
 }
 
@@ -422,21 +450,52 @@ impl Session {
         floor: u64,
     ) -> Session {
         let replies = RedBlackTreeMapSync::new_sync();
-        Session { principal, last_use, last_use_ms, floor, replies, bytes: 0 }
+        let bare = RedBlackTreeSetSync::new_sync();
+        Session { principal, last_use, last_use_ms, floor, replies, bare, bytes: 0 }
     }
 
-    /// Evicts the reply with the lowest sequence. Returns its length in bytes.
-    fn evict_lowest(&mut self) -> usize {
+    /// The number of requests above the floor that have been applied.
+    pub(crate) fn len(&self) -> usize {
+        self.replies.size() + self.bare.size()
+    }
+
+    fn lowest(&self) -> Option<u64> {
+        let with_reply = self.replies.first().map(|(sequence, _)| sequence);
+        with_reply.into_iter().chain(self.bare.first()).min().copied()
+    }
+
+    /// Evicts the lowest request, or only the lowest reply.
+    fn evict(&mut self, excess: Excess, totals: &mut Totals) {
+        match excess {
+            Excess::Requests => {
+                self.floor = self.lowest().expect("there is a request to evict");
+                if !self.bare.remove_mut(&self.floor) {
+                    self.remove_lowest_reply(totals);
+                }
+                totals.requests -= 1;
+            }
+            Excess::Bytes => {
+                let sequence = self.remove_lowest_reply(totals);
+                self.bare.insert_mut(sequence);
+            }
+        }
+    }
+
+    /// Returns the sequence of the reply.
+    fn remove_lowest_reply(&mut self, totals: &mut Totals) -> u64 {
         let (&sequence, record) = self.replies.first().expect("there is a reply to evict");
-        let len = record.len();
+        self.bytes -= record.len();
+        totals.bytes -= record.len();
         self.replies.remove_mut(&sequence);
-        self.bytes -= len;
-        self.floor = self.floor.max(sequence);
-        len
+        sequence
     }
 }
 
 impl CachedReply {
+    fn outcome(&self) -> Outcome<'_> {
+        self.reply().map_or(Outcome::Skipped, Outcome::Reply)
+    }
+
     fn reply(&self) -> Option<&[u8]> {
         match self {
             CachedReply::Reply(reply) => Some(reply),
@@ -469,6 +528,6 @@ pub(crate) const RECORD_OVERHEAD_BYTES: usize = 96;
 /// milliseconds. It allows for slow networks, paused nodes and the search for a leader. A client
 /// that does not set `age_ms` can safely retry a request with a key for this long.
 pub const KEY_DELAY_MS: u64 = 30_000;
-/// When all sessions together exceed their byte limit, the largest session loses `1 / SHRINK_SHARE`
-/// of its bytes at a time.
+/// When all sessions together exceed their limit, the largest session loses `1 / SHRINK_SHARE`
+/// of its size at a time.
 const SHRINK_SHARE: usize = 16;

@@ -388,37 +388,32 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
 /// again.
 #[test]
 fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() {
-    let one = 106;
     let forgotten = || Err(ProposeError::RequestIdExpired);
     let start = 100_000;
-    for limits in [
-        SessionLimits { max_keys_len: 2, ..SessionLimits::default() },
-        SessionLimits { max_keys_bytes: 2 * one, ..SessionLimits::default() },
-    ] {
-        Script::check(
-            limits,
-            5,
-            &[
-                (start, Key("a", 1), ok(1)),
-                (start + 10, Key("b", 1), ok(2)),
-                (start + 20, Key("c", 1), ok(3)),
-                (start + 20, Key("b", 1), ok(2)),
-                (start + 20, Key("a", 1), forgotten()),
-                // The new key "d" is refused, because it could be a retry of an evicted key. A
-                // request may be delayed by up to `KEY_DELAY_MS`, and an evicted key ("a") was
-                // logged exactly that long ago.
-                (start + KEY_DELAY_MS, Key("d", 1), forgotten()),
-                (start + KEY_DELAY_MS, Key("c", 1), ok(3)),
-                (start + KEY_DELAY_MS + 1, Key("d", 1), ok(4)),
-                // An unknown key is accepted only if its first attempt was certainly sent after the
-                // newest evicted key ("b") was logged. The next two requests test this boundary:
-                // the first is refused, and the second, 1 ms later, is accepted.
-                (start + KEY_DELAY_MS + 15, Again("e", 1, 5), forgotten()),
-                (start + KEY_DELAY_MS + 16, Again("e", 1, 5), ok(5)),
-                (start + KEY_DELAY_MS + 16, Again("d", 1, 99), ok(4)),
-            ],
-        );
-    }
+    let limits = SessionLimits { max_keys_len: 2, ..SessionLimits::default() };
+    Script::check(
+        limits,
+        5,
+        &[
+            (start, Key("a", 1), ok(1)),
+            (start + 10, Key("b", 1), ok(2)),
+            (start + 20, Key("c", 1), ok(3)),
+            (start + 20, Key("b", 1), ok(2)),
+            (start + 20, Key("a", 1), forgotten()),
+            // The new key "d" is refused, because it could be a retry of an evicted key. A
+            // request may be delayed by up to `KEY_DELAY_MS`, and an evicted key ("a") was
+            // logged exactly that long ago.
+            (start + KEY_DELAY_MS, Key("d", 1), forgotten()),
+            (start + KEY_DELAY_MS, Key("c", 1), ok(3)),
+            (start + KEY_DELAY_MS + 1, Key("d", 1), ok(4)),
+            // An unknown key is accepted only if its first attempt was certainly sent after the
+            // newest evicted key ("b") was logged. The next two requests test this boundary:
+            // the first is refused, and the second, 1 ms later, is accepted.
+            (start + KEY_DELAY_MS + 15, Again("e", 1, 5), forgotten()),
+            (start + KEY_DELAY_MS + 16, Again("e", 1, 5), ok(5)),
+            (start + KEY_DELAY_MS + 16, Again("d", 1, 99), ok(4)),
+        ],
+    );
 }
 
 /// The age of request keys is measured by the monotonic cluster uptime. Wall-clock timestamps may
@@ -507,33 +502,21 @@ const HOUR_MS: u64 = 3_600_000;
 /// others were rejected as expired.
 #[test]
 fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
-    for limits in [
-        SessionLimits { max_keys_len: 100, ..SessionLimits::default() },
-        SessionLimits { max_keys_bytes: 11_000, ..SessionLimits::default() },
-    ] {
-        let mut run = Script::new(limits.clone());
-        assert_eq!(run.by(1).ask(HOUR_MS, &Key("old", 1)), ok(1));
-        assert_eq!(run.by(2).flood(2 * HOUR_MS, 40), 40);
-        assert_eq!(run.by(3).ask(2 * HOUR_MS, &Key("evicted", 1)), ok(2));
-        assert!(run.flood(2 * HOUR_MS, 500) < 70);
-        run.restart(&limits);
-        assert_eq!(
-            run.ask(2 * HOUR_MS, &Key("evicted", 1)),
-            Err(ProposeError::RequestIdExpired),
-            "exactly once"
-        );
-        assert_eq!(
-            run.by(1).ask(2 * HOUR_MS, &Again("old", 1, HOUR_MS)),
-            ok(1),
-            "within its reserve"
-        );
-        assert_eq!(
-            run.by(2).ask(2 * HOUR_MS, &Again("late", 1, HOUR_MS)),
-            ok(3),
-            "it has lost no key"
-        );
-        assert_eq!(run.by(4).ask(2 * HOUR_MS, &Key("first", 1)), ok(4), "a new principal");
-    }
+    let limits = SessionLimits { max_keys_len: 100, ..SessionLimits::default() };
+    let mut run = Script::new(limits.clone());
+    assert_eq!(run.by(1).ask(HOUR_MS, &Key("old", 1)), ok(1));
+    assert_eq!(run.by(2).flood(2 * HOUR_MS, 40), 40);
+    assert_eq!(run.by(3).ask(2 * HOUR_MS, &Key("evicted", 1)), ok(2));
+    assert!(run.flood(2 * HOUR_MS, 500) < 70);
+    run.restart(&limits);
+    assert_eq!(
+        run.ask(2 * HOUR_MS, &Key("evicted", 1)),
+        Err(ProposeError::RequestIdExpired),
+        "exactly once"
+    );
+    assert_eq!(run.by(1).ask(2 * HOUR_MS, &Again("old", 1, HOUR_MS)), ok(1), "within its reserve");
+    assert_eq!(run.by(2).ask(2 * HOUR_MS, &Again("late", 1, HOUR_MS)), ok(3), "it has lost no key");
+    assert_eq!(run.by(4).ask(2 * HOUR_MS, &Key("first", 1)), ok(4), "a new principal");
 }
 
 #[test]
@@ -620,4 +603,61 @@ fn principals_that_heed_their_delays_lose_no_key_too_early() {
         }
         assert!(matches!(writes, [400..=480, 400..=480, 100]), "{writes:?}");
     }
+}
+
+#[test]
+fn a_flood_of_bytes_evicts_the_replies_of_its_principal_and_no_key() {
+    let limits = SessionLimits { max_keys_bytes: 11_000, ..SessionLimits::default() };
+    let mut run = Script::new(limits.clone());
+    assert_eq!(run.by(1).ask(HOUR_MS, &Key("old", 1)), ok(1));
+    assert_eq!(run.by(2).ask(HOUR_MS, &Key("evicted", 1)), ok(2));
+    assert_eq!(run.flood(HOUR_MS, 500), 500);
+    run.restart(&limits);
+    assert_eq!(run.ask(2 * HOUR_MS, &Key("evicted", 1)), Err(ProposeError::RequestIdExpired));
+    assert_eq!(run.by(1).ask(2 * HOUR_MS, &Key("old", 1)), ok(1));
+}
+
+/// Regression test: a release with longer replies forgot requests sooner than its peers, and then
+/// refused commands that they applied, or applied a retry again.
+#[test]
+fn the_length_of_replies_does_not_decide_what_is_applied() {
+    use quorate_replica::session::{CachedReply, Sessions};
+
+    let limits = SessionLimits {
+        max_session_replies_len: 20,
+        max_session_bytes: 2_000,
+        max_sessions_bytes: 4_000,
+        max_keys_len: 30,
+        max_keys_bytes: 4_000,
+        ..SessionLimits::default()
+    };
+    let applied_steps = |reply_len: usize| {
+        let mut table = Sessions::new(limits.clone());
+        assert!((0..3).all(|id| table.open(id.into(), PrincipalId(id), 0)));
+        let is_applied = |step: &u64| {
+            // The numbers rise, but out of order and with repetitions.
+            let number = 1 + step / 8 + step * step % 37;
+            let principal = PrincipalId(step % 3);
+            let request = if step.is_multiple_of(2) {
+                RequestId::Key(number.to_string().into())
+            } else {
+                RequestId::Session {
+                    session: principal.0.into(),
+                    sequence: number,
+                    acknowledged: 0,
+                }
+            };
+            let is_new = table.look_up(&request, principal, 0, step * 1_000, 0) == Ok(None);
+            if is_new {
+                let reply = CachedReply::Reply(vec![0; reply_len].into());
+                table.record(&request, principal, 0, step * 1_000, reply);
+            }
+            is_new
+        };
+        (0..3_000).filter(is_applied).collect::<Vec<_>>()
+    };
+    let short = applied_steps(1);
+    assert!((300..2_700).contains(&short.len()), "{}", short.len());
+    assert_eq!(short, applied_steps(300));
+    assert_eq!(short, applied_steps(5_000));
 }

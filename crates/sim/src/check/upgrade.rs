@@ -18,7 +18,7 @@ pub(super) struct UpgradeCheck {
     pub(super) raises_level: bool,
     /// Whether the cluster has reached that level, which locks the old release out.
     pub(super) is_final: bool,
-    /// The [`NOTICES`] that apply, until they are counted.
+    /// Remarks for the report, until they are counted.
     pub(super) notices: Vec<&'static str>,
 }
 
@@ -53,7 +53,6 @@ impl UpgradeCheck {
         let new = apply(&mut self.new, record)?;
         if let (Some(old), Some(new)) = (&old.reply, &new.reply) {
             self.check_replies(old, new)?;
-            self.notices.extend((old.len() != new.len()).then_some(REPLY_LENGTHS));
         }
         self.check_states(&old, &new)?;
         check_digests(&old, &new)?;
@@ -148,12 +147,9 @@ fn failed<E: ToString>(rule: &'static str) -> impl Fn(E) -> FailedCheck {
     move |error| FailedCheck { rule, what: error.to_string() }
 }
 
-/// Changes that are safe only for some applications. Each is also the name of a counter.
-pub(crate) const NOTICES: [&str; 2] = [COMMAND_BYTES, REPLY_LENGTHS];
-const COMMAND_BYTES: &str = "the releases encode a command differently, so a retry through the \
+/// A change that is safe only for some applications. It is also the name of a counter.
+pub(crate) const COMMAND_BYTES: &str = "the releases encode a command differently, so a retry through the \
     other one gets `IdempotencyConflict`: leave out defaults with `skip_serializing_if`";
-const REPLY_LENGTHS: &str = "the replies of the releases differ in length, which needs a feature \
-    level if your cached replies can reach their limit in bytes";
 
 const ADVICE: &str =
     "raise `max_feature_level`, and keep the old behavior while `Context::level` is below it";

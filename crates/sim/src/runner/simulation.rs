@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_replica::session::SessionLimits;
 use quorate_replica::state_machine::{
     BoxError, Codec, Context, Database, Digest, MIN_FEATURE_LEVEL, OnDisk, Snapshot, StateMachine,
 };
 use quorate_store::MemoryStore;
 
 use crate::check::Violation;
-use crate::check::upgrade::NOTICES;
+use crate::check::upgrade::COMMAND_BYTES;
 use crate::disk::DatabaseDir;
 use crate::rng::Rng;
 use crate::runner::outcome::{RunOutcome, run_to_end};
@@ -246,8 +245,8 @@ where
         match self.run() {
             Ok(report) => {
                 println!("{}", self.summary(&report));
-                for notice in NOTICES.iter().filter(|it| report.counters.contains_key(*it)) {
-                    println!("note: {notice}");
+                if report.counters.contains_key(COMMAND_BYTES) {
+                    println!("note: {COMMAND_BYTES}");
                 }
                 report
             }
@@ -322,8 +321,6 @@ where
             }
             // The rollout restarts leaders too.
             profile.calm = false;
-            // In a tiny cache, even a few more bytes in a reply change what is evicted (ADR 111).
-            profile.limits.tables = SessionLimits::default();
         }
         let mut world = World::with_profile(seed, profile, mode).with_user_machine(seed, &factory);
         let outcome = run_to_end(&mut world);

@@ -130,9 +130,7 @@ fn assert_fails<const CHANGE: u8, C: Fields, R: Fields>(rule: &str, detail: &str
 #[test]
 fn new_fields_in_the_command_the_reply_and_the_state_pass() {
     let report = upgrade::<NO_CHANGE, Optional, Optional>().check();
-    for notice in ["encode a command differently", "differ in length"] {
-        assert!(report.counters.keys().any(|name| name.contains(notice)), "{notice}");
-    }
+    assert!(report.counters.keys().any(|name| name.contains("encode a command differently")));
     for event in ["node upgraded", "node rolled back", "replies differ"] {
         assert!(report.counters.contains_key(format!("upgrade: {event}").as_str()), "{event}");
     }

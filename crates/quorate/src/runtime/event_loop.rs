@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_raft::entry::Membership;
@@ -28,6 +29,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::appeal::{self, Appeal};
 use super::clock::Clock;
 use super::comparison::Comparison;
 use super::event::{Event, LogPlan, ProposeRequest, ReadRequest, StatusSender};
@@ -97,6 +99,7 @@ pub(super) struct EventLoop {
     /// The elections that this node has won or heard of, newest first.
     pub(super) elections: Vec<Election>,
     pub(super) comparison: Comparison,
+    pub(super) appeal: Option<Appeal>,
 }
 
 impl EventLoop {
@@ -131,6 +134,7 @@ impl EventLoop {
             if state_changed || now.duration_since(self.published_at) >= MIN_PUBLISH_INTERVAL {
                 self.maintain_links(now);
                 self.request_verifications();
+                self.advance_appeal(now)?;
                 self.publish(now);
             }
             timer.as_mut().reset(self.next_deadline().into());
@@ -271,6 +275,14 @@ impl EventLoop {
             PeerMessage::ScanResponse { ticket, entries } => {
                 let _ = self.jobs.scan_responses.try_send((from, ticket, entries));
             }
+            PeerMessage::ChecksumResponse { round: appeal::ROUND, checksum } => {
+                if let Some(appeal) = &mut self.appeal {
+                    appeal.on_response(from, checksum);
+                }
+            }
+            // The snapshot may have the wrong state. The peer asks again, here or elsewhere.
+            PeerMessage::SnapshotChunkRequest { .. }
+                if self.maintenance.is_outvoted.load(Ordering::Relaxed) => {}
             // The first message on every new connection.
             PeerMessage::MemberAddresses { members } => {
                 self.peers.reconnect_now(from);

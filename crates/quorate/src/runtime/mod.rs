@@ -4,6 +4,7 @@
 //! replica: it feeds it the [`event`]s from its inbox and passes blocking work to the [`workers`].
 //! A node with an empty data directory goes through [`bootstrap`] first.
 
+mod appeal;
 mod bootstrap;
 mod clock;
 mod comparison;

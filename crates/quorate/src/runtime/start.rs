@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_raft::config::Config as RaftConfig;
@@ -23,6 +24,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::appeal::Appeal;
 use super::clock::Clock;
 use super::comparison::Comparison;
 use super::event::Event;
@@ -207,12 +209,11 @@ async fn assemble<S: StateMachine>(
         chunk_bytes: config.snapshot_chunk_bytes,
         max_level: supported,
     };
+    let unusable = |source| StartError::Data { directory: options.data_dir.clone(), source };
     let loaded =
         storage::load_state(&mut applier, &state_dir, &disk, &snapshot_options, state, &stored)
-            .and_then(|loaded| {
-                storage::check_divergence(&mut applier, &disk, &stored).map(|()| loaded)
-            })
-            .map_err(|source| StartError::Data { directory: options.data_dir.clone(), source })?;
+            .map_err(unusable)?;
+    let outvoted = storage::check_divergence(&applier, &disk, &stored).map_err(unusable)?;
 
     let features = config.cap_level(supported);
     let (raft_config, replica_config) =
@@ -224,6 +225,7 @@ async fn assemble<S: StateMachine>(
         replica.step(Input::RetainLog(Some(Index(0))));
     }
     let maintenance = Arc::new(super::maintenance::Shared::default());
+    maintenance.is_outvoted.store(outvoted.is_some(), Ordering::Relaxed);
     if let Some(Input::CheckpointTaken { name }) = &loaded {
         maintenance.set_checkpoint(name.last);
     }
@@ -333,6 +335,7 @@ async fn assemble<S: StateMachine>(
         rejected_by_quorum: false,
         elections: Vec::new(),
         comparison: Comparison::default(),
+        appeal: outvoted.map(Appeal::new),
     };
     event_loop.update_links(&event_loop.replica.raft().membership());
     let shutdown = Shutdown {

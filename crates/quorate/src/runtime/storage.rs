@@ -8,7 +8,7 @@ use quorate_raft::entry::HardState;
 use quorate_raft::level::Level;
 use quorate_raft::stored::Stored;
 use quorate_raft::types::{EntryId, NodeId};
-use quorate_replica::apply::{Applier, VersionedHash};
+use quorate_replica::apply::Applier;
 use quorate_replica::input::Input;
 use quorate_replica::state_machine::{Digest, StateMachine};
 use quorate_wal::{
@@ -181,14 +181,14 @@ pub(super) fn load_state<S: StateMachine>(
     }
 }
 
-/// Lets a node that was outvoted apply its log again, because it may now run another release.
+/// Returns the mark of a node that was outvoted, unless applying its log again cannot clear it.
 pub(super) fn check_divergence<S: StateMachine>(
-    applier: &mut Applier<S>,
+    applier: &Applier<S>,
     disk: &RealDisk,
     stored: &Stored,
-) -> Result<(), LogError> {
-    let Some(DivergenceMark { index, version, hash }) = DivergenceMark::read(disk)? else {
-        return Ok(());
+) -> Result<Option<DivergenceMark>, LogError> {
+    let Some(mark @ DivergenceMark { index, version, .. }) = DivergenceMark::read(disk)? else {
+        return Ok(None);
     };
     let saved = stored.snapshot.as_ref().filter(|_| stored.snapshot_lost.is_none());
     let digest = applier.is_valid().then(|| applier.state().digest()).flatten();
@@ -201,8 +201,7 @@ pub(super) fn check_divergence<S: StateMachine>(
         return Err(LogError::Diverged);
     }
     tracing::warn!(%index, "this node had diverged: it stops again unless it now agrees with the quorum");
-    applier.expect_digest(index, VersionedHash { version, hash });
-    Ok(())
+    Ok(Some(mark))
 }
 
 /// Finds the cause of a failure to restore or clear a state machine on disk.

@@ -43,6 +43,8 @@ pub(crate) struct Shared {
     unverified: Mutex<Option<(Index, Snapshot)>>,
     /// What the applier has last told the replica about damage.
     pub(super) is_damage_reported: AtomicBool,
+    /// Whether a quorum has outvoted this node, which has not yet shown that it agrees now.
+    pub(super) is_outvoted: AtomicBool,
 }
 
 struct Pin {

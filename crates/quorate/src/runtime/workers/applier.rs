@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use quorate_raft::types::{EntryId, Term};
-use quorate_replica::apply::{Applier, PendingCheckpoint};
+use quorate_raft::types::{EntryId, Index, Term};
+use quorate_replica::apply::{Applier, PendingCheckpoint, VersionedHash};
 use quorate_replica::effect::{ApplyBatch, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
@@ -55,6 +55,8 @@ pub(crate) enum ApplierJob {
     Export(Recipient),
     /// Replace the state with the snapshot that ends at `last`.
     Restore { last: EntryId },
+    /// Begin to apply the log of a node that was outvoted. It must arrive at this digest.
+    ExpectDigest { index: Index, digest: VersionedHash },
     /// Tell the replica whether the storage is damaged, as after every other job.
     ReportDamage,
 }
@@ -79,6 +81,8 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
     /// A batch that waits for a checkpoint, and the jobs that must follow it.
     pub(super) backlog: VecDeque<ApplierJob>,
     pub(super) held_since: Option<Instant>,
+    /// Whether the backlog waits for [`ApplierJob::ExpectDigest`].
+    pub(super) awaits_digest: bool,
     pub(super) waiters: Waiters,
     /// The last entry of the log at the start.
     pub(super) log_end: EntryId,
@@ -94,6 +98,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                 ApplierJob::ReadStale(_)
                 | ApplierJob::WaitFor(..)
                 | ApplierJob::ReportDamage
+                | ApplierJob::ExpectDigest { .. }
                 | ApplierJob::Export(_)
                 | ApplierJob::TakeCheckpoint { .. }
                 | ApplierJob::CheckpointFinished { .. } => self.execute(job)?,
@@ -147,6 +152,9 @@ impl<S: StateMachine> ApplierWorker<S> {
     }
 
     fn next_in_backlog(&mut self) -> Option<ApplierJob> {
+        if self.awaits_digest {
+            return None;
+        }
         if matches!(self.backlog.front()?, ApplierJob::Apply { .. }) && self.applier.is_held() {
             if self.applier.is_full() {
                 self.fail_waiting_callers();
@@ -173,6 +181,10 @@ impl<S: StateMachine> ApplierWorker<S> {
             }
             ApplierJob::WaitFor(waiter, _permit) => self.waiters.add(waiter, &self.applier),
             ApplierJob::ReportDamage => {}
+            ApplierJob::ExpectDigest { index, digest } => {
+                self.applier.expect_digest(index, digest);
+                self.awaits_digest = false;
+            }
             ApplierJob::TakeSnapshot { term } => self.take_snapshot(term)?,
             ApplierJob::Export(recipient) => self.request_export(recipient),
             ApplierJob::TakeCheckpoint { term } if self.applier.has_database() => {
@@ -210,6 +222,7 @@ impl<S: StateMachine> ApplierWorker<S> {
     fn unmark_diverged(&mut self) -> Result<(), NodeError> {
         if self.applier.poll_digest_met() {
             DivergenceMark::remove(&self.disk).map_err(NodeError::storage)?;
+            self.maintenance.is_outvoted.store(false, Ordering::Relaxed);
             tracing::info!("this node no longer contradicts the quorum that had outvoted it");
         }
         Ok(())

@@ -8,6 +8,7 @@ pub(crate) mod snapshot;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc as blocking};
 
 use quorate_raft::types::{EntryId, Index};
@@ -263,6 +264,7 @@ impl WorkerContext {
                 maintenance: Arc::clone(&shared),
                 backlog: VecDeque::new(),
                 held_since: None,
+                awaits_digest: shared.is_outvoted.load(Ordering::Relaxed),
                 waiters: Waiters::default(),
                 log_end,
             },

@@ -102,3 +102,33 @@ async fn a_node_whose_snapshot_has_diverged_must_start_over() {
     std::fs::remove_dir_all(cluster.data_dir(n(1))).expect("the directory is unlocked");
     assert_eq!(words(&run(&mut cluster, 1, Release::Current).await).await.len(), 70);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_a_faulty_majority_has_stopped_comes_back_after_their_rollback() {
+    let mut cluster = new_cluster(3);
+    let first = run(&mut cluster, 1, Release::Doubling).await;
+    let second = run(&mut cluster, 2, Release::Doubling).await;
+    let healthy = run(&mut cluster, 3, Release::Current).await;
+    for node in [&first, &second, &healthy] {
+        words(node).await;
+    }
+    propose(&first, 0, 70).await;
+    assert!(matches!(failure(&healthy).await, NodeError::Diverged { .. }));
+
+    stop(&first).await;
+    stop(&second).await;
+    let _first = run(&mut cluster, 1, Release::Current).await;
+    let _second = run(&mut cluster, 2, Release::Current).await;
+    // Like a supervisor, restart it if its peers were too slow to answer.
+    let healthy = bounded(async {
+        loop {
+            let node = run(&mut cluster, 3, Release::Current).await;
+            if node.ready().await.is_ok() {
+                return node;
+            }
+        }
+    })
+    .await;
+    assert_eq!(words(&healthy).await.len(), 70);
+    assert!(!cluster.data_dir(n(3)).join("DIVERGED").exists());
+}

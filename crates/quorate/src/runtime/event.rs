@@ -140,12 +140,7 @@ impl ReadRequest {
                 let applier: &mut Applier<S> =
                     applier.downcast_mut().expect("a node has one type of state machine");
                 let result = catch_unwind(AssertUnwindSafe(|| f(applier, position)));
-                if let Some(StorageFailure(error)) =
-                    result.as_ref().err().and_then(|panic| panic.downcast_ref())
-                {
-                    applier.on_read_failed(error);
-                }
-                read_outcome(result)
+                read_outcome(result, applier)
             });
             let _ = sender.send(result);
         };
@@ -161,16 +156,16 @@ impl ReadRequest {
     }
 }
 
-/// Runs a closure of a caller, whose panic must not take down the applier.
-pub(crate) fn run_isolated<T>(f: impl FnOnce() -> T) -> ReadOutcome<T> {
-    read_outcome(catch_unwind(AssertUnwindSafe(f)))
-}
-
-fn read_outcome<T>(result: std::thread::Result<T>) -> ReadOutcome<T> {
+/// Tells a failure of the storage from a panic of the caller's closure. Neither stops the applier.
+pub(crate) fn read_outcome<S: StateMachine, T>(
+    result: std::thread::Result<T>,
+    applier: &Applier<S>,
+) -> ReadOutcome<T> {
     match result.map_err(|panic| panic.downcast::<StorageFailure>()) {
         Ok(value) => Ok(Ok(value)),
         Err(Ok(failure)) => {
             tracing::warn!(error = %failure.0, "a read has failed");
+            applier.on_read_failed(&failure.0);
             Err(ReadError::Storage)
         }
         Err(Err(panic)) => Ok(Err(panic)),

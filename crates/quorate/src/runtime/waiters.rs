@@ -3,13 +3,14 @@
 
 use std::any::Any;
 use std::marker::PhantomData;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_raft::types::Index;
 use quorate_replica::apply::Applier;
 use quorate_replica::state_machine::StateMachine;
 use tokio::sync::oneshot;
 
-use super::event::{ReadOutcome, ReadReceiver, run_isolated};
+use super::event::{ReadOutcome, ReadReceiver, read_outcome};
 
 /// Each waiter adds to the time of every batch.
 pub(crate) const MAX_WAITERS: usize = 4_096;
@@ -17,7 +18,7 @@ pub(crate) const MAX_WAITERS: usize = 4_096;
 /// A condition and the channel for its result, with the type of the state machine erased.
 pub(crate) trait Waiter: Send {
     /// Responds to the caller if the condition is met.
-    fn check(&mut self, state: &dyn Any, applied: Index);
+    fn check(&mut self, applier: &dyn Any);
 
     /// Whether the caller has neither got a response nor gone away.
     fn is_waiting(&self) -> bool;
@@ -42,10 +43,12 @@ where
     T: Send,
     F: FnMut(&S, Index) -> Option<T> + Send,
 {
-    fn check(&mut self, state: &dyn Any, applied: Index) {
+    fn check(&mut self, applier: &dyn Any) {
         let Some(caller) = self.caller.take().filter(|caller| !caller.is_closed()) else { return };
-        let state = state.downcast_ref().expect("a node has one type of state machine");
-        let outcome = run_isolated(|| (self.condition)(state, applied));
+        let applier: &Applier<S> =
+            applier.downcast_ref().expect("a node has one type of state machine");
+        let check = || (self.condition)(applier.state(), applier.applied().index);
+        let outcome = read_outcome(catch_unwind(AssertUnwindSafe(check)), applier);
         match outcome.map(Result::transpose).transpose() {
             Some(outcome) => drop(caller.send(outcome)),
             None => self.caller = Some(caller),
@@ -85,7 +88,7 @@ impl Waiters {
 fn must_wait<S: StateMachine>(waiter: &mut dyn Waiter, applier: &Applier<S>) -> bool {
     // A full disk can interrupt a restore, and leave only a part of the state.
     if applier.is_valid() {
-        waiter.check(applier.state(), applier.applied().index);
+        waiter.check(applier);
     }
     waiter.is_waiting()
 }

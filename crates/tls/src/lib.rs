@@ -26,4 +26,4 @@ pub use directory::{ClientTls, TlsError, TlsFailure, install_default_provider, t
 pub use expiry::Expiry;
 pub use name::{Holder, Name};
 pub use stream::Stream;
-pub use tls::{PeerCertificate, Tls};
+pub use tls::{PeerCertificate, Tls, reload_periodically};

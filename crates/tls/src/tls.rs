@@ -109,38 +109,6 @@ impl Tls {
         Ok(true)
     }
 
-    /// Reloads the directory every ten seconds, so that new certificates need no signal or restart.
-    /// Never returns.
-    pub async fn reload_periodically(self) {
-        let mut last = None;
-        let mut warned = false;
-        loop {
-            tokio::time::sleep(RELOAD_INTERVAL).await;
-            let directory = self.directory.display();
-            // Reload on a blocking thread: if the disk hangs, the async tasks that send heartbeats
-            // must keep running.
-            let tls = self.clone();
-            let Ok(result) = tokio::task::spawn_blocking(move || tls.reload()).await else {
-                continue;
-            };
-            match &result {
-                Ok(true) => tracing::info!(%directory, "reloaded TLS certificates"),
-                Ok(false) => {}
-                // An error that repeats is logged only the first time.
-                Err(error) if last.as_ref() == Some(error) => {}
-                Err(error) => {
-                    tracing::warn!(%directory, %error, "failed to reload TLS certificates; keeping the old ones")
-                }
-            }
-            last = result.err();
-            let expires = self.expiry().is_within(EXPIRY_WARNING);
-            if expires && !warned {
-                tracing::warn!(%directory, "the certificate or its CA expires within 14 days: renew it");
-            }
-            warned = expires;
-        }
-    }
-
     /// Accepts the TLS connection of another node. The caller must check that the certificate names
     /// the same node as the transport handshake.
     ///
@@ -207,6 +175,38 @@ impl Tls {
                 () = tokio::time::sleep(RECHECK_INTERVAL) => {}
             }
         }
+    }
+}
+
+/// Reloads the directory every ten seconds, so that new certificates need no signal or restart.
+/// It needs a Tokio runtime, and never returns.
+pub async fn reload_periodically(tls: Tls) {
+    let mut last = None;
+    let mut warned = false;
+    loop {
+        tokio::time::sleep(RELOAD_INTERVAL).await;
+        let directory = tls.directory.display();
+        // Reload on a blocking thread: if the disk hangs, the async tasks that send heartbeats
+        // must keep running.
+        let shared = tls.clone();
+        let Ok(result) = tokio::task::spawn_blocking(move || shared.reload()).await else {
+            continue;
+        };
+        match &result {
+            Ok(true) => tracing::info!(%directory, "reloaded TLS certificates"),
+            Ok(false) => {}
+            // An error that repeats is logged only the first time.
+            Err(error) if last.as_ref() == Some(error) => {}
+            Err(error) => {
+                tracing::warn!(%directory, %error, "failed to reload TLS certificates; keeping the old ones")
+            }
+        }
+        last = result.err();
+        let expires = tls.expiry().is_within(EXPIRY_WARNING);
+        if expires && !warned {
+            tracing::warn!(%directory, "the certificate or its CA expires within 14 days: renew it");
+        }
+        warned = expires;
     }
 }
 

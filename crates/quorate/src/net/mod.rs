@@ -59,7 +59,7 @@ impl Network {
         let member_endpoint = new_endpoint(true)?;
         let endpoint = new_endpoint(false)?;
         if let Some(tls) = options.tls.clone() {
-            links.spawn(tls.reload_periodically());
+            links.spawn(quorate_tls::reload_periodically(tls));
         }
         let connect: Box<Connect> = {
             let endpoint = Arc::clone(&endpoint);

@@ -7,8 +7,8 @@ use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Visitor};
 
 use super::{
-    ARRAY, BIG_NEGATIVE_TAG, BIG_UNSIGNED_TAG, BREAK, BYTES, Error, FALSE, FLOAT, INDEFINITE,
-    MAGIC, MAP, NEGATIVE, NULL, Result, SOME_TAG, TAG, TEXT, TRUE, UNSIGNED, encode,
+    ARRAY, BIG_NEGATIVE_TAG, BIG_UNSIGNED_TAG, BREAK, BYTES, DEFAULT_MARK, Error, FALSE, FLOAT,
+    INDEFINITE, MAGIC, MAP, NEGATIVE, NULL, Result, SOME_TAG, TAG, TEXT, TRUE, UNSIGNED, encode,
 };
 use crate::hash::mix_bytes;
 
@@ -29,6 +29,11 @@ pub(super) fn from_slice<T: Serialize + DeserializeOwned>(snapshot: &[u8]) -> Re
         }
     }
     Ok(state)
+}
+
+/// Whether a release that does not know the field ignores this encoded value.
+pub(super) fn is_empty(value: &[u8]) -> bool {
+    Decoder::at(value).skip_empty().is_ok()
 }
 
 /// Counts how often each of `fields` is followed by data.
@@ -70,7 +75,7 @@ fn unknown_field(name: &str) -> Error {
     Error(format!(
         "the snapshot has data in the field `{name}`, which this release does not know and would \
          lose. Start the release that wrote it. To allow a rollback, fill a new field only at a new \
-         feature level, and make it an `Option` if its default is not empty"
+         feature level"
     ))
 }
 
@@ -82,13 +87,13 @@ pub fn describe(snapshot: &[u8]) -> Option<String> {
     Some(text)
 }
 
-fn malformed() -> Error {
+pub(super) fn malformed() -> Error {
     Error("the snapshot is malformed".to_owned())
 }
 
 /// A scalar, or the start of a value that contains others.
 #[derive(Copy, Clone, PartialEq)]
-enum Token<'a> {
+pub(super) enum Token<'a> {
     Null,
     Bool(bool),
     Unsigned(u128),
@@ -102,8 +107,8 @@ enum Token<'a> {
     Map(Option<u64>),
 }
 
-struct Decoder<'a> {
-    rest: &'a [u8],
+pub(super) struct Decoder<'a> {
+    pub(super) rest: &'a [u8],
     depth: usize,
     /// The key of the current entry, if that is a field.
     field: Option<&'a str>,
@@ -113,14 +118,18 @@ struct Decoder<'a> {
 }
 
 impl<'a> Decoder<'a> {
-    fn new(snapshot: &'a [u8]) -> Result<Decoder<'a>> {
+    pub(super) fn new(snapshot: &'a [u8]) -> Result<Decoder<'a>> {
         let foreign = || Error("the snapshot was not written by a `SerdeStateMachine`".to_owned());
-        Ok(Decoder {
-            rest: snapshot.strip_prefix(&MAGIC).ok_or_else(foreign)?,
-            depth: 0,
-            field: None,
-            buffered: BTreeSet::new(),
-        })
+        snapshot.strip_prefix(&MAGIC).map(Decoder::at).ok_or_else(foreign)
+    }
+
+    fn at(rest: &'a [u8]) -> Decoder<'a> {
+        Decoder { rest, depth: 0, field: None, buffered: BTreeSet::new() }
+    }
+
+    /// Skips `prefix` if it comes next, and returns whether it did.
+    pub(super) fn skip_prefix(&mut self, prefix: &[u8]) -> bool {
+        self.rest.strip_prefix(prefix).inspect(|rest| self.rest = rest).is_some()
     }
 
     fn take(&mut self, len: u64) -> Result<&'a [u8]> {
@@ -147,7 +156,8 @@ impl<'a> Decoder<'a> {
         digits.copied().map(u128::from_be_bytes).ok_or_else(malformed)
     }
 
-    fn token(&mut self) -> Result<Token<'a>> {
+    pub(super) fn token(&mut self) -> Result<Token<'a>> {
+        self.skip_prefix(&DEFAULT_MARK);
         let (first, argument) = self.head()?;
         Ok(match (first & !INDEFINITE, argument) {
             (UNSIGNED, Some(number)) => Token::Unsigned(number.into()),
@@ -204,8 +214,11 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    /// Skips a value, unless it holds more than a derived `Default` gives.
+    /// Skips a value, unless it holds more than its default or a derived `Default` gives.
     fn skip_empty(&mut self) -> Result {
+        if self.skip_prefix(&DEFAULT_MARK) {
+            return self.describe(&mut String::new());
+        }
         let is_empty = match self.token()? {
             Token::Null => true,
             Token::Some | Token::Negative(_) => false,

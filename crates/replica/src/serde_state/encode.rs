@@ -23,7 +23,7 @@ fn put<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) -> Result {
 }
 
 /// Writes the first byte of an item, and its number or length in the shortest form.
-fn put_head(out: &mut Vec<u8>, major: u8, argument: u64) {
+pub(super) fn put_head(out: &mut Vec<u8>, major: u8, argument: u64) {
     let bytes = argument.to_be_bytes();
     let (info, len) = match argument {
         0..24 => (bytes[7], 0),

@@ -10,10 +10,12 @@
 //! | variant | its name, or a map of indefinite length from its name to its contents |
 //! | `None`, unit | null |
 //! | `Some` | a private tag |
+//! | a field that has its default | another private tag before the value |
 //! | float | 64 bits, with one NaN |
 //! | integer | the shortest form; beyond 64 bits, a bignum of 16 bytes |
 
 mod decode;
+mod defaults;
 mod encode;
 
 use std::{fmt, io};
@@ -65,8 +67,8 @@ use crate::state_machine::{
 /// # Upgrades
 ///
 /// Give a new field a `#[serde(default)]`. A release that does not know a field ignores it only if
-/// it is empty, zero, `false` or `None`. Otherwise it refuses the snapshot, rather than lose the
-/// data. See `docs/guides/second-release.md`.
+/// it still has that default everywhere, or is empty, zero, `false` or `None`. Otherwise it refuses
+/// the snapshot, rather than lose the data. See `docs/guides/second-release.md`.
 pub trait SerdeStateMachine: Serialize + DeserializeOwned + Clone + Send + 'static {
     /// What clients propose.
     type Command: Codec;
@@ -134,7 +136,8 @@ impl<S: SerdeStateMachine> StateMachine for S {
             if decode::fingerprint(&encode::to_vec(&restored)?)? != decode::fingerprint(&bytes)? {
                 return Err(Error("the state reads back as another one".to_owned()).into());
             }
-            out.write_all(&bytes)
+            drop(restored);
+            out.write_all(&defaults::mark::<S>(bytes)?)
         })
     }
 
@@ -233,3 +236,5 @@ const BREAK: u8 = 0xff;
 const BIG_UNSIGNED_TAG: u64 = 2;
 const BIG_NEGATIVE_TAG: u64 = 3;
 const SOME_TAG: u64 = 0xf00d;
+/// The encoded tag 0xf00e.
+const DEFAULT_MARK: [u8; 3] = [0xd9, 0xf0, 0x0e];

@@ -107,7 +107,7 @@ struct New<T> {
 }
 
 #[test]
-fn an_unknown_field_is_ignored_only_while_it_is_empty() {
+fn an_unknown_field_is_ignored_only_while_it_has_its_default() {
     fn check<T: Value>(added: T) {
         let upgraded: New<T> = read(&write(Old { id: 7 })).unwrap();
         assert_eq!(read::<Old>(&write(upgraded)).unwrap().id, 7);
@@ -119,6 +119,7 @@ fn an_unknown_field_is_ignored_only_while_it_is_empty() {
     check(BTreeMap::from([(0, 0)]));
     check((false, 0.0, "text".to_owned()));
     check(Old { id: 1 });
+    check(Shape::Tuple('a', 0.0));
     assert!(read::<(u8,)>(&write((1, 2))).is_err());
 }
 
@@ -169,4 +170,26 @@ fn damaged_snapshots_cause_no_panic() {
             let _ = (read::<Vec<Shape>>(&damaged), describe(&damaged));
         }
     }
+}
+
+#[test]
+fn a_default_that_is_not_empty_is_told_from_data_in_every_record() {
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    struct Limits<const DEFAULT: u8>(Vec<u8>);
+    impl<const DEFAULT: u8> Default for Limits<DEFAULT> {
+        fn default() -> Self {
+            Limits(vec![DEFAULT])
+        }
+    }
+    let records = |last: &[u8]| {
+        let record = |id, limits: &[u8]| Some(New { added: Limits::<100>(limits.to_vec()), id });
+        write(vec![None, record(1, &[100]), record(2, last)])
+    };
+    assert_eq!(read::<Vec<Option<Old>>>(&records(&[100])).unwrap().len(), 3);
+    assert!(read::<Vec<Option<Old>>>(&records(&[99])).is_err());
+    assert!(read::<Old>(&write(New { added: Limits::<100>(vec![100, 1]), id: 1 })).is_err());
+
+    // A release with another default keeps the stored values.
+    let later: Vec<Option<New<Limits<200>>>> = read(&records(&[100])).unwrap();
+    assert!(later.iter().flatten().all(|record| record.added.0 == [100]));
 }

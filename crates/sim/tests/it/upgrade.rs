@@ -69,6 +69,14 @@ impl SerdeStateMachine for First {
     }
 }
 
+/// Its default is not empty.
+#[derive(Serialize, Deserialize, Clone, Default)]
+enum Plan {
+    #[default]
+    Basic,
+    Premium,
+}
+
 // What the second release changes besides its types. This cannot be a field, which `restore` replaces.
 const NO_CHANGE: u8 = 0;
 const OTHER_REPLY: u8 = 1;
@@ -82,6 +90,8 @@ struct Second<const CHANGE: u8, C, R> {
     balance: u64,
     #[serde(default)]
     counts: BTreeMap<u64, u64>,
+    #[serde(default)]
+    plan: Plan,
     #[serde(skip)]
     types: PhantomData<(C, R)>,
 }

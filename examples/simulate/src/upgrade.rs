@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 
-use quorate::{Context, Json, SerdeStateMachine};
+use quorate::testing::TestCluster;
+use quorate::{BoxError, Context, Json, Node, SerdeStateMachine};
 use quorate_sim::{Rng, Simulation};
 use serde::{Deserialize, Serialize};
 
@@ -72,6 +73,24 @@ mod second {
             *balance = balance.saturating_add(deposit.cents);
             *balance
         }
+    }
+
+    async fn deposit(node: &Node<Bank>, deposit: Deposit) -> Result<u64, BoxError> {
+        if deposit.note.is_some() && node.status().feature_level < Some(2) {
+            return Err("notes are not available until the upgrade is complete".into());
+        }
+        Ok(node.propose(Json(deposit)).await?)
+    }
+
+    #[tokio::test]
+    async fn a_note_is_refused_while_it_would_not_be_stored() -> Result<(), BoxError> {
+        let mut cluster = TestCluster::new(1, Bank::default)?;
+        cluster.config_mut().max_feature_level = Some(1);
+        let node = cluster.start_all().await?.remove(0);
+        let with_note = |note| Deposit { account: 1, cents: 5, note };
+        assert!(deposit(&node, with_note(Some("rent".into()))).await.is_err());
+        assert_eq!(deposit(&node, with_note(None)).await?, 5);
+        Ok(())
     }
 
     pub(super) fn random_deposit(rng: &mut Rng) -> Json<Deposit> {

@@ -151,6 +151,11 @@ async fn damage_that_a_read_or_a_snapshot_has_met_is_repaired_by_a_restart() -> 
     assert_eq!(balance(&cluster.restart_node(VICTIM).await?).await?, 7);
 
     let node = damage(&mut cluster, 2 * PAGE_BYTES).await?;
+    assert!(node.wait_for(|bank| Some(bank.balance("ada"))).await.is_err());
+    wait(&node, |status| status.store_damaged).await?;
+    assert_eq!(balance(&cluster.restart_node(VICTIM).await?).await?, 7);
+
+    let node = damage(&mut cluster, 2 * PAGE_BYTES).await?;
     assert!(node.backup().await.is_err());
     wait(&node, |status| status.store_damaged).await?;
     // The commit for this backup must not make the node forget.

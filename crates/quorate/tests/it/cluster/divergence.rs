@@ -132,3 +132,18 @@ async fn a_node_that_a_faulty_majority_has_stopped_comes_back_after_their_rollba
     assert_eq!(words(&healthy).await.len(), 70);
     assert!(!cluster.data_dir(n(3)).join("DIVERGED").exists());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_digest_of_the_replies_another_reply_stops_a_node_for_good() {
+    let mut cluster = new_cluster(3);
+    let first = run(&mut cluster, 1, Release::HashesReplies(1)).await;
+    let second = run(&mut cluster, 2, Release::HashesReplies(0)).await;
+    let third = run(&mut cluster, 3, Release::HashesReplies(0)).await;
+    for node in [&first, &second, &third] {
+        words(node).await;
+    }
+    propose(&second, 0, 70).await;
+    assert!(matches!(failure(&first).await, NodeError::Diverged { .. }));
+    let refused = cluster.builder(n(1)).unwrap().start(Words::of(Release::HashesReplies(0))).await;
+    assert!(matches!(refused, Err(StartError::Data { source: LogError::Diverged, .. })));
+}

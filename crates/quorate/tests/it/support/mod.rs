@@ -49,6 +49,8 @@ pub(crate) enum Release {
     Doubling,
     /// Has another version of the digest.
     OtherDigest,
+    /// Has the kind of digest that the server uses, and adds this to its replies.
+    HashesReplies(u8),
 }
 
 impl Words {
@@ -76,10 +78,16 @@ impl StateMachine for Words {
             self.list.push(word.clone());
         }
         self.list.push(if self.release == Release::Capitals { word.to_uppercase() } else { word });
+        if let Release::HashesReplies(more) = self.release {
+            return self.list.len() as u64 + u64::from(more);
+        }
         self.list.len() as u64 + u64::from(self.release == Release::OtherReplies)
     }
 
     fn digest(&self) -> Option<Digest> {
+        if let Release::HashesReplies(_) = self.release {
+            return Some(Digest::Replies);
+        }
         let version = 1 + u32::from(self.release == Release::OtherDigest);
         Some(Digest::State { version, hash: self.list.len() as u64 })
     }

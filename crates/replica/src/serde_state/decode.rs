@@ -7,8 +7,9 @@ use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Visitor};
 
 use super::{
-    ARRAY, BIG_NEGATIVE_TAG, BIG_UNSIGNED_TAG, BREAK, BYTES, DEFAULT_MARK, Error, FALSE, FLOAT,
-    INDEFINITE, MAGIC, MAP, NEGATIVE, NULL, Result, SOME_TAG, TAG, TEXT, TRUE, UNSIGNED, encode,
+    ARRAY, BIG_NEGATIVE_TAG, BIG_UNSIGNED_TAG, BREAK, BYTES, DATA_MARK, DEFAULT_MARK, Error, FALSE,
+    FLOAT, INDEFINITE, MAGIC, MAP, NEGATIVE, NULL, Result, SOME_TAG, TAG, TEXT, TRUE, UNSIGNED,
+    encode,
 };
 use crate::hash::mix_bytes;
 
@@ -24,25 +25,32 @@ pub(super) fn from_slice<T: Serialize + DeserializeOwned>(snapshot: &[u8]) -> Re
     if !decoder.buffered.is_empty() {
         let before = count_fields(snapshot, &decoder.buffered)?;
         let after = count_fields(&encode::to_vec(&state)?, &decoder.buffered)?;
-        if let Some(lost) = before.keys().find(|field| after.get(*field) < before.get(*field)) {
+        if let Some((lost, _)) = before.keys().find(|field| after.get(*field) < before.get(*field))
+        {
             return Err(unknown_field(lost));
         }
     }
     Ok(state)
 }
 
-/// Whether a release that does not know the field ignores this encoded value.
+/// Whether the encoded value at the start of `value` is empty, zero, `false` or `None`.
 pub(super) fn is_empty(value: &[u8]) -> bool {
     Decoder::at(value).skip_empty().is_ok()
 }
 
-/// Counts how often each of `fields` is followed by data.
-fn count_fields<'a>(snapshot: &[u8], fields: &BTreeSet<&'a str>) -> Result<BTreeMap<&'a str, u64>> {
+/// The name of a field, and whether its value is empty.
+type Buffered<'a> = (&'a str, bool);
+
+/// Counts how often each of `fields` occurs.
+fn count_fields<'a>(
+    snapshot: &[u8],
+    fields: &BTreeSet<Buffered<'a>>,
+) -> Result<BTreeMap<Buffered<'a>, u64>> {
     let mut counts = BTreeMap::new();
     for_each_token(snapshot, |token, _, after| {
         if let Token::Text(name) = token
-            && let Some(field) = fields.get(name)
-            && after.look_ahead().skip_empty().is_err()
+            && let Some(field) =
+                fields.iter().find(|field| field.0 == name && field.1 == is_empty(after.rest))
         {
             *counts.entry(*field).or_default() += 1;
         }
@@ -114,7 +122,7 @@ pub(super) struct Decoder<'a> {
     field: Option<&'a str>,
     /// The fields with data that were not read as part of a plain struct. For `flatten` and for tagged
     /// enums, serde buffers the fields, and then drops the unknown ones without a sign.
-    buffered: BTreeSet<&'a str>,
+    buffered: BTreeSet<Buffered<'a>>,
 }
 
 impl<'a> Decoder<'a> {
@@ -157,7 +165,9 @@ impl<'a> Decoder<'a> {
     }
 
     pub(super) fn token(&mut self) -> Result<Token<'a>> {
-        self.skip_prefix(&DEFAULT_MARK);
+        if !self.skip_prefix(&DEFAULT_MARK) {
+            self.skip_prefix(&DATA_MARK);
+        }
         let (first, argument) = self.head()?;
         Ok(match (first & !INDEFINITE, argument) {
             (UNSIGNED, Some(number)) => Token::Unsigned(number.into()),
@@ -214,11 +224,19 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    /// Skips a value, unless it holds more than its default or a derived `Default` gives.
-    fn skip_empty(&mut self) -> Result {
+    /// Skips the value of an unknown field, unless it holds data.
+    fn skip_default(&mut self) -> Result {
         if self.skip_prefix(&DEFAULT_MARK) {
-            return self.describe(&mut String::new());
+            self.describe(&mut String::new())
+        } else if self.skip_prefix(&DATA_MARK) {
+            Err(unknown_field(self.field.unwrap_or_default()))
+        } else {
+            self.skip_empty()
         }
+    }
+
+    /// Skips a value, unless it holds more than a derived `Default` gives.
+    fn skip_empty(&mut self) -> Result {
         let is_empty = match self.token()? {
             Token::Null => true,
             Token::Some | Token::Negative(_) => false,
@@ -355,7 +373,7 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
-        self.skip_empty()?;
+        self.skip_default()?;
         visitor.visit_unit()
     }
 }
@@ -405,11 +423,17 @@ impl<'de> de::MapAccess<'de> for Entries<'_, 'de> {
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value> {
+        if self.decoder.rest.starts_with(&DEFAULT_MARK) {
+            // Nothing within a default is data.
+            let buffered = std::mem::take(&mut self.decoder.buffered);
+            let value = seed.deserialize(&mut *self.decoder);
+            self.decoder.buffered = buffered;
+            return value;
+        }
         if let Some(field) = self.decoder.field.filter(|_| self.may_buffer)
-            && !self.decoder.buffered.contains(field)
-            && self.decoder.look_ahead().skip_empty().is_err()
+            && self.decoder.look_ahead().skip_default().is_err()
         {
-            self.decoder.buffered.insert(field);
+            self.decoder.buffered.insert((field, is_empty(self.decoder.rest)));
         }
         seed.deserialize(&mut *self.decoder)
     }

@@ -10,7 +10,7 @@
 //! | variant | its name, or a map of indefinite length from its name to its contents |
 //! | `None`, unit | null |
 //! | `Some` | a private tag |
-//! | a field that has its default | another private tag before the value |
+//! | a default that is not empty, or an empty value that is not the default | a private tag each |
 //! | float | 64 bits, with one NaN |
 //! | integer | the shortest form; beyond 64 bits, a bignum of 16 bytes |
 
@@ -67,7 +67,7 @@ use crate::state_machine::{
 /// # Upgrades
 ///
 /// Give a new field a `#[serde(default)]`. A release that does not know a field ignores it only if
-/// it still has that default everywhere, or is empty, zero, `false` or `None`. Otherwise it refuses
+/// it still has that default. Otherwise it refuses
 /// the snapshot, rather than lose the data. See `docs/guides/second-release.md`.
 pub trait SerdeStateMachine: Serialize + DeserializeOwned + Clone + Send + 'static {
     /// What clients propose.
@@ -238,3 +238,5 @@ const BIG_NEGATIVE_TAG: u64 = 3;
 const SOME_TAG: u64 = 0xf00d;
 /// The encoded tag 0xf00e.
 const DEFAULT_MARK: [u8; 3] = [0xd9, 0xf0, 0x0e];
+/// The encoded tag 0xf00f.
+const DATA_MARK: [u8; 3] = [0xd9, 0xf0, 0x0f];

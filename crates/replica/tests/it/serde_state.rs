@@ -135,6 +135,20 @@ fn unknown_fields_that_serde_buffers_are_noticed_too() {
     enum Internal<T> {
         Variant(T),
     }
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    struct Switch {
+        is_on: bool,
+    }
+    impl Default for Switch {
+        fn default() -> Switch {
+            Switch { is_on: true }
+        }
+    }
+    for is_on in [false, true] {
+        let tagged = write(vec![Internal::Variant(New { added: Switch { is_on }, id: 7 })]);
+        assert_eq!(read::<Vec<Internal<Old>>>(&tagged).is_ok(), is_on);
+        assert!(read::<Vec<Internal<New<Switch>>>>(&tagged).is_ok());
+    }
     for added in [false, true] {
         let new = New { added, id: 7 };
         assert_eq!(read::<Flat<Old>>(&write(Flat { inner: new.clone() })).is_err(), added);
@@ -187,7 +201,13 @@ fn a_default_that_is_not_empty_is_told_from_data_in_every_record() {
     };
     assert_eq!(read::<Vec<Option<Old>>>(&records(&[100])).unwrap().len(), 3);
     assert!(read::<Vec<Option<Old>>>(&records(&[99])).is_err());
+    assert!(read::<Vec<Option<Old>>>(&records(&[])).is_err());
     assert!(read::<Old>(&write(New { added: Limits::<100>(vec![100, 1]), id: 1 })).is_err());
+
+    // These look alike, but only the first has its default.
+    let first = New { added: Limits::<100>(vec![100]), id: 1 };
+    let second = New { added: Limits::<200>(vec![100]), id: 2 };
+    assert!(read::<(Old, Old)>(&write((first, second))).is_err());
 
     // A release with another default keeps the stored values.
     let later: Vec<Option<New<Limits<200>>>> = read(&records(&[100])).unwrap();

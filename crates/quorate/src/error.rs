@@ -130,7 +130,8 @@ pub enum NodeError {
     #[error(
         "the node stopped because its state differs from that of a quorum after entry {index}. Either `apply` is not \
          deterministic, the nodes run different releases, or the hardware is faulty. Fix the cause or roll the release back, and \
-         restart the node. If it does not recover, move its data directory aside, so that it fetches the state from its peers"
+         restart the node. If it does not recover, move its data directory aside, so that it fetches the state from its peers. \
+         If they were the ones at fault, keep that directory: it may have the only correct state"
     )]
     Diverged {
         /// The index at which the difference was detected. It may have arisen earlier.

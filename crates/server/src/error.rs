@@ -234,7 +234,7 @@ impl From<BackupError> for ApiError {
             BackupError::Unreadable(_) => {
                 (ProblemCode::NotReady, "check the disk for further corruption")
             }
-            _ => UNEXPECTED,
+            BackupError::NoFiles | _ => UNEXPECTED,
         };
         ApiError::from_node(&error, mapping)
     }

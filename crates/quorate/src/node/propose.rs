@@ -385,7 +385,8 @@ impl<S: StateMachine> Node<S> {
     ///
     /// The cluster has to keep each key and its reply for 30 seconds, and has room for about 14,000
     /// keys or 5 MiB a second, which the principals share. One that goes on writing faster, through any
-    /// nodes, gets [`ProposeError::RequestIdExpired`] even for new keys. Sessions have no such limit.
+    /// nodes, gets [`ProposeError::RequestIdExpired`] for early retries, and beyond that number of keys
+    /// even for new ones. Sessions have no such limit.
     pub fn key_delay(&self, principal: PrincipalId) -> Option<Duration> {
         self.inner.counters.key_delay(principal)
     }

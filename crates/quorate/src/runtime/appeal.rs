@@ -48,7 +48,7 @@ impl EventLoop {
     /// Asks the peers for their digests, or tells the applier which one it must reach.
     pub(super) fn advance_appeal(&mut self, now: Instant) -> Result<(), NodeError> {
         let Some(appeal) = &mut self.appeal else { return Ok(()) };
-        if self.replica.raft().status().leader.is_some() {
+        if self.replica.raft().leader().is_some() {
             appeal.deadline.get_or_insert(now + self.config.election_timeout * ELECTION_TIMEOUTS);
         }
         let membership = self.replica.raft().membership();
@@ -58,6 +58,9 @@ impl EventLoop {
         let is_over = appeal.deadline.is_some_and(|deadline| deadline <= now);
         let index = appeal.index;
         if let Some(digest) = agreed.copied().or(is_over.then_some(appeal.marked)) {
+            if agreed.is_none() {
+                tracing::warn!(%index, "no quorum has answered, so the digest that outvoted this node stands");
+            }
             self.appeal = None;
             return self.jobs.applier(ApplierJob::ExpectDigest { index, digest });
         }

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_raft::entry::Membership;
@@ -280,9 +279,11 @@ impl EventLoop {
                     appeal.on_response(from, checksum);
                 }
             }
-            // The snapshot may have the wrong state. The peer asks again, here or elsewhere.
+            // The snapshot may have the wrong state. But a leader may need this peer to commit, and
+            // could then never find out.
             PeerMessage::SnapshotChunkRequest { .. }
-                if self.maintenance.is_outvoted.load(Ordering::Relaxed) => {}
+                if self.maintenance.outvoted_at().is_some()
+                    && self.replica.raft().leader() != Some(self.replica.raft().node()) => {}
             // The first message on every new connection.
             PeerMessage::MemberAddresses { members } => {
                 self.peers.reconnect_now(from);
@@ -384,6 +385,10 @@ impl EventLoop {
                 self.jobs.chunks(ChunkJob::Read { to, last, chunk })?
             }
             Effect::StoreChunk { chunk, bytes } => {
+                // If the quorum was the faulty side, its snapshot would replace the only correct state.
+                if let Some(index) = *self.maintenance.outvoted_at() {
+                    return Err(NodeError::Diverged { index, peers: Vec::new() });
+                }
                 self.jobs.chunks(ChunkJob::Store { chunk, bytes })?
             }
             Effect::DiscardSnapshot => self.jobs.chunks(ChunkJob::Discard)?,

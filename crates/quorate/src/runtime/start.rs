@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_raft::config::Config as RaftConfig;
@@ -225,7 +224,7 @@ async fn assemble<S: StateMachine>(
         replica.step(Input::RetainLog(Some(Index(0))));
     }
     let maintenance = Arc::new(super::maintenance::Shared::default());
-    maintenance.is_outvoted.store(outvoted.is_some(), Ordering::Relaxed);
+    *maintenance.outvoted_at() = outvoted.map(|mark| mark.index);
     if let Some(Input::CheckpointTaken { name }) = &loaded {
         maintenance.set_checkpoint(name.last);
     }

@@ -43,8 +43,8 @@ pub(crate) struct Shared {
     unverified: Mutex<Option<(Index, Snapshot)>>,
     /// What the applier has last told the replica about damage.
     pub(super) is_damage_reported: AtomicBool,
-    /// Whether a quorum has outvoted this node, which has not yet shown that it agrees now.
-    pub(super) is_outvoted: AtomicBool,
+    /// The index at which a quorum has outvoted this node, until it has shown that it agrees now.
+    outvoted_at: Mutex<Option<Index>>,
 }
 
 struct Pin {
@@ -69,6 +69,10 @@ impl Shared {
 
     pub(super) fn unverified(&self) -> MutexGuard<'_, Option<(Index, Snapshot)>> {
         self.unverified.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn outvoted_at(&self) -> MutexGuard<'_, Option<Index>> {
+        self.outvoted_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn pins(&self) -> MutexGuard<'_, Vec<Pin>> {

@@ -222,7 +222,7 @@ impl<S: StateMachine> ApplierWorker<S> {
     fn unmark_diverged(&mut self) -> Result<(), NodeError> {
         if self.applier.poll_digest_met() {
             DivergenceMark::remove(&self.disk).map_err(NodeError::storage)?;
-            self.maintenance.is_outvoted.store(false, Ordering::Relaxed);
+            *self.maintenance.outvoted_at() = None;
             tracing::info!("this node no longer contradicts the quorum that had outvoted it");
         }
         Ok(())
@@ -278,7 +278,6 @@ impl<S: StateMachine> ApplierWorker<S> {
         let input = match restored {
             Ok(()) => {
                 tracing::info!(%last, "restored a snapshot from a peer");
-                self.unmark_diverged()?;
                 self.counters.set_state_checksum(self.applier.applied(), self.applier.state_hash());
                 self.applier.restored()
             }

@@ -8,7 +8,6 @@ pub(crate) mod snapshot;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc as blocking};
 
 use quorate_raft::types::{EntryId, Index};
@@ -223,6 +222,7 @@ impl WorkerContext {
         let (snapshot_jobs, snapshot_queue) = mpsc::channel(2);
         let (export_jobs, export_queue) = mpsc::channel(MAX_EXPORT_QUEUE_LEN);
         let is_on_disk = state != StateStorage::InMemory;
+        let awaits_digest = shared.outvoted_at().is_some();
         Workers {
             exports: applier.has_database().then(|| ExportWorker {
                 disk: disk.clone(),
@@ -264,7 +264,7 @@ impl WorkerContext {
                 maintenance: Arc::clone(&shared),
                 backlog: VecDeque::new(),
                 held_since: None,
-                awaits_digest: shared.is_outvoted.load(Ordering::Relaxed),
+                awaits_digest,
                 waiters: Waiters::default(),
                 log_end,
             },

@@ -3,12 +3,17 @@
 use quorate::{LogError, Node, NodeError, StartError, Verification};
 
 use crate::support::{
-    Cluster, Release, Words, bounded, failure, n, new_cluster, propose, start_all, stop, wait,
-    words,
+    Cluster, Release, Words, bounded, failure, n, new_cluster, propose, start_all, stop,
+    use_small_snapshots, wait, words,
 };
 
 async fn run(cluster: &mut Cluster, id: u64, release: Release) -> Node<Words> {
-    cluster.builder(n(id)).unwrap().start(Words::of(release)).await.expect("the node starts")
+    cluster
+        .builder(n(id))
+        .expect("a socket is free")
+        .start(Words::of(release))
+        .await
+        .expect("the node starts")
 }
 
 /// Returns the result of `node`, once it has heard from both peers.
@@ -17,7 +22,7 @@ async fn verify(node: &Node<Words>) -> Verification {
     let is_done =
         |it: &Verification| it.index >= index && it.agrees_with.len() + it.differs_from.len() == 2;
     let status = wait(node, |status| status.storage.verification.as_ref().is_some_and(is_done));
-    status.await.storage.verification.unwrap()
+    status.await.storage.verification.expect("it is done")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,4 +151,27 @@ async fn with_a_digest_of_the_replies_another_reply_stops_a_node_for_good() {
     assert!(matches!(failure(&first).await, NodeError::Diverged { .. }));
     let refused = cluster.builder(n(1)).unwrap().start(Words::of(Release::HashesReplies(0))).await;
     assert!(matches!(refused, Err(StartError::Data { source: LogError::Diverged, .. })));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_snapshot_of_a_faulty_majority_does_not_replace_the_state_that_it_has_outvoted() {
+    let mut cluster = new_cluster(3);
+    use_small_snapshots(&mut cluster);
+    let healthy = run(&mut cluster, 3, Release::Current).await;
+    let first = run(&mut cluster, 1, Release::Doubling).await;
+    let second = run(&mut cluster, 2, Release::Doubling).await;
+    for node in [&first, &second, &healthy] {
+        words(node).await;
+    }
+    // These are too short to cause a snapshot.
+    for _ in 0..64 {
+        bounded(first.propose("a".into())).await.unwrap();
+    }
+    assert!(matches!(failure(&healthy).await, NodeError::Diverged { .. }));
+    while [&first, &second].iter().any(|node| node.status().base_index < 200) {
+        propose(&first, 0, 200).await;
+    }
+    let healthy = run(&mut cluster, 3, Release::Current).await;
+    assert!(matches!(failure(&healthy).await, NodeError::Diverged { .. }));
+    assert!(cluster.data_dir(n(3)).join("DIVERGED").exists());
 }

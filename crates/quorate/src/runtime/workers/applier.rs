@@ -11,7 +11,7 @@ use quorate_replica::apply::{Applier, PendingCheckpoint, VersionedHash};
 use quorate_replica::effect::{ApplyBatch, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::state_machine::{Snapshot, StateMachine};
+use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{
     DivergenceMark, LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorage,
 };
@@ -28,6 +28,7 @@ use crate::runtime::maintenance;
 use crate::runtime::state_dir::{self, StateDir};
 use crate::runtime::storage::restore_error;
 use crate::runtime::waiters::{Waiter, Waiters};
+use crate::status::Verification;
 use crate::telemetry::metrics::Counters;
 
 /// The replica queues only a few batches at a time, so most of this capacity is for reads.
@@ -209,9 +210,16 @@ impl<S: StateMachine> ApplierWorker<S> {
         let Some((entry, write)) = self.applier.take_verification() else { return Ok(()) };
         // The peers may have answered an old request with another release than this one.
         let is_replayed = entry.term <= self.log_end.term && entry.index <= self.log_end.index;
-        let skipped = "the node has restarted since this verification was requested: verify again";
-        let write: Snapshot =
-            if is_replayed { Box::new(move |_| Err(io::Error::other(skipped))) } else { write };
+        if is_replayed {
+            let error =
+                "the node has restarted since this verification was requested: verify again";
+            self.maintenance.status().verification = Some(Verification {
+                index: entry.index.0,
+                error: Some(error.to_owned()),
+                ..Verification::default()
+            });
+            return Ok(());
+        }
         if self.maintenance.unverified().replace((entry.index, write)).is_some() {
             return Ok(());
         }

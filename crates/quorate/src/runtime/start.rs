@@ -97,7 +97,13 @@ pub(crate) async fn start<S: StateMachine>(
     let (sender, started) = oneshot::channel();
     let body = move || match runtimes(options.id) {
         Ok((event_loop, links)) => {
-            event_loop.block_on(run(options, members, machine, links.handle(), sender))
+            let failed =
+                event_loop.block_on(run(options, members, machine, links.handle(), sender));
+            // Handshakes write to the data directory, so they must end before the caller moves it.
+            drop(links);
+            if let Some((sender, error)) = failed {
+                drop(sender.send(Err(error)));
+            }
         }
         Err(source) => {
             drop(sender.send(Err(StartError::System { operation: "create a runtime", source })))
@@ -128,18 +134,20 @@ fn runtimes(node: NodeId) -> io::Result<(runtime::Runtime, runtime::Runtime)> {
     Ok((event_loop, links))
 }
 
+type Started<S> = oneshot::Sender<Result<Node<S>, StartError>>;
+
 /// Runs a node from start to shutdown. If the caller has stopped waiting, sending to `started`
-/// drops the only handle, which stops the node.
+/// drops the only handle, which stops the node. If the start fails, returns `started` with the error.
 async fn run<S: StateMachine>(
     options: NodeOptions,
     members: BTreeMap<NodeId, String>,
     machine: S,
     links: &Handle,
-    started: oneshot::Sender<Result<Node<S>, StartError>>,
-) {
+    started: Started<S>,
+) -> Option<(Started<S>, StartError)> {
     let (assembled, node) = match assemble(options, members, machine, links).await {
         Ok(parts) => parts,
-        Err(error) => return drop(started.send(Err(error))),
+        Err(error) => return Some((started, error)),
     };
     if let Storage::Empty(..) = assembled.storage {
         // Bootstrapping waits for the other members, so the caller gets its handle first.
@@ -155,9 +163,10 @@ async fn run<S: StateMachine>(
                 drop(started.send(Ok(node)));
                 supervisor.run().await;
             }
-            Err(error) => drop(started.send(Err(error))),
+            Err(error) => return Some((started, error)),
         }
     }
+    None
 }
 
 /// Creates all parts of a node and connects them to each other.

@@ -7,7 +7,6 @@ use std::time::Duration;
 use quorate_api::batch::Mutation;
 use quorate_e2e::fault::process::{pause, signal};
 use quorate_e2e::{http, process, wait_until};
-use serde_json::{Value, json};
 
 use crate::support::{Connector, Setup, connect};
 
@@ -121,24 +120,15 @@ fn a_row_whose_key_may_be_gone_is_never_sent_as_new() {
 
 /// Evicts all keys so far. Then it waits out the 30 seconds in which new keys are refused too.
 fn evict_keys(setup: &Setup) {
-    /// The size of the keys and replies that the cluster keeps.
-    const MAX_KEYS_BYTES: usize = 192 << 20;
-    /// The most bytes of allowed events that the cluster keeps with a rejection.
-    const MAX_ALLOWED_BYTES: usize = 4 << 10;
+    /// The number of keys that the cluster keeps. Large replies would evict only replies.
+    const MAX_KEYS_LEN: usize = 524_288;
 
-    // Large replies fill the table with the fewest writes.
-    let events = (0..MAX_ALLOWED_BYTES / 64).map(|number| (format!("{number:x>64}"), "A"));
-    let states = json!({ "A": { "on": events.collect::<Value>() } });
-    let wide =
-        json!({ "format": 1, "machine": "wide", "version": 1, "initial": "A", "states": states });
-    setup.apply("wide", &wide.to_string());
-    let lines =
-        (0..MAX_KEYS_BYTES / MAX_ALLOWED_BYTES).map(|_| setup.client.create("wide", ()).id("one"));
+    let lines = (0..MAX_KEYS_LEN).map(|_| setup.client.create("lifecycle", ()).id("one"));
     setup.runtime.block_on(setup.client.propose_all(lines)).expect_err("the instance exists");
     // The age leaves the connector time between reading a row and sending it.
     wait_until("new keys are accepted", || {
         let line = Mutation {
-            machine: "wide".into(),
+            machine: "lifecycle".into(),
             id: "two".into(),
             key: Some("probe".into()),
             ..Mutation::default()

@@ -1,10 +1,11 @@
 //! Releases that give other replies or other states, and the way back from them.
 
+use quorate::recovery::Survey;
 use quorate::{LogError, Node, NodeError, StartError, Verification};
 
 use crate::support::{
-    Cluster, Release, Words, bounded, failure, n, new_cluster, propose, start_all, stop,
-    use_small_snapshots, wait, words,
+    Cluster, Release, Words, bounded, failure, n, new_cluster, propose, start_all, start_recovered,
+    stop, use_small_snapshots, wait, words,
 };
 
 async fn run(cluster: &mut Cluster, id: u64, release: Release) -> Node<Words> {
@@ -174,4 +175,14 @@ async fn the_snapshot_of_a_faulty_majority_does_not_replace_the_state_that_it_ha
     let healthy = run(&mut cluster, 3, Release::Current).await;
     assert!(matches!(failure(&healthy).await, NodeError::Diverged { .. }));
     assert!(cluster.data_dir(n(3)).join("DIVERGED").exists());
+
+    // So the only correct state can still become a new cluster.
+    let survey = Survey::open([cluster.data_dir(n(3))], 2);
+    let abandoned = survey.best().expect("the directory is intact").cluster;
+    let dir = tempfile::tempdir().expect("a directory");
+    let recovered = survey.recover(dir.path(), abandoned).expect("one node is no quorum");
+    let words = words(&start_recovered(&recovered, Words::default()).await).await;
+    let copies = words.iter().filter(|word| *word == "a").count();
+    // The node may have stopped before the last few commands reached it.
+    assert!((50..=64).contains(&copies), "{copies}");
 }

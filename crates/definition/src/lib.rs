@@ -29,7 +29,7 @@
 //! | `foundation` | names, limits, hashes, and the [`meter`] that bounds the work of `apply` |
 //! | `syntax` | TOML and JSON as one tree with source positions; [`Diagnostic`]s |
 //! | [`expr`] | values, types and expressions; [`field`] validates values, and [`object`] reads them from JSON |
-//! | `model` | the compiled [`Definition`]: its states, [`task`]s, [`invocation`]s and [`message`]s |
+//! | `model` | the compiled [`Definition`]: its states, [`task`]s, [`invocation`]s, [`message`]s and [`stream`]s |
 //! | `check` | validates a syntax tree and builds the model; [`parse`] starts here |
 //! | [`link`], [`diagram`], [`xstate`] | checks between machines; drawings; conversion from and to XState |
 
@@ -60,12 +60,12 @@ pub use foundation::names::{
 pub use foundation::quote::quoted;
 pub use foundation::suggest::did_you_mean;
 pub use model::chart::{
-    Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerId, TimerKind,
-    Transition,
+    Actions, Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerId,
+    TimerKind, Transition,
 };
 pub use model::cron::{Cron, CronError, MAX_CRON_BYTES};
 pub use model::definition::{Definition, Migration};
 pub use model::paths::ancestor_paths;
-pub use model::{invocation, message, task};
+pub use model::{invocation, message, stream, task};
 pub use syntax::diagnostic::{Diagnostic, Severity, Span};
 pub use syntax::format::Format;

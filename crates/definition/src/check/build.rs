@@ -7,7 +7,9 @@ use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
 use crate::check::reads::EventReads;
 use crate::foundation::hash::Hash;
 use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT, is_wildcard};
-use crate::model::chart::{Handler, StateId, Timer, TimerId, Transition, index_u16, with_type};
+use crate::model::chart::{
+    Handler, Repeat, Schedule, StateId, Timer, TimerId, Transition, index_u16, with_type,
+};
 use crate::model::definition::Definition;
 use crate::model::invocation::stopped::stopped_fields;
 use crate::model::invocation::{Invocation, InvocationId};
@@ -89,7 +91,7 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         hash: Hash::of(&[canonical_json.as_bytes()]),
         canonical_json: canonical_json.into(),
         history_limit: draft.history,
-        has_actions: all().any(|state| !state.entry.is_empty() || !state.exit.is_empty()),
+        uses_time_zones: !draft.zoned.is_empty() || timers.iter().any(has_zone),
         has_limits: all().any(|state| state.limit.is_some()),
         has_stopped_event: events.iter().any(|event| *event == STOPPED_EVENT),
         footprint: 0,
@@ -97,6 +99,7 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         wildcards: wildcards.into_iter().map(|key| (number(key), readable(key))).collect(),
         context: draft.context.clone(),
         indexes: draft.indexes.clone(),
+        streams: draft.streams.clone(),
         tasks: draft.tasks.clone(),
         outcomes_read: outcomes_read.into_iter().cloned().collect(),
         stopped_reads: BTreeMap::new(),
@@ -124,10 +127,17 @@ fn handlers(
     for DraftState { id, on, .. } in draft.states.iter().rev().chain([&draft.root]) {
         for (event, handler) in on {
             let event = number(event);
-            if matches!(handler, DraftHandler::Ignore) {
-                all.entry(*id).or_default().insert(event, Handler::Ignore);
-            } else if matches!(handler, DraftHandler::Defer) {
-                all.entry(*id).or_default().insert(event, Handler::Defer);
+            let complete = match handler {
+                DraftHandler::Ignore => Some(Handler::Ignore),
+                DraftHandler::Defer => Some(Handler::Defer),
+                DraftHandler::TransitionsOrIgnore(list) => {
+                    Some(Handler::TransitionsOrIgnore(plain(list)))
+                }
+                DraftHandler::Transitions(_) => None,
+            };
+            if let Some(handler) = complete {
+                all.entry(*id).or_default().insert(event, handler);
+                continue;
             }
             for DraftTransition { transition, from, .. } in handler.transitions() {
                 for source in from.iter().copied().map(Some).chain(from.is_empty().then_some(*id)) {
@@ -142,6 +152,10 @@ fn handlers(
         }
     }
     all
+}
+
+fn has_zone(timer: &Timer) -> bool {
+    matches!(timer.schedule, Schedule::Repeat(Repeat::Cron { zone: Some(_), .. }))
 }
 
 fn plain(drafts: &[DraftTransition]) -> Vec<Transition> {

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::expr::Expression;
 use crate::expr::field::Field;
-use crate::model::chart::{Assignments, Limit, Schedule, StateId, TimerKind, Transition, Tree};
+use crate::model::chart::{Actions, Limit, Schedule, StateId, TimerKind, Transition, Tree};
 use crate::model::definition::Migration;
 use crate::model::invocation::{FinalResult, Invocation};
+use crate::model::stream::Stream;
 use crate::model::task::Task;
 use crate::syntax::diagnostic::Span;
 use crate::syntax::tree::{Member, Value};
@@ -27,6 +29,9 @@ pub(crate) struct Draft {
     pub(crate) indexes: Vec<usize>,
     /// Sorted by name.
     pub(crate) tasks: Vec<Arc<Task>>,
+    /// Sorted by name.
+    pub(crate) streams: Vec<Stream>,
+    pub(crate) zoned: Vec<ZonedExpression>,
     pub(crate) send_roles: Vec<String>,
     /// The declared payload fields of each event, by event name.
     pub(crate) payloads: BTreeMap<String, Vec<Field>>,
@@ -36,6 +41,14 @@ pub(crate) struct Draft {
     /// Indexed by [`StateId`].
     pub(crate) states: Vec<DraftState>,
     pub(crate) migration: Option<Migration>,
+}
+
+/// An expression that calls a function with a time zone, and where it is written.
+#[derive(Clone, Debug)]
+pub(crate) struct ZonedExpression {
+    pub(crate) expression: Arc<Expression>,
+    pub(crate) span: Span,
+    pub(crate) path: String,
 }
 
 /// A parsed invocation.
@@ -69,9 +82,9 @@ pub(crate) struct DraftState {
     pub(crate) on: Handlers,
     pub(crate) always: Vec<DraftTransition>,
     pub(crate) on_done: Vec<DraftTransition>,
-    pub(crate) entry: Vec<Assignments>,
+    pub(crate) entry: Actions,
     pub(crate) entry_event: Vec<Field>,
-    pub(crate) exit: Vec<Assignments>,
+    pub(crate) exit: Actions,
     pub(crate) limit: Option<Limit>,
     pub(crate) invocations: Vec<DraftInvocation>,
     pub(crate) result: Option<FinalResult>,
@@ -87,6 +100,8 @@ pub(crate) enum DraftHandler {
     /// The event causes a transition: the first in this list whose conditions hold. Invariant: the
     /// list is never empty.
     Transitions(Vec<DraftTransition>),
+    /// The same, followed by `"ignore"`. None of the transitions has `from`.
+    TransitionsOrIgnore(Vec<DraftTransition>),
 }
 
 /// A parsed transition.
@@ -113,7 +128,7 @@ pub(crate) struct DraftTimer {
 impl DraftHandler {
     pub(crate) fn transitions(&self) -> &[DraftTransition] {
         match self {
-            DraftHandler::Transitions(all) => all,
+            DraftHandler::Transitions(all) | DraftHandler::TransitionsOrIgnore(all) => all,
             DraftHandler::Ignore | DraftHandler::Defer => &[],
         }
     }

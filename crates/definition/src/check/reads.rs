@@ -6,7 +6,7 @@ use crate::check::draft::{Draft, DraftInvocation, DraftState, DraftTransition};
 use crate::expr::field::Field;
 use crate::expr::reads::Reads;
 use crate::foundation::names::STOPPED_EVENT;
-use crate::model::chart::{Handler, StateId, Transition};
+use crate::model::chart::{StateId, Transition};
 use crate::model::definition::Definition;
 
 pub(crate) struct EventReads<'a> {
@@ -17,9 +17,8 @@ pub(crate) struct EventReads<'a> {
 
 impl<'a> EventReads<'a> {
     pub(crate) fn new(draft: &'a Draft) -> Self {
-        let of_entry = |state: &DraftState| {
-            Reads::of(state.entry.iter().flatten().map(|(_, value)| value), &state.entry_event)
-        };
+        let of_entry =
+            |state: &DraftState| Reads::of(state.entry.expressions(), &state.entry_event);
         EventReads { draft, entries: draft.states.iter().map(of_entry).collect() }
     }
 
@@ -55,8 +54,12 @@ impl<'a> EventReads<'a> {
         let in_leaf = |leaf: StateId| {
             let mut reads = Reads::default();
             for handler in definition.active(leaf).filter_map(|state| state.handler(event)) {
-                let Handler::Transitions(transitions) = handler else { break };
-                reads.add(&by_source[&transitions[0].source]);
+                if let Some(first) = handler.transitions().first() {
+                    reads.add(&by_source[&first.source]);
+                }
+                if !handler.falls_through() {
+                    break;
+                }
             }
             fields.iter().any(|list| reads.member(&list.name).is_some()).then_some((leaf, reads))
         };
@@ -73,12 +76,7 @@ impl<'a> EventReads<'a> {
     }
 }
 
-/// Returns what the guard, the assignments and the messages of a transition read.
+/// Returns what the guard and the actions of a transition read.
 fn own_reads(transition: &Transition, fields: &[Field]) -> Reads {
-    let assigned = transition.assign.iter().flatten().map(|(_, value)| value);
-    let sent = transition.send.iter().flat_map(|action| {
-        let data = action.create.iter().flatten().chain(&action.data);
-        data.map(|(_, value)| value).chain([&action.id])
-    });
-    Reads::of(transition.guard.iter().chain(assigned).chain(sent), fields)
+    Reads::of(transition.guard.iter().chain(transition.actions.expressions()), fields)
 }

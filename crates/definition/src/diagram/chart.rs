@@ -7,7 +7,8 @@ use quorate_api::text::escape;
 use crate::diagram::Counts;
 use crate::foundation::duration::format_duration;
 use crate::model::chart::{
-    Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerKind, Transition,
+    Actions, Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerKind,
+    Transition,
 };
 use crate::model::definition::Definition;
 use crate::model::invocation::{ForEach, Invocation};
@@ -83,9 +84,10 @@ impl Chart {
 
     /// Adds what `state` declares to the node `from`.
     fn add(&mut self, definition: &Definition, from: usize, state: &State) {
-        for (name, tables) in [("entry", &state.entry), ("exit", &state.exit)] {
-            if !tables.is_empty() {
-                self.nodes[from].notes.push(label(name) + &assigned(definition, tables));
+        for (name, actions) in [("entry", &state.entry), ("exit", &state.exit)] {
+            if !actions.is_empty() {
+                let text = label(&(name.to_owned() + &effects(definition, actions)));
+                self.nodes[from].notes.push(text + &assigned(definition, &actions.assign));
             }
         }
         let mut all: Vec<(String, &[Transition])> = Vec::new();
@@ -98,7 +100,9 @@ impl Chart {
         for (event, handler) in &state.handlers {
             let event = definition.event_name(*event);
             match handler {
-                Handler::Transitions(transitions) => all.push((event.to_owned(), transitions)),
+                Handler::Transitions(transitions) | Handler::TransitionsOrIgnore(transitions) => {
+                    all.push((event.to_owned(), transitions))
+                }
                 Handler::Defer => self.nodes[from].notes.push(label(&format!("{event} / defer"))),
                 Handler::Ignore => {}
             }
@@ -133,12 +137,12 @@ impl Chart {
         if !transition.roles.is_empty() {
             text = format!("{text} for {}", transition.roles.join(" or "));
         }
-        for action in transition.send.iter() {
-            text = format!("{text}, send {} to {}", action.event, action.machine);
-        }
+        text += &effects(definition, &transition.actions);
         let text = label(&text);
         let Some(to) = transition.target.map(index) else {
-            return self.nodes[from].notes.push(text + &assigned(definition, &transition.assign));
+            return self.nodes[from]
+                .notes
+                .push(text + &assigned(definition, &transition.actions.assign));
         };
         let contains = |outer, inner| self.ancestors(inner).any(|node| node == outer);
         let is_loop = from == to && transition.target.is_some_and(|to| definition.is_leaf(to));
@@ -230,6 +234,14 @@ fn when(timer: &Timer) -> String {
             format!("cron {cron} in {zone}")
         }
     }
+}
+
+/// Describes `append` and `send`, as in `, append to log, send paid to order`.
+fn effects(definition: &Definition, actions: &Actions) -> String {
+    let streams = actions.append.chunk_by(|a, b| a.0 == b.0);
+    let appends = streams.map(|it| format!(", append to {}", definition.streams()[it[0].0].name));
+    let messages = actions.send.iter().map(|it| format!(", send {} to {}", it.event, it.machine));
+    appends.chain(messages).collect()
 }
 
 /// The fields that `tables` assign, as in ` / attempts, error`.

@@ -6,10 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::expr::field::Field;
 use crate::expr::function::Function;
+use crate::expr::object::check_opaque;
 use crate::expr::parser::{CompileError, Declarations};
 use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
-use crate::expr::{Data, Timestamp, Type};
-use crate::foundation::meter::{COPY_BYTES_PER_UNIT, FILTER_TYPES_BUDGET, Meter};
+use crate::expr::{Data, Timestamp, Type, ZoneRules};
+use crate::foundation::meter::{
+    COPY_BYTES_PER_UNIT, FILTER_TYPES_BUDGET, JSON_BYTES_PER_UNIT, Meter,
+};
 
 /// The maximum length of an expression, in bytes.
 pub const MAX_EXPRESSION_BYTES: usize = 4 * 1024;
@@ -41,16 +44,31 @@ pub struct Scope<'a> {
     pub now_ms: u64,
     /// `created`: the time at which the instance was created, in milliseconds since the Unix epoch.
     pub created_ms: u64,
+    /// `streams.NAME.length`, in the order of the streams of the definition. Missing ones are 0.
+    pub streams: &'a [u64],
+    /// The rules for the functions that take a time zone.
+    pub zones: &'a dyn ZoneRules,
     /// Is charged one unit per operation, and more for the bytes that it reads or builds.
     pub meter: &'a Meter,
 }
 
 impl<'a> Scope<'a> {
-    /// Returns a scope without fields, names or a caller, at time 0.
+    /// Returns a scope without fields, names, streams, time zones or a caller, at time 0.
     pub fn empty(meter: &'a Meter) -> Scope<'a> {
         let context = &[][..];
         let event = &[][..];
-        Scope { context, event, state: "", id: "", actor: None, now_ms: 0, created_ms: 0, meter }
+        Scope {
+            context,
+            event,
+            state: "",
+            id: "",
+            actor: None,
+            now_ms: 0,
+            created_ms: 0,
+            streams: &[],
+            zones: &(),
+            meter,
+        }
     }
 }
 
@@ -96,6 +114,15 @@ pub enum EvalErrorKind {
     /// `math.least` or `math.greatest` got an empty list.
     #[error("list is empty")]
     EmptyList,
+    /// The cluster has no time zone of this name.
+    #[error("unknown time zone (use an IANA name, such as Europe/Berlin)")]
+    UnknownTimeZone,
+    /// A function with a time zone got a time for which there are no rules, or would yield one.
+    #[error("the rules of time zones cover only the years 2020 to 2199")]
+    NoZoneRules,
+    /// A value cannot be converted to `json`.
+    #[error("JSON value is nested too deeply, or has a reserved key")]
+    InvalidJson,
 }
 
 /// A failed evaluation.
@@ -115,25 +142,27 @@ impl Expression {
     /// Returns the first syntax or type error, or an error if `text` exceeds 4 KiB or 32 levels of
     /// nesting, or if its types take too much work to check.
     pub fn parse(text: &str, declarations: Declarations<'_>) -> Result<Expression, CompileError> {
-        Expression::parse_with(text, declarations, &[], &Meter::new(FILTER_TYPES_BUDGET))
+        Expression::parse_with(text, declarations, &[], &[], &Meter::new(FILTER_TYPES_BUDGET))
     }
 
     /// Like [`parse`](Self::parse), with further `variables`. Their values are in [`Scope::event`],
-    /// so `declarations` must have no `event`. `meter` limits the work on types.
+    /// so `declarations` must have no `event`. It can read the lengths of `streams`. `meter` limits
+    /// the work on types.
     pub(crate) fn parse_with<'a>(
         text: &str,
         declarations: Declarations<'a>,
         variables: &'a [Field],
+        streams: &'a [Arc<str>],
         meter: &Meter,
     ) -> Result<Expression, CompileError> {
-        let (root, kind) = super::parser::parse(text, declarations, variables, meter)?;
+        let (root, kind) = super::parser::parse(text, declarations, variables, streams, meter)?;
         Ok(Expression { text: text.into(), root, kind })
     }
 
     /// Parses a `where` filter: a boolean expression over the fields in `context`.
     ///
     /// # Errors
-    /// As [`Expression::parse`], and if the type is not boolean.
+    /// As [`Expression::parse`], and if the type is not boolean or a function takes a time zone.
     pub fn parse_filter(text: &str, context: &[Field]) -> Result<Expression, CompileError> {
         Expression::parse_filter_metered(text, context, &Meter::default())
     }
@@ -151,11 +180,17 @@ impl Expression {
         const USUAL_COST_PER_BYTE: usize = 4;
         let types = Meter::new(FILTER_TYPES_BUDGET);
         let filter =
-            Expression::parse_with(text, Declarations { context, event: None }, &[], &types);
+            Expression::parse_with(text, Declarations { context, event: None }, &[], &[], &types);
         meter.charge(types.spent().saturating_sub(USUAL_COST_PER_BYTE * text.len()));
         let filter = filter?;
         if filter.kind != Type::Bool {
             let message = format!("expected a boolean, found {}", filter.kind.name());
+            return Err(CompileError::new(0..text.len(), message));
+        }
+        // A cluster has the rules only once a definition needs them, and a filter that fails would
+        // silently match nothing.
+        if !filter.zones().is_empty() {
+            let message = "a filter cannot use time zones".to_owned();
             return Err(CompileError::new(0..text.len(), message));
         }
         Ok(filter)
@@ -217,6 +252,17 @@ impl Expression {
         self.root.any(&|what| matches!(what, Operation::Event(_)))
     }
 
+    pub(crate) fn reads_streams(&self) -> bool {
+        self.root.any(&|what| matches!(what, Operation::StreamLength(_)))
+    }
+
+    /// The time zone of each call that has one: its name, or `None` if it is computed.
+    pub(crate) fn zones(&self) -> Vec<Option<&str>> {
+        let mut zones = Vec::new();
+        self.root.zones(&mut zones);
+        zones
+    }
+
     pub(crate) fn reads_actor(&self) -> bool {
         self.root.any(&|what| matches!(what, Operation::Actor))
     }
@@ -227,6 +273,8 @@ impl Expression {
         let is_variable =
             |what: &_| matches!(*what, Context(_) | Event(_) | State | Created | Id | Actor);
         !self.reads_time()
+            && !self.reads_streams()
+            && self.zones().is_empty()
             && !self.root.any(&is_variable)
             && self.eval(&Scope::empty(&Meter::default())) != Ok(Data::Bool(true))
     }
@@ -325,6 +373,11 @@ impl Evaluator<'_> {
             Operation::Actor => {
                 self.scope.actor.map_or(Data::Null, |actor| Data::String(actor.into()))
             }
+            Operation::StreamLength(stream) => {
+                let length = self.scope.streams.get(*stream).copied().unwrap_or(0);
+                Data::Int(i64::try_from(length).unwrap_or(i64::MAX))
+            }
+            Operation::ToJson(value, kind) => self.convert(&self.any_value(value)?, kind, node)?,
             Operation::Negate(operand) => self.value(operand)?.negate().map_err(fail)?,
             Operation::Size(operand) => match self.value(operand)? {
                 Data::String(text) => {
@@ -412,6 +465,32 @@ impl Evaluator<'_> {
             return Err(EvalError { at: node.at, kind: EvalErrorKind::DuplicateKey });
         }
         Ok(Data::Map(entries.into()))
+    }
+
+    /// Converts the parts of `value` for which `kind` has `json`. What is not set stays so.
+    fn convert(&self, value: &Data, kind: &Type, node: &Node) -> Result<Data, EvalError> {
+        self.charge(1, node)?;
+        Ok(match (value, kind) {
+            (_, Type::Json) if !matches!(value, Data::Null | Data::Json(_)) => {
+                let text = value.to_string();
+                self.charge(value.parts() / 2 + text.len() / JSON_BYTES_PER_UNIT, node)?;
+                check_opaque(&text)
+                    .map_err(|_| EvalError { at: node.at, kind: EvalErrorKind::InvalidJson })?;
+                Data::Json(text.into())
+            }
+            (Data::List(items), Type::List(kind)) => {
+                let items = items.iter().map(|item| self.convert(item, kind, node));
+                Data::List(items.collect::<Result<_, _>>()?)
+            }
+            (Data::Map(entries), _) => {
+                let entries = entries.iter().map(|(key, value)| {
+                    let kind = kind.under(key).unwrap_or(&Type::Never);
+                    Ok((Arc::clone(key), self.convert(value, kind, node)?))
+                });
+                Data::Map(entries.collect::<Result<_, EvalError>>()?)
+            }
+            _ => value.clone(),
+        })
     }
 
     fn comprehension(&self, node: &Node, kind: Macro, parts: &[Node]) -> Result<Data, EvalError> {

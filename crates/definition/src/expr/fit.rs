@@ -60,6 +60,9 @@ impl<'a> Sources<'a> {
         is_required: bool,
     ) {
         out.meter.charge(1 + self.set.len());
+        if let Operation::ToJson(value, _) = &node.what {
+            return self.value(out, value, kind, declared, is_required);
+        }
         if let Operation::If(parts) = &node.what {
             let [condition, yes, no] = &**parts;
             for (branch, holds) in [(yes, true), (no, false)] {
@@ -139,6 +142,9 @@ impl<'a> Sources<'a> {
 
     /// Whether any branch of an input can be without a value. The variables of `forEach` always have one.
     pub(super) fn may_omit(&mut self, node: &'a Node) -> bool {
+        if let Operation::ToJson(value, _) = &node.what {
+            return self.may_omit(value);
+        }
         let Operation::If(parts) = &node.what else {
             return !matches!(node.what, Operation::Event(_)) && self.may_be_unset(node);
         };

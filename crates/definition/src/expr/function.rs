@@ -6,6 +6,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use crate::expr::backoff::{BACKOFF_COST, backoff};
+use crate::expr::calendar::Calendar;
 use crate::expr::eval::{EvalErrorKind, Scope};
 use crate::expr::field::{MAX_CONTEXT_BYTES, MAX_ITEMS};
 use crate::expr::time::SECOND;
@@ -15,6 +16,8 @@ use crate::foundation::meter::Meter;
 
 /// The cost of a conversion or of a calendar function.
 const CONVERSION_COST: usize = 4;
+/// The cost of a calendar function in a time zone.
+const ZONED_COST: usize = 24;
 /// The bytes of text that one unit converts.
 const PARSED_BYTES_PER_UNIT: usize = 4;
 
@@ -33,6 +36,7 @@ pub(super) enum Function {
     Backoff,
     NextMonthly,
     AddMonths,
+    AddDays,
     FullYear,
     Month,
     Date,
@@ -60,15 +64,21 @@ pub(super) const FUNCTIONS: [(&str, Function, &str); 10] = [
         "numbers, timestamps or durations of one type, or a list",
     ),
     ("backoff", Function::Backoff, "an integer and two durations"),
-    ("nextMonthly", Function::NextMonthly, "a timestamp, and optionally an integer"),
+    (
+        "nextMonthly",
+        Function::NextMonthly,
+        "a timestamp, and optionally an integer and then a time zone",
+    ),
 ];
 
 /// The methods of timestamps and durations.
-pub(super) const METHODS: [(&str, Function, &str); 11] = {
+pub(super) const METHODS: [(&str, Function, &str); 12] = {
+    const SPAN: &str = "a timestamp, an integer, and optionally a time zone";
     const DATE: &str = "a timestamp and no time zone";
     const TIME: &str = "a timestamp or a duration, and no time zone";
     [
-        ("addMonths", Function::AddMonths, "a timestamp and an integer"),
+        ("addMonths", Function::AddMonths, SPAN),
+        ("addDays", Function::AddDays, SPAN),
         ("getFullYear", Function::FullYear, DATE),
         ("getMonth", Function::Month, DATE),
         ("getDate", Function::Date, DATE),
@@ -103,7 +113,10 @@ impl Function {
             (F::Backoff, [T::Int, T::Int | T::Duration, T::Int | T::Duration]) => T::Duration,
             (F::Timestamp, [T::Timestamp | T::Int | T::String])
             | (F::NextMonthly, [T::Timestamp])
-            | (F::NextMonthly | F::AddMonths, [T::Timestamp, T::Int]) => T::Timestamp,
+            | (
+                F::NextMonthly | F::AddMonths | F::AddDays,
+                [T::Timestamp, T::Int] | [T::Timestamp, T::Int, T::String],
+            ) => T::Timestamp,
             (
                 F::FullYear | F::Month | F::Date | F::DayOfMonth | F::DayOfWeek | F::DayOfYear,
                 [T::Timestamp],
@@ -116,11 +129,24 @@ impl Function {
         })
     }
 
+    /// Returns the one of the `arguments` that names a time zone, if there is one.
+    pub(super) fn zone<T>(self, arguments: &[T]) -> Option<&T> {
+        let takes_zone =
+            matches!(self, Function::NextMonthly | Function::AddMonths | Function::AddDays);
+        arguments.get(2).filter(|_| takes_zone)
+    }
+
     /// Calls the function, and adds its work to `cost`.
     pub(super) fn call(self, arguments: &[Data], scope: &Scope<'_>, cost: &mut usize) -> Outcome {
         use {Data as D, EvalErrorKind as E, Function as F};
         let time = || Timestamp::from_ms(scope.now_ms);
+        let zone = match self.zone(arguments) {
+            Some(D::String(name)) => Some(&**name),
+            _ => None,
+        };
+        let calendar = Calendar { rules: scope.zones, zone };
         *cost += match (self, arguments) {
+            _ if zone.is_some() => ZONED_COST,
             (F::Backoff, _) => BACKOFF_COST,
             (F::Least | F::Greatest, [D::List(items)]) => items.len() / 4,
             (_, [D::String(text)]) => CONVERSION_COST + text.len() / PARSED_BYTES_PER_UNIT,
@@ -168,13 +194,18 @@ impl Function {
                     _ => Ok(D::Duration(Duration::from_ms(delay_ms).unwrap_or(Duration(i64::MAX)))),
                 }
             }
-            (F::NextMonthly, [D::Timestamp(anchor)]) => timestamp(anchor.next_monthly(1, time())),
-            (F::NextMonthly, [D::Timestamp(anchor), D::Int(period @ 1..)]) => {
-                timestamp(anchor.next_monthly(*period, time()))
+            (F::NextMonthly, [D::Timestamp(anchor)]) => {
+                calendar.next_monthly(*anchor, 1, time()).map(D::Timestamp)
+            }
+            (F::NextMonthly, [D::Timestamp(anchor), D::Int(period @ 1..), ..]) => {
+                calendar.next_monthly(*anchor, *period, time()).map(D::Timestamp)
             }
             (F::NextMonthly, _) => Err(E::Period),
-            (F::AddMonths, [D::Timestamp(time), D::Int(months)]) => {
-                timestamp(time.add_months(*months))
+            (F::AddMonths, [D::Timestamp(time), D::Int(months), ..]) => {
+                calendar.add_months(*time, *months).map(D::Timestamp)
+            }
+            (F::AddDays, [D::Timestamp(time), D::Int(days), ..]) => {
+                calendar.add_days(*time, *days).map(D::Timestamp)
             }
             (_, [D::Timestamp(time)]) => {
                 let civil = time.civil();
@@ -237,7 +268,7 @@ impl BinaryOp {
             (B::Subtract, T::Timestamp, T::Timestamp) => Some(T::Duration),
             (B::Add, T::List(_), T::List(_))
             | (B::Add, T::Map(_) | T::Object(_), T::Map(_) | T::Object(_)) => {
-                left.unify(right, meter)
+                left.join(right, meter)
             }
             _ => None,
         }

@@ -20,6 +20,7 @@
 //! ```
 
 mod backoff;
+mod calendar;
 pub(crate) mod data;
 pub(crate) mod eval;
 pub mod field;
@@ -35,6 +36,7 @@ mod tree;
 pub(crate) mod types;
 
 pub use crate::foundation::double::Double;
+pub use calendar::{ZONE_RULE_SECONDS, ZoneRules};
 pub use data::Data;
 pub use eval::{EvalError, EvalErrorKind, Expression, MAX_EXPRESSION_BYTES, Scope};
 pub use parser::{CompileError, Declarations};

@@ -45,6 +45,16 @@ pub fn check_object(text: &str) -> Result<(), JsonError> {
     document(text, |scanner| skip(scanner, 1))
 }
 
+/// Checks that `text` is any JSON value, without building it.
+///
+/// # Errors
+/// Fails for the same reasons as [`check_object`].
+pub fn check_value(text: &str) -> Result<(), JsonError> {
+    let mut scanner = Scanner::new(text, 0);
+    let result = skip(&mut scanner, 1).and_then(|()| scanner.finish());
+    result.map_err(|error| JsonError { message: error.message, offset: error.span.start })
+}
+
 /// Parses a JSON object. The last of two equal keys wins.
 ///
 /// # Errors

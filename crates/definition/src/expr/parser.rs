@@ -4,7 +4,7 @@
 //! expr    = binary [ "?" expr ":" expr ]
 //! binary  = || , && , == != < <= > >= in , + - , * / %   (each binds tighter than the one before)
 //! unary   = "!" unary | "-" unary | primary { "." NAME [ "(" expr, … ")" ] | "[" expr "]" }
-//! primary = literal | ctx.NAME | event.NAME | NAME | NAME "(" expr, … ")"
+//! primary = literal | ctx.NAME | event.NAME | streams.NAME.length | NAME | NAME "(" expr, … ")"
 //!         | "[" expr, … "]" | "{" expr ":" expr, … "}" | "(" expr ")"
 //! ```
 
@@ -83,6 +83,7 @@ pub(super) fn parse<'n>(
     text: &str,
     names: Declarations<'n>,
     variables: &'n [Field],
+    streams: &'n [Arc<str>],
     meter: &Meter,
 ) -> Result<(Node, Type), CompileError> {
     if text.len() > MAX_EXPRESSION_BYTES {
@@ -91,8 +92,18 @@ pub(super) fn parse<'n>(
         return Err(CompileError::new(0..text.len(), what));
     }
     let (token, start, end) = lexer::next(text, 0)?;
-    let mut parser =
-        Parser { text, names, variables, locals: Vec::new(), start, end, token, nesting: 0, meter };
+    let mut parser = Parser {
+        text,
+        names,
+        variables,
+        streams,
+        locals: Vec::new(),
+        start,
+        end,
+        token,
+        nesting: 0,
+        meter,
+    };
     let whole = parser.conditional()?;
     if parser.token != Token::End {
         return Err(parser.unexpected("an operator"));
@@ -137,6 +148,8 @@ struct Parser<'a, 'n> {
     text: &'a str,
     names: Declarations<'n>,
     variables: &'n [Field],
+    /// The names of the streams whose lengths can be read.
+    streams: &'n [Arc<str>],
     /// The variables of the enclosing macros, innermost last.
     locals: Vec<(&'a str, Type, Option<&'n Field>)>,
     /// The byte offset at which the current token starts.
@@ -196,13 +209,15 @@ impl<'a, 'n> Parser<'a, 'n> {
         let yes = self.conditional()?;
         self.expect(":")?;
         let no = self.conditional()?;
-        let Some(kind) = yes.kind.unify(&no.kind, self.meter) else {
+        let Some(kind) = yes.kind.join(&no.kind, self.meter) else {
             let yes = yes.kind.name();
             let no = no.kind.name();
             let what = format!("the branches of `? :` have different types: {yes} and {no}");
             return Err(self.error_at(at, what));
         };
         self.nesting -= 1;
+        let yes = self.converted(yes, &kind)?;
+        let no = self.converted(no, &kind)?;
         let depth = condition.depth.max(yes.depth).max(no.depth);
         self.operation(
             at,
@@ -260,6 +275,10 @@ impl<'a, 'n> Parser<'a, 'n> {
                 left.adapt(&mut right)?;
                 right.adapt(&mut left)?;
             }
+            (BinaryOp::Add, _) => {
+                left = self.converted(left, &kind)?;
+                right = self.converted(right, &kind)?;
+            }
             (BinaryOp::In, Operation::List(items)) => {
                 let check = |field| items.iter().try_for_each(|item| item.check_enums(field));
                 left.field.map_or(Ok(()), check)?;
@@ -273,6 +292,16 @@ impl<'a, 'n> Parser<'a, 'n> {
         let depth = left.depth.max(right.depth);
         let what = Operation::BinaryOp(operator, Box::new([left.node, right.node]));
         Ok(Typed { field, ..self.operation(at, kind, depth, what)? })
+    }
+
+    /// Gives `value` the type that [`Type::join`] has found for it and its siblings.
+    fn converted(&self, value: Typed<'n>, joined: &Type) -> Parsed<'n> {
+        if !value.kind.needs_json(joined) {
+            return Ok(value);
+        }
+        let at = value.node.at;
+        let what = Operation::ToJson(Box::new(value.node), joined.clone().into());
+        self.operation(at, joined.clone(), value.depth, what)
     }
 
     fn unary(&mut self) -> Parsed<'n> {
@@ -472,6 +501,7 @@ impl<'a, 'n> Parser<'a, 'n> {
                 }
                 None => Err(self.error_at(at, "`event` is not available here")),
             },
+            "streams" if self.eat(".")? => self.stream_length(at),
             "math" if self.eat(".")? => {
                 let name = format!("math.{}", self.ident("a function")?);
                 self.expect("(")?;
@@ -490,6 +520,24 @@ impl<'a, 'n> Parser<'a, 'n> {
                 Err(error)
             }
         }
+    }
+
+    /// Parses `NAME.length` after the `streams.` at `at`.
+    fn stream_length(&mut self, at: usize) -> Parsed<'n> {
+        let start = self.start;
+        let name = self.ident("the name of a stream")?;
+        let Some(stream) = self.streams.iter().position(|known| **known == *name) else {
+            let error = self.unknown(start, "stream", name, self.streams.iter().map(|it| &**it));
+            return Err(error.with_hint(
+                "declare it under `streams`; filters and defaults cannot read streams",
+            ));
+        };
+        if !self.eat(".")? || self.token != Token::Ident("length") {
+            let error = self.error_at(at, "an expression can read only the length of a stream");
+            return Err(error.with_hint(format!("write streams.{name}.length")));
+        }
+        self.advance()?;
+        Ok(Typed::leaf(at, Type::Int, Operation::StreamLength(stream)))
     }
 
     /// Parses a call after its `(`.
@@ -540,9 +588,9 @@ impl<'a, 'n> Parser<'a, 'n> {
             return Err(self.error_at(at, format!("{name}() expects {expected}, found {found}")));
         };
         // A literal is checked now, rather than when an instance needs it.
-        let Some(last) = arguments.last() else { unreachable!("every function has an argument") };
-        let invalid = |what: &str, hint: &str| self.error_at(last.node.at, what).with_hint(hint);
-        let value = match (function, &last.node.what) {
+        let checked = &arguments[usize::from(arguments.len() > 1)];
+        let invalid = |what: &str, hint: &str| self.error_at(checked.node.at, what).with_hint(hint);
+        let value = match (function, &checked.node.what) {
             (Function::Timestamp, Operation::Value(Data::String(text))) => {
                 let hint = "use RFC 3339, as in '2030-01-31T09:00:00Z'";
                 Data::Timestamp(
@@ -574,6 +622,8 @@ impl<'a, 'n> Parser<'a, 'n> {
             items.push(item);
             self.separator("]")?;
         }
+        let items = items.into_iter().map(|item| self.converted(item, &kind));
+        let items = items.collect::<Result<_, _>>()?;
         self.combine(at, Type::List(kind.into()), items, Operation::List)
     }
 
@@ -582,7 +632,7 @@ impl<'a, 'n> Parser<'a, 'n> {
         if item.kind == Type::Null {
             return Err(self.error_at(item.node.at, "a list cannot contain null"));
         }
-        let Some(kind) = others.unify(&item.kind, self.meter) else {
+        let Some(kind) = others.join(&item.kind, self.meter) else {
             let others = others.name();
             let found = item.kind.name();
             let what = format!("list items must have one type, found {others} and {found}");
@@ -619,10 +669,15 @@ impl<'a, 'n> Parser<'a, 'n> {
         let kind = values.try_fold(Type::Never, |all, value| {
             let what = "the values of a map with computed keys must have one type";
             let kind = all
-                .unify(&value.kind, self.meter)
+                .join(&value.kind, self.meter)
                 .ok_or_else(|| self.error_at(value.node.at, what))?;
             self.bounded(value.node.at, kind)
         })?;
+        let parts = parts.into_iter().enumerate().map(|(index, part)| {
+            let is_key = index % 2 == 0;
+            if is_key { Ok(part) } else { self.converted(part, &kind) }
+        });
+        let parts = parts.collect::<Result<_, _>>()?;
         self.combine(at, Type::Map(kind.into()), parts, Operation::Map)
     }
 

@@ -7,8 +7,8 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use jiff::SignedDuration;
 use jiff::civil::DateTime;
-use jiff::{SignedDuration, Span};
 
 const MILLISECOND: i64 = 1_000_000;
 pub(super) const SECOND: i64 = 1_000 * MILLISECOND;
@@ -148,21 +148,6 @@ impl Timestamp {
     pub(crate) fn civil(self) -> DateTime {
         let since = SignedDuration::from_nanos_i128(self.to_nanos());
         EPOCH.checked_add(since).expect("jiff supports the years 1 to 9999")
-    }
-
-    /// Adds calendar months. If the resulting month is too short, the result is the last day of
-    /// that month.
-    pub(super) fn add_months(self, months: i64) -> Option<Timestamp> {
-        Timestamp::from_civil(self.civil().checked_add(Span::new().try_months(months).ok()?).ok()?)
-    }
-
-    /// The first time after `after` that is `self` plus a multiple of `period` months, which must
-    /// be positive. Counting from the anchor keeps a short month from shifting all later dates.
-    pub(super) fn next_monthly(self, period: i64, after: Timestamp) -> Option<Timestamp> {
-        let month = |civil: DateTime| i64::from(civil.year()) * 12 + i64::from(civil.month());
-        let elapsed = (month(after.civil()) - month(self.civil())).max(0) / period * period;
-        let latest = self.add_months(elapsed)?;
-        if latest > after { Some(latest) } else { self.add_months(elapsed.checked_add(period)?) }
     }
 }
 

@@ -6,6 +6,7 @@ use crate::expr::data::Data;
 use crate::expr::field::Field;
 use crate::expr::function::Function;
 use crate::expr::parser::CompileError;
+use crate::expr::types::Type;
 use crate::foundation::double::MAX_EXACT;
 use crate::foundation::quote::quoted;
 
@@ -31,6 +32,10 @@ pub(super) enum Operation {
     Created,
     Id,
     Actor,
+    /// The number of items that were appended to a stream, given by its number.
+    StreamLength(usize),
+    /// Converts the parts of a value for which the type has `json`.
+    ToJson(Box<Node>, Arc<Type>),
     Not(Box<Node>),
     Negate(Box<Node>),
     /// Whether an optional field is set.
@@ -87,11 +92,14 @@ impl Node {
     pub(super) fn operands(&self) -> &[Node] {
         use Operation as O;
         match &self.what {
-            O::Value(_) | O::Context(_) | O::Event(_) | O::Local(_) => &[],
+            O::Value(_) | O::Context(_) | O::Event(_) | O::Local(_) | O::StreamLength(_) => &[],
             O::State | O::Now | O::Time | O::Created | O::Id | O::Actor => &[],
-            O::Not(one) | O::Negate(one) | O::Has(one) | O::Size(one) | O::Member(one, _) => {
-                std::slice::from_ref(one)
-            }
+            O::Not(one)
+            | O::Negate(one)
+            | O::Has(one)
+            | O::Size(one)
+            | O::Member(one, _)
+            | O::ToJson(one, _) => std::slice::from_ref(one),
             O::BinaryOp(_, two) => &two[..],
             O::If(three) => &three[..],
             O::List(all) | O::Map(all) | O::Call(_, all) | O::Macro(_, all) => all,
@@ -125,6 +133,17 @@ impl Node {
             }
         }
         self.operands().iter().for_each(|operand| operand.compared_states(names));
+    }
+
+    /// Appends the time zone of each call that has one: its name, or `None` if it is computed.
+    pub(super) fn zones<'a>(&'a self, zones: &mut Vec<Option<&'a str>>) {
+        if let Operation::Call(function, arguments) = &self.what {
+            zones.extend(function.zone(arguments).map(|zone| match &zone.what {
+                Operation::Value(Data::String(name)) => Some(&**name),
+                _ => None,
+            }));
+        }
+        self.operands().iter().for_each(|operand| operand.zones(zones));
     }
 
     /// Returns the field that this condition fixes, and its value.
@@ -165,6 +184,7 @@ impl Node {
                 let error = CompileError::new(self.at..self.at + 1, what);
                 Err(error.with_hint(format!("expected one of {}", field.listed_values())))
             }
+            (Operation::ToJson(value, _), _) => value.check_enums(field),
             (Operation::If(parts), _) => parts[1..].iter().try_for_each(|it| it.check_enums(field)),
             (Operation::BinaryOp(BinaryOp::Add, parts), _) if !field.kind.is_scalar() => {
                 parts.iter().try_for_each(|it| it.check_enums(field))

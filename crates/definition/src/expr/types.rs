@@ -164,24 +164,67 @@ impl Type {
 
     /// The type that covers the values of both `self` and `other`, if there is one.
     pub(crate) fn unify(&self, other: &Type, meter: &Meter) -> Option<Type> {
+        self.cover(other, false, meter)
+    }
+
+    /// Like [`unify`](Self::unify), but `json` covers every other type, at any depth. Values must then
+    /// be converted; see [`needs_json`](Self::needs_json).
+    pub(crate) fn join(&self, other: &Type, meter: &Meter) -> Option<Type> {
+        self.unify(other, meter).or_else(|| self.cover(other, true, meter))
+    }
+
+    /// Whether the `joined` type has `json` in a place where this one has something else.
+    pub(crate) fn needs_json(&self, joined: &Type) -> bool {
+        match (self, joined) {
+            (_, Type::Json) => !matches!(self, Type::Json | Type::Null | Type::Never),
+            (Type::List(own), Type::List(joined)) | (Type::Map(own), Type::Map(joined)) => {
+                own.needs_json(joined)
+            }
+            (Type::Object(members), _) => members.iter().any(|member| {
+                joined.under(&member.name).is_some_and(|joined| member.kind.needs_json(joined))
+            }),
+            _ => false,
+        }
+    }
+
+    /// The type of the value under `key` in a map or an object.
+    pub(crate) fn under(&self, key: &str) -> Option<&Type> {
+        match self {
+            Type::Map(value) => Some(value),
+            Type::Object(members) => Some(&members[position(members, key)?].kind),
+            _ => None,
+        }
+    }
+
+    fn cover(&self, other: &Type, converts: bool, meter: &Meter) -> Option<Type> {
         meter.charge(self.cost() + other.cost());
+        let cover = |one: &Type, other: &Type| one.cover(other, converts, meter);
         Some(match (self, other) {
             _ if self == other => self.clone(),
             (Type::Never, kind) | (kind, Type::Never) => kind.clone(),
             (Type::Null, kind) | (kind, Type::Null) => kind.clone(),
-            (Type::List(one), Type::List(other)) => Type::List(one.unify(other, meter)?.into()),
+            (Type::Json, _) | (_, Type::Json) if converts => Type::Json,
+            (Type::Map(value), Type::Object(members))
+            | (Type::Object(members), Type::Map(value))
+                if converts =>
+            {
+                let all =
+                    members.iter().try_fold(Type::clone(value), |all, it| cover(&all, &it.kind));
+                Type::Map(all?.into())
+            }
+            (Type::List(one), Type::List(other)) => Type::List(cover(one, other)?.into()),
             (Type::Object(one), Type::Object(other)) => {
                 let mut members = one.to_vec();
                 for member in other.iter() {
                     match position(one, &member.name) {
-                        Some(at) => members[at].kind = one[at].kind.unify(&member.kind, meter)?,
+                        Some(at) => members[at].kind = cover(&one[at].kind, &member.kind)?,
                         None => members.push(member.clone()),
                     }
                 }
                 members.sort_by(|a, b| a.name.cmp(&b.name));
                 Type::Object(members.into())
             }
-            _ => Type::Map(self.value(meter)?.unify(&other.value(meter)?, meter)?.into()),
+            _ => Type::Map(cover(&self.value(meter)?, &other.value(meter)?)?.into()),
         })
     }
 

@@ -1,7 +1,7 @@
 //! The parts of a statechart: a tree of states with their transitions and timers.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +23,44 @@ pub struct TimerId(pub u16);
 /// One table of assignments: pairs of a context field index and the expression for its new value.
 /// All of them read the context as it was before the table.
 pub type Assignments = Vec<(usize, Arc<Expression>)>;
+
+/// The fields of `event` in the transitions of a timer.
+pub(crate) static TIMER_FIELDS: LazyLock<[Field; 1]> =
+    LazyLock::new(|| [Field::new("scheduled", Type::Timestamp)]);
+
+/// What a transition, an `entry` or an `exit` does, in the order of these fields. Each part reads
+/// the results of those before it. A clone is cheap.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Actions {
+    /// The tables that are applied in turn.
+    pub assign: Arc<[Assignments]>,
+    /// Pairs of an index into [`Definition::streams`](crate::Definition::streams) and the
+    /// expression for an item, sorted by the index.
+    pub append: Arc<[(usize, Arc<Expression>)]>,
+    /// The messages that are sent.
+    pub send: Arc<[SendAction]>,
+}
+
+impl Actions {
+    /// Whether there is nothing to do.
+    pub fn is_empty(&self) -> bool {
+        !self.changes_data() && self.send.is_empty()
+    }
+
+    /// Whether expressions can see a difference afterwards.
+    pub(crate) fn changes_data(&self) -> bool {
+        !self.assign.is_empty() || !self.append.is_empty()
+    }
+
+    pub(crate) fn expressions(&self) -> impl Iterator<Item = &Arc<Expression>> {
+        let stored = self.assign.iter().flatten().chain(self.append.iter());
+        let sent = self.send.iter().flat_map(|action| {
+            let data = action.create.iter().flatten().chain(&action.data);
+            data.map(|(_, value)| value).chain([&action.id])
+        });
+        stored.map(|(_, value)| value).chain(sent)
+    }
+}
 
 /// What a state declares. The top level of a definition is a state too: the root.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -50,12 +88,12 @@ pub struct State {
     pub invocations: Vec<InvocationId>,
     /// The `output` or the `error` of a final state at the top level.
     pub result: Option<FinalResult>,
-    /// The tables that are applied in turn when the state is entered.
-    pub entry: Vec<Assignments>,
+    /// What happens when the state is entered.
+    pub entry: Actions,
     /// The fields of `event` that `entry` was parsed with.
     pub entry_event: Vec<Field>,
-    /// The tables that are applied in turn when the state is exited.
-    pub exit: Vec<Assignments>,
+    /// What happens when the state is exited.
+    pub exit: Actions,
     /// The timers that start when the state is entered, in ascending order.
     pub timers: Vec<TimerId>,
     /// The `description`.
@@ -86,6 +124,9 @@ pub enum Handler {
     /// Takes the first permitted transition in this list, which is never empty. If none is
     /// permitted, the next handler is tried.
     Transitions(Vec<Transition>),
+    /// A list that ends in `"ignore"`: if all its guards are false, the state ignores the event. No
+    /// further handler is tried.
+    TransitionsOrIgnore(Vec<Transition>),
     /// The state ignores the event: nothing changes.
     Ignore,
     /// The instance keeps the event, and gets it again after each change of state.
@@ -93,16 +134,26 @@ pub enum Handler {
 }
 
 impl Handler {
+    /// Whether the event is ignored if no transition of this handler is meant for it.
+    pub fn ignores_rest(&self) -> bool {
+        matches!(self, Handler::Ignore | Handler::TransitionsOrIgnore(_))
+    }
+
+    /// Whether the next handler is tried if no guard of this one is true.
+    pub(crate) fn falls_through(&self) -> bool {
+        matches!(self, Handler::Transitions(_))
+    }
+
     /// Returns the transitions, of which [`Handler::Ignore`] and [`Handler::Defer`] have none.
     pub fn transitions(&self) -> &[Transition] {
         match self {
-            Handler::Transitions(all) => all,
+            Handler::Transitions(all) | Handler::TransitionsOrIgnore(all) => all,
             Handler::Ignore | Handler::Defer => &[],
         }
     }
 }
 
-/// A transition: its target state, its conditions and its assignments. A clone is cheap.
+/// A transition: its target state, its conditions and its actions. A clone is cheap.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Transition {
     /// The state that declares the transition, or that its `from` names. `None` for the root.
@@ -111,10 +162,8 @@ pub struct Transition {
     pub target: Option<StateId>,
     /// A boolean expression that must be true.
     pub guard: Option<Arc<Expression>>,
-    /// The tables that are applied in turn, after `exit` and before `entry`.
-    pub assign: Arc<[Assignments]>,
-    /// The messages that are sent. Their expressions read the context after `assign`.
-    pub send: Arc<[SendAction]>,
+    /// What happens after `exit` and before `entry`.
+    pub actions: Actions,
     /// The caller needs one of these roles. If the list is empty, no role is needed.
     pub roles: Arc<[String]>,
     /// Whether the source is exited and entered again even if it contains the target. Always true
@@ -144,7 +193,8 @@ pub struct Timer {
     pub name: Arc<str>,
     /// When it expires.
     pub schedule: Schedule,
-    /// The transitions that are then tried in order. Empty for [`TimerKind::Retain`].
+    /// The transitions that are then tried in order. Empty for [`TimerKind::Retain`]. The only field
+    /// of their `event` is the timestamp `scheduled`.
     pub transitions: Vec<Transition>,
 }
 

@@ -13,10 +13,10 @@ use crate::foundation::hash::Hash;
 use crate::foundation::limits::MAX_WILDCARDS;
 use crate::foundation::names::{STOPPED_EVENT, is_built_in_event, is_wildcard, matches_wildcard};
 use crate::model::chart::{
-    Assignments, Handler, Repeat, Schedule, State, StateId, Timer, TimerId, Transition, Tree,
-    index_u16,
+    Assignments, Handler, State, StateId, Timer, TimerId, Transition, Tree, index_u16,
 };
 use crate::model::invocation::{Invocation, InvocationId};
+use crate::model::stream::Stream;
 use crate::model::task::Task;
 
 /// The `migrate` section: how instances of an older version move to this one.
@@ -49,7 +49,7 @@ pub struct Definition {
     pub(crate) canonical_json: Arc<str>,
     pub(crate) history_limit: Option<u64>,
     pub(crate) tree: Tree,
-    pub(crate) has_actions: bool,
+    pub(crate) uses_time_zones: bool,
     pub(crate) has_limits: bool,
     pub(crate) has_stopped_event: bool,
     pub(crate) footprint: u64,
@@ -62,6 +62,8 @@ pub struct Definition {
     /// The declared context fields, which hold the data of each instance, sorted by name.
     pub(crate) context: Vec<Field>,
     pub(crate) indexes: Vec<usize>,
+    /// Sorted by name.
+    pub(crate) streams: Vec<Stream>,
     /// Sorted by name.
     pub(crate) tasks: Vec<Arc<Task>>,
     /// Indexed by [`InvocationId`].
@@ -192,11 +194,9 @@ impl Definition {
         &self.timers[usize::from(timer.0)]
     }
 
-    /// Whether a timer has a `zone`, so that instances need the rules of time zones.
+    /// Whether a timer or an expression has a time zone, so that instances need the rules.
     pub fn uses_time_zones(&self) -> bool {
-        self.timers.iter().any(|timer| {
-            matches!(timer.schedule, Schedule::Repeat(Repeat::Cron { zone: Some(_), .. }))
-        })
+        self.uses_time_zones
     }
 
     /// Returns the number of timers.
@@ -333,11 +333,6 @@ impl Definition {
         is_done || self.active(leaf).any(|state| !state.always.is_empty())
     }
 
-    /// Returns whether any state has an `entry` or `exit` assignment.
-    pub fn has_actions(&self) -> bool {
-        self.has_actions
-    }
-
     /// The full path of a state.
     ///
     /// # Panics
@@ -432,8 +427,10 @@ impl Definition {
         state: StateId,
         event: &str,
     ) -> impl Iterator<Item = &'a Transition> + Clone + use<'a> {
-        let lists = self.matching(state, event).map(|(_, handler)| handler.transitions());
-        lists.take_while(|list| !list.is_empty()).flatten()
+        let lists = self.matching(state, event).scan(true, |is_reached, (_, handler)| {
+            std::mem::replace(is_reached, handler.falls_through()).then(|| handler.transitions())
+        });
+        lists.flatten()
     }
 
     /// Returns the events and wildcards that have a transition in `state`, sorted by name. Guards

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crate::expr::field::Field;
 use crate::expr::reads::Reads;
 use crate::expr::{Data, Expression, Type};
-use crate::model::chart::{Assignments, Handler, Repeat, Schedule, Setting, State, Transition};
+use crate::model::chart::{Actions, Assignments, Repeat, Schedule, Setting, State, Transition};
 use crate::model::definition::Definition;
 use crate::model::invocation::{FinalResult, ForEach, Invocation};
 use crate::model::task::{Input, Task};
@@ -40,6 +40,11 @@ pub(crate) fn footprint(definition: &Definition) -> u64 {
     definition.send_roles.iter().for_each(|role| sum.text(role));
     definition.stopped_reads.values().for_each(|reads| sum.reads(reads));
     sum.fields(&definition.context);
+    for stream in &definition.streams {
+        sum.bytes += PART_BYTES;
+        sum.fields(std::slice::from_ref(&stream.items));
+        stream.roles.iter().chain(&stream.description).for_each(|text| sum.text(text));
+    }
     for fields in definition.payloads.values().chain(definition.wildcards.iter().map(|it| &it.1)) {
         sum.bytes += ITEM_BYTES;
         sum.fields(fields);
@@ -87,14 +92,12 @@ impl Sum {
         state.tags.iter().for_each(|tag| self.text(tag));
         for (_, handler) in &state.handlers {
             self.bytes += PART_BYTES;
-            if let Handler::Transitions(transitions) = handler {
-                self.transitions(transitions);
-            }
+            self.transitions(handler.transitions());
         }
         self.transitions(&state.always);
         self.transitions(&state.on_done);
-        self.assignments(&state.entry);
-        self.assignments(&state.exit);
+        self.actions(&state.entry);
+        self.actions(&state.exit);
         self.fields(&state.entry_event);
         match &state.result {
             Some(FinalResult::Output(output)) => self.input(output),
@@ -138,18 +141,25 @@ impl Sum {
             transition.guard.iter().for_each(|guard| self.expression(guard));
             let texts = transition.description.iter().chain(&transition.meta);
             texts.for_each(|text| self.shared_text(text));
-            if self.is_new(&transition.assign) {
-                self.assignments(&transition.assign);
-            }
-            if self.is_new(&transition.send) {
-                for action in transition.send.iter() {
-                    self.bytes += PART_BYTES;
-                    self.expression(&action.id);
-                    action.create.iter().chain([&action.data]).for_each(|input| self.input(input));
-                }
-            }
+            self.actions(&transition.actions);
             if self.is_new(&transition.roles) {
                 transition.roles.iter().for_each(|role| self.text(role));
+            }
+        }
+    }
+
+    fn actions(&mut self, Actions { assign, append, send }: &Actions) {
+        if self.is_new(assign) {
+            self.assignments(assign);
+        }
+        if self.is_new(append) {
+            append.iter().for_each(|(_, item)| self.expression(item));
+        }
+        if self.is_new(send) {
+            for action in send.iter() {
+                self.bytes += PART_BYTES;
+                self.expression(&action.id);
+                action.create.iter().chain([&action.data]).for_each(|input| self.input(input));
             }
         }
     }

@@ -13,4 +13,5 @@ pub mod message;
 pub(crate) mod paths;
 pub(crate) mod reachability;
 pub(crate) mod references;
+pub mod stream;
 pub mod task;

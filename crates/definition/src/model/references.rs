@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::expr::field::Field;
 use crate::foundation::meter::Meter;
-use crate::model::chart::State;
+use crate::model::chart::{State, TIMER_FIELDS};
 use crate::model::definition::Definition;
 use crate::model::invocation::{Child, Invocation};
 use crate::model::message::SendAction;
@@ -14,7 +14,7 @@ use crate::model::task::event::ERROR_FIELDS;
 /// One place in a definition that names another machine.
 pub(crate) enum Reference<'a> {
     Invoke(&'a Invocation, &'a Child),
-    /// A message, and the fields of `event` in its transition. They are empty if they are not known.
+    /// A message, and the fields of `event` that it reads. They are empty if they are not known.
     Send(&'a SendAction, &'a [Field]),
 }
 
@@ -69,11 +69,15 @@ impl Definition {
                 lists.push((handler.transitions(), event.unwrap_or_default()));
             }
             for timer in &state.timers {
-                lists.push((&self.timer(*timer).transitions, &[]));
+                lists.push((&self.timer(*timer).transitions, &*TIMER_FIELDS));
+            }
+            for (actions, event) in [(&state.entry, &state.entry_event[..]), (&state.exit, &[])] {
+                all.extend(actions.send.iter().map(|it| (state, Reference::Send(it, event))));
             }
             for (transitions, event) in lists {
                 meter.charge(1 + transitions.len());
-                let actions = transitions.iter().flat_map(|transition| transition.send.iter());
+                let actions =
+                    transitions.iter().flat_map(|transition| transition.actions.send.iter());
                 all.extend(actions.map(|action| (state, Reference::Send(action, event))));
             }
         }

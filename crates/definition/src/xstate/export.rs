@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::schema::keys::SCHEDULE_KEYS;
+use crate::check::schema::keys::{SCHEDULE_KEYS, is_effect};
 use crate::foundation::duration::{duration_ms, format_duration};
 use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT};
 use crate::syntax::canonical::canonical;
@@ -56,7 +56,9 @@ const TRANSITION_KEYS: [&str; 12] = [
     "zone",
 ];
 /// Saved keys that change what an instance does, and how XState differs.
-const DIFFERENCES: [(&str, &str); 6] = [
+const DIFFERENCES: [(&str, &str); 8] = [
+    ("streams", "XState has no streams"),
+    ("append", "XState does not append this item"),
     ("send", "XState does not send this message"),
     ("tasks", "XState does not retry, limit or time out an actor, and does not validate its data"),
     ("roles", "XState lets every caller take this transition"),
@@ -119,7 +121,7 @@ impl<'a> Exporter<'a, '_> {
         }
         out.copy(members, &["initial", "description", "tags"]);
         for key in ["entry", "exit"] {
-            out.list(key, actions(members, key));
+            out.list(key, self.state_actions(members, key, place, &mut saved));
         }
         match find(members, "invoke") {
             Some(found) if !as_list(&found.item).iter().all(is_single_task) => {
@@ -157,6 +159,33 @@ impl<'a> Exporter<'a, '_> {
         out
     }
 
+    /// Converts the assignments of `entry` or `exit`, and saves its `append` and `send`.
+    fn state_actions(
+        &mut self,
+        members: &[Member],
+        key: &str,
+        place: &str,
+        saved: &mut Table,
+    ) -> Vec<Item> {
+        let mut actions = Vec::new();
+        for table in get(members, key).map(as_list).unwrap_or_default() {
+            let (effects, assignments): (Vec<_>, Vec<_>) =
+                as_object(table).unwrap_or_default().iter().cloned().partition(is_effect);
+            if !assignments.is_empty() {
+                actions.push(cel(&Table { members: assignments, span: table.span }.item()));
+            }
+            effects.iter().for_each(|effect| self.warn_of_difference(effect, &join(place, key)));
+            saved.nest(key, Table { members: effects, span: table.span });
+        }
+        actions
+    }
+
+    fn warn_of_difference(&mut self, member: &Member, place: &str) {
+        if let Some((key, message)) = DIFFERENCES.iter().find(|(key, _)| *key == member.key) {
+            self.report.warning(member.key_span, &join(place, key), *message, None);
+        }
+    }
+
     fn invoke(&mut self, index: usize, invoke: &Item) -> Table {
         let members = as_object(invoke).unwrap_or_default();
         let place = join(&self.tree.nodes[index].place, "invoke");
@@ -185,9 +214,7 @@ impl<'a> Exporter<'a, '_> {
         mut saved: Table,
     ) -> Table {
         for member in members.iter().filter(|member| !converted.contains(&member.key.as_str())) {
-            if let Some((key, message)) = DIFFERENCES.iter().find(|(key, _)| *key == member.key) {
-                self.report.warning(member.key_span, &join(place, key), *message, None);
-            }
+            self.warn_of_difference(member, place);
             saved.members.push(member.clone());
         }
         let mut meta = Table::new(Span::default());
@@ -229,6 +256,7 @@ impl<'a> Exporter<'a, '_> {
             for (position, item) in as_list(item).iter().enumerate() {
                 let Some(from) = as_object(item).and_then(|members| get(members, "from")) else {
                     own.push(match as_str(item) {
+                        Some("ignore") if position > 0 => final_ignore(item.span),
                         Some("ignore") => explicit(Table::new(item.span)),
                         _ => self.transition(index, None, item, &place, false),
                     });
@@ -431,6 +459,13 @@ fn explicit(mut transition: Table) -> Item {
         transition.set("actions", Value::Array(Vec::new()));
     }
     transition.item()
+}
+
+/// An `"ignore"` at the end of a list. The mark tells it from an empty transition, which makes a
+/// revision.
+fn final_ignore(span: Span) -> Item {
+    let mark = Table::new(span).with("ignore", Item { value: Value::Bool(true), span });
+    Table::new(span).with("meta", Table::new(span).with("quorate", mark.item()).item()).item()
 }
 
 /// One action for each table of assignments under `key`.

@@ -244,12 +244,14 @@ impl Importer<'_, '_> {
         self.meta(
             members,
             place,
-            &["context", "delays", "after", "timeout", "on", "machines"],
+            &["context", "delays", "after", "timeout", "on", "machines", "entry", "exit"],
             &mut out,
         );
         for keys in [["entry", "onEntry"], ["exit", "onExit"]] {
             let found = keys.iter().filter_map(|key| find(members, key));
-            out.list(keys[0], found.flat_map(|found| self.actions(found, place)).collect());
+            let assignments = found.flat_map(|found| self.actions(found, place));
+            let effects = get(saved(members), keys[0]).cloned();
+            out.list(keys[0], assignments.chain(effects).collect());
         }
         self.invocations(index, &mut out, &mut todo);
         let on = self.handlers(index);
@@ -900,6 +902,11 @@ fn handler(own: Vec<Table>, copies: Copies, report: &mut Report) -> Vec<Item> {
                 );
             }
             vec![text("ignore", only.span)]
+        }
+        [others @ .., last]
+            if last.members.len() == 1 && get_bool(&last.members, "ignore") == Some(true) =>
+        {
+            others.iter().cloned().map(Table::item).chain([text("ignore", last.span)]).collect()
         }
         _ => short(all),
     }

@@ -36,7 +36,7 @@ pub(crate) fn configs() -> Vec<(String, String)> {
 pub(crate) fn definitions() -> Vec<(String, String)> {
     let dirs = ["examples", "crates/cli/src/commands/machine/templates", "e2e/data"];
     let mut all: Vec<_> = dirs.iter().flat_map(|dir| files(&root().join(dir), "toml")).collect();
-    let is_manifest = |name: &str| ["Cargo.toml", "pyproject.toml"].contains(&name);
+    let is_manifest = |name: &str| ["Cargo.toml", "pyproject.toml", "ruff.toml"].contains(&name);
     all.retain(|(name, _)| !is_manifest(name) && !name.ends_with(".test.toml"));
     assert!(all.len() >= 4, "{all:?}");
     for (name, page) in files(&root().join("docs"), "md") {

@@ -15,6 +15,7 @@ fn the_footprint_covers_what_a_definition_allocates() {
         ("events", repeat(1_000, |n| format!("states.B.on.e{n} = 'A'"))),
         ("guards", repeat(1_000, |n| format!("states.B.on.e{n}.guard = 'true'"))),
         ("expressions", repeat(20, |n| format!("states.B.on.e{n}.guard = '{negations}'"))),
+        ("streams", repeat(16, |n| format!("streams.s{n}.items = 'int'\nentry.append.s{n} = '1'"))),
         ("timers", repeat(500, |n| format!("states.s{n}.after.1s = 'A'"))),
         ("tasks", repeat(200, |n| format!("states.s{n}.invoke.task = 't{n}'"))),
         (

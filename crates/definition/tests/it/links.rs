@@ -37,6 +37,10 @@ fn each_mismatch_between_two_machines_is_an_error_with_a_position() {
     let send = |keys| format!("states.A.on.go.send = {{ machine = 'child', id = 'id', {keys} }}");
     for (chart, expected) in [
         (invoke("input.n = '1', output.total.type = 'int'"), ""),
+        (
+            "states.A.entry.send = { machine = 'child', id = 'id', event = 'pay' }".to_owned(),
+            "requires the field \"cents\"",
+        ),
         (invoke("input.n = 'id'"), "\"n\" is an int"),
         (invoke("input = { n = '1', m = '1' }"), "has no field \"m\""),
         (invoke("abandon = true"), "requires the field \"n\""),

@@ -7,6 +7,7 @@
     reason = "a test stops at what it did not expect, and expected text is long"
 )]
 
+mod actions;
 mod amplification;
 mod canonical;
 mod diagram;

@@ -14,7 +14,7 @@ fn check(body: &str) -> Checked {
     parse(&format!("{HEAD}{body}"), Format::Toml)
 }
 
-fn valid(body: &str) -> std::sync::Arc<Definition> {
+pub(crate) fn valid(body: &str) -> std::sync::Arc<Definition> {
     let checked = check(body);
     let definition = checked.definition.unwrap_or_else(|| panic!("{:#?}", checked.errors));
     assert_eq!(
@@ -32,7 +32,7 @@ fn rendered(body: &str) -> String {
     all.collect::<Vec<_>>().join("\n")
 }
 
-fn first_error(body: &str) -> String {
+pub(crate) fn first_error(body: &str) -> String {
     check(body).errors.first().map(|error| error.message.clone()).unwrap_or_default()
 }
 

@@ -1,13 +1,14 @@
 //! Reads the top level of a definition and its states.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::check::draft::{Draft, DraftState};
 use crate::check::read::annotations::annotated;
 use crate::check::read::chart::outline::{Source, outline};
 use crate::check::read::chart::transitions::check_event_key;
 use crate::check::read::data::expressions::Environment;
-use crate::check::read::data::fields;
+use crate::check::read::data::{fields, roles, streams};
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{EventTable, MachineTable, StateTable, check_keys};
 use crate::expr::field::Field;
@@ -36,6 +37,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let context = find(members, "context")
         .map_or_else(Vec::new, |found| fields::read(found, "context", report));
     let payloads = payloads(members, report);
+    let streams = streams::read(members, report);
     let mut top = annotated(members, "", report);
     let (tree, sources) = outline(root, members, report)?;
     let mut reader = Reader {
@@ -43,8 +45,12 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         names: tree.states.iter().map(|state| &*state.path).collect(),
         context: &context,
         payloads: &payloads,
+        streams: &streams,
+        stream_names: streams.iter().map(|stream| Arc::clone(&stream.name)).collect(),
+        zoned: Vec::new(),
         report: &mut *report,
     };
+    reader.note_zones_of_defaults(members);
     let tasks = reader.read_tasks(members, &sources);
     let mut states: Vec<_> =
         tree.ids().zip(&sources).map(|(id, source)| reader.start_state(id, source)).collect();
@@ -57,12 +63,12 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     }
     reader.behavior(members, "", &stopped_fields, &mut top);
     if let Some(found) = find(members, "entry") {
-        top.entry = reader.tables(found, "", Environment::new(&context));
+        top.entry = reader.state_actions(found, "", Environment::new(&context));
     }
     for (state, source) in states.iter_mut().zip(&sources) {
         reader.finish_state(state, source, &stopped_fields);
     }
-    let send_roles = find(members, "sendRoles").map(|found| reader.roles(found, ""));
+    let send_roles = find(members, "sendRoles").map(|found| roles::read(found, "", reader.report));
     // The checks across states take time in proportion to these numbers.
     if reader.check_sizes(root, members, &top, &states) {
         reader.entries(&top, &mut states, &sources, &stopped_fields);
@@ -74,6 +80,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         reader.migration(found, &invocations.map(|it| &*it.invocation.name).collect())
     });
     let indexes = reader.indexes(members);
+    let zoned = reader.zoned;
     if report.meter.is_exhausted() && !report.is_blocked() {
         report.error(root_span(root), "", TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
     }
@@ -93,6 +100,8 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         context,
         indexes,
         tasks,
+        streams,
+        zoned,
         send_roles: send_roles.unwrap_or_default(),
         payloads,
         tree,
@@ -274,7 +283,7 @@ impl Reader<'_, '_> {
             draft.always = self.eventless(found, &join(path, "always"), draft.id);
         }
         if let Some(found) = find(members, "exit") {
-            draft.exit = self.tables(found, path, Environment::new(self.context));
+            draft.exit = self.state_actions(found, path, Environment::new(self.context));
         }
         self.after(members, path, draft);
     }

@@ -1,21 +1,27 @@
 //! What all parts of a definition are checked against, and the lookup of state names.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use crate::check::draft::ZonedExpression;
 use crate::check::schema::keys::unfinished;
 use crate::expr::field::Field;
 use crate::foundation::quote::quoted;
 use crate::model::chart::{State, StateId, Tree};
+use crate::model::stream::Stream;
 use crate::syntax::diagnostic::{Report, Span};
 
-/// Reads and validates the parts of a definition. Only `report` changes while reading; whatever
-/// differs from one part to the next is passed as an argument.
+/// Reads and validates the parts of a definition. Only `zoned` and `report` change while reading;
+/// whatever differs from one part to the next is passed as an argument.
 pub(crate) struct Reader<'a, 'r> {
     pub(crate) tree: &'a Tree,
     /// The paths of all states.
     pub(crate) names: BTreeSet<&'a str>,
     pub(crate) context: &'a [Field],
     pub(crate) payloads: &'a BTreeMap<String, Vec<Field>>,
+    pub(crate) streams: &'a [Stream],
+    pub(crate) stream_names: Vec<Arc<str>>,
+    pub(crate) zoned: Vec<ZonedExpression>,
     pub(crate) report: &'r mut Report,
 }
 
@@ -63,7 +69,7 @@ impl Reader<'_, '_> {
 
     fn unknown_target(&mut self, target: &str, span: Span, path: &str, hint: Option<String>) {
         if target == "ignore" {
-            let hint = "to ignore the event, set it to \"ignore\" instead of a transition";
+            let hint = "to ignore the event, set it to \"ignore\" instead of a transition, or end its list with \"ignore\"";
             self.report.error(span, path, "`ignore` is not a state", Some(hint.to_owned()));
         } else if target.starts_with("TODO:") {
             unfinished(span, path, self.report);

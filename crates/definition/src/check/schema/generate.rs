@@ -13,6 +13,7 @@ use crate::foundation::limits::{MAX_ALTERNATIVES, MAX_DESCRIPTION_BYTES, MAX_TAB
 use crate::foundation::names::MAX_NAME_BYTES;
 use crate::model::invocation::OutcomeKind;
 use crate::model::message::MAX_MESSAGES_PER_TRANSITION;
+use crate::model::stream::MAX_APPENDED_ITEMS;
 use crate::model::task::MAX_COUNT;
 
 pub(super) use serde_json::json;
@@ -28,7 +29,7 @@ pub(super) const NAME: &str = "^[A-Za-z0-9_-]{1,64}$";
 pub(super) const DURATION: &str = "^([0-9]+(ms|s|m|h|d))+$";
 pub(super) const EVENT: &str = r"^(\*|[A-Za-z0-9_-](( |[A-Za-z0-9_-])*[A-Za-z0-9_-])?(\.[A-Za-z0-9_-](( |[A-Za-z0-9_-])*[A-Za-z0-9_-])?)*(\.\*)?)$";
 const STATE: &str = "^[A-Za-z0-9_-](( |[A-Za-z0-9_-])*[A-Za-z0-9_-])?$";
-const FIELD: &str = "^[A-Za-z_][A-Za-z0-9_]{0,63}$";
+pub(super) const FIELD: &str = "^[A-Za-z_][A-Za-z0-9_]{0,63}$";
 
 #[test]
 fn the_schema_file_is_up_to_date() {
@@ -87,6 +88,10 @@ fn shared_values() -> Value {
     timers["patternProperties"] = json!({ "^[0-9]": shared("transitions") });
     let mut fields = map_by(FIELD, shared("field"));
     fields["maxProperties"] = json!(MAX_FIELDS);
+    let mut actions = map(string());
+    for key in ["append", "send"] {
+        actions["properties"][key] = either([string(), shared(key)]);
+    }
     json!({
         "description": described(
             "Text for people.",
@@ -99,7 +104,7 @@ fn shared_values() -> Value {
         ),
         "states": described("The states, by name.", map_by(STATE, shared("state"))),
         "on": described(
-            "For each event, `prefix.*` or `*`: a target, `ignore`, `defer`, a transition, or a list of transitions.",
+            "For each event, `prefix.*` or `*`: a target, `ignore`, `defer`, a transition, or a list of transitions, which can end in `ignore`.",
             map_by(EVENT, shared("transitions")),
         ),
         "after": described("Timers, by duration (`15m`, or milliseconds) or by name.", timers),
@@ -114,6 +119,14 @@ fn shared_values() -> Value {
         "assignment": described(
             "A CEL expression for each context field. All read the context as it was before.",
             map(string()),
+        ),
+        "actions": described(
+            "Like `assign`, but the last table can also have `append` and `send`.",
+            one_or_list(actions, 0..=MAX_TABLES + 1),
+        ),
+        "append": described(
+            "For each stream, a CEL expression for an item, or a list of them. They read the context after `assign`.",
+            map(one_or_list(string(), 1..=MAX_APPENDED_ITEMS)),
         ),
         "expressions": described("A CEL expression for each field.", map(string())),
         "send": described(

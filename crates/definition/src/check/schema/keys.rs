@@ -129,6 +129,8 @@ tables! {
         context: shared("fields"),
         /// The context fields to index, such as `ctx.customer`.
         indexes: list(context_path(), 0..=MAX_INDEXES),
+        /// The append-only streams of each instance, by name.
+        streams: map_by(FIELD, shared("stream")),
         /// The payloads of events.
         events: map_by(EVENT, shared("event")),
         /// The settings of the tasks that states invoke, by name.
@@ -139,10 +141,10 @@ tables! {
         after: shared("after"),
         /// Transitions without an event, taken as soon as their guard is true.
         always: shared("transitions"),
-        /// Assignments that run when an instance is created.
-        entry: shared("assignments"),
-        /// Assignments that run when an instance ends.
-        exit: shared("assignments"),
+        /// Assignments, `append` and `send` for when an instance is created.
+        entry: shared("actions"),
+        /// Assignments, `append` and `send` for when an instance ends.
+        exit: shared("actions"),
         /// A task or a child machine, or a list of them, that runs until the instance ends.
         invoke: one_or_list(shared("invoke"), 1..=MAX_INVOCATIONS_PER_STATE),
         states: shared("states"),
@@ -172,10 +174,10 @@ tables! {
         /// Transitions that are taken when a final child is entered, or in a state without
         /// children, when all its invocations are done.
         on_done as "onDone": shared("transitions"),
-        /// Assignments that run when the state is entered.
-        entry: shared("assignments"),
-        /// Assignments that run when the state is left.
-        exit: shared("assignments"),
+        /// Assignments, `append` and `send` for when the state is entered.
+        entry: shared("actions"),
+        /// Assignments, `append` and `send` for when the state is left.
+        exit: shared("actions"),
         /// The maximum time in this state: a duration such as `15m`, or an expression.
         timeout: string(),
         /// Transitions that are taken when `timeout` expires. The last cannot have a guard.
@@ -202,6 +204,25 @@ tables! {
     EventTable("an event") {
         /// The fields that its proposals carry.
         payload: shared("fields"),
+    }
+
+    /// An append-only sequence of items, which each instance keeps outside its context.
+    StreamTable("a stream") {
+        description: shared("description"),
+        /// The type of the items.
+        items: either([shared("type"), shared("item")]),
+        retention: shared("retention"),
+        /// Whoever appends without a transition must have one of these roles.
+        roles: list(string(), 1..=MAX_ROLES),
+    }
+    rules { "required": ["items"] }
+
+    /// Which items a stream keeps. By default, all, for as long as the instance exists.
+    RetentionTable("`retention`") {
+        /// How many of the latest items are kept.
+        max_items as "maxItems": positive(),
+        /// How long an item is kept, such as `1h`.
+        max_age as "maxAge": shared("duration"),
     }
 
     /// How to convert the instances of an older version.
@@ -407,6 +428,7 @@ tables! {
         guard: string(),
         /// Updates of the context.
         assign: shared("assignments"),
+        append: shared("append"),
         send: shared("send"),
         /// The caller must have one of these roles. Only under `on`.
         roles: list(string(), 1..=MAX_ROLES),
@@ -426,6 +448,13 @@ pub(crate) const ITEM_KEYS: Keys = Keys {
     known: &["type", "items", "fields", "values", "min", "max", "maxLength"],
     unsupported: FieldTable::KEYS.unsupported,
 };
+
+/// Whether a member of an `entry` or `exit` is an `append` or a `send`. An assignment to a field with
+/// such a name has a string as its value.
+pub(crate) fn is_effect(member: &Member) -> bool {
+    matches!(member.key.as_str(), "append" | "send")
+        && matches!(member.item.value, Value::Object(_) | Value::Array(_))
+}
 
 /// Keys that other state machine tools use, each with the equivalent Quorate key.
 const OTHER_NAMES: [(&str, &str); 8] = [

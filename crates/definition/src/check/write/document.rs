@@ -7,9 +7,9 @@ use crate::check::schema::keys::{
     EventTable, LimitTable, MachineTable, MigrationTable, StateTable, TimerTable, TransitionTable,
 };
 use crate::check::write::work;
-use crate::check::write::{fields, tasks};
+use crate::check::write::{fields, streams, tasks};
 use crate::expr::field::Field;
-use crate::model::chart::{Assignments, Limit, StateId, TimerKind};
+use crate::model::chart::{Actions, Assignments, Limit, StateId, TimerKind};
 use crate::model::definition::Migration;
 use crate::syntax::members::find;
 use crate::syntax::tree::{Item, Member, Value, member};
@@ -38,6 +38,7 @@ impl Draft {
             context: fields::to_value(&self.context).non_empty(),
             indexes: Value::strings(indexes).non_empty(),
             events: Value::Object(self.payloads.iter().map(event).collect()).non_empty(),
+            streams: streams::to_value(&self.streams),
             tasks: tasks::to_value(&self.tasks),
             send_roles: Value::strings(&self.send_roles).non_empty(),
             on: root.on,
@@ -67,9 +68,13 @@ impl Draft {
             member(self.tree.get(*child).name(), table.into_value())
         };
         let handler = |(event, handler): &(String, DraftHandler)| {
-            let word = if matches!(handler, DraftHandler::Defer) { "defer" } else { "ignore" };
-            let transitions = self.transitions(handler.transitions());
-            member(event, transitions.unwrap_or_else(|| Value::string(word)))
+            let word = match handler {
+                DraftHandler::Defer => Some("defer"),
+                DraftHandler::Ignore | DraftHandler::TransitionsOrIgnore(_) => Some("ignore"),
+                DraftHandler::Transitions(_) => None,
+            };
+            let transitions = handler.transitions().iter().map(|it| self.transition(it));
+            Some(member(event, one_or_many(transitions.chain(word.map(Value::string)).collect())?))
         };
         let timers = |kind: TimerKind| state.timers.iter().filter(move |timer| timer.kind == kind);
         let after = timers(TimerKind::After).filter_map(|timer| self.timer(timer));
@@ -81,12 +86,12 @@ impl Draft {
             kind: state.is_final.then(|| Value::string("final")),
             initial: node.initial.map(|initial| Value::string(self.tree.get(initial).name())),
             states: node.initial.map(|_| Value::Object(node.children.iter().map(child).collect())),
-            on: Value::Object(state.on.iter().map(handler).collect()).non_empty(),
+            on: Value::Object(state.on.iter().filter_map(handler).collect()).non_empty(),
             after: Value::Object(after.collect()).non_empty(),
             always: self.transitions(&state.always),
             on_done: self.transitions(&state.on_done),
-            entry: self.tables(&state.entry),
-            exit: self.tables(&state.exit),
+            entry: self.state_actions(&state.entry),
+            exit: self.state_actions(&state.exit),
             timeout: duration(TimerKind::Timeout),
             on_timeout: timers(TimerKind::Timeout).find_map(|it| self.transitions(&it.transitions)),
             retain: duration(TimerKind::Retain),
@@ -130,9 +135,29 @@ impl Draft {
         one_or_many(all.iter().map(|transition| self.transition(transition)).collect())
     }
 
-    fn tables(&self, all: &[Assignments]) -> Option<Value> {
+    fn tables(&self, all: &[Assignments]) -> Vec<Value> {
         let name = |field| self.field_name(field);
-        one_or_many(all.iter().map(|assignments| table(assignments, &name)).collect())
+        all.iter().map(|assignments| table(assignments, &name)).collect()
+    }
+
+    /// `append` and `send` get a table of their own, because context fields can have these names.
+    fn state_actions(&self, actions: &Actions) -> Option<Value> {
+        let mut tables = self.tables(&actions.assign);
+        tables.extend(self.effects(actions).into_value().non_empty());
+        one_or_many(tables)
+    }
+
+    /// Returns a table with only `append` and `send`.
+    fn effects(&self, actions: &Actions) -> TransitionTable {
+        let streams = actions.append.chunk_by(|a, b| a.0 == b.0).filter_map(|items| {
+            let texts = items.iter().map(|(_, item)| Value::string(item.text()));
+            Some(member(&self.streams[items[0].0].name, one_or_many(texts.collect())?))
+        });
+        TransitionTable {
+            append: Value::Object(streams.collect()).non_empty(),
+            send: one_or_many(actions.send.iter().map(work::send_value).collect()),
+            ..TransitionTable::default()
+        }
     }
 
     fn transition(&self, DraftTransition { transition, from, meta }: &DraftTransition) -> Value {
@@ -142,14 +167,16 @@ impl Draft {
             let prefix = if is_hidden { "#" } else { "" };
             Value::String(format!("{prefix}{path}"))
         });
+        let TransitionTable { append, send, .. } = self.effects(&transition.actions);
         TransitionTable {
             target,
             from: Value::strings(from.iter().map(|state| &self.tree.get(*state).path)).non_empty(),
             description: transition.description.as_deref().map(Value::string),
             meta: meta.clone(),
             guard: transition.guard.as_ref().map(|guard| Value::string(&guard.text)),
-            assign: self.tables(&transition.assign),
-            send: one_or_many(transition.send.iter().map(work::send_value).collect()),
+            assign: one_or_many(self.tables(&transition.actions.assign)),
+            append,
+            send,
             roles: Value::strings(transition.roles.iter()).non_empty(),
             reenter: transition.reenter.then_some(Value::Bool(true)),
         }

@@ -16,15 +16,10 @@ pub(crate) fn to_value(fields: &[Field]) -> Value {
 /// The declaration of the field in normalized form.
 fn field_value(field: &Field) -> Value {
     let keyword = if field.values.is_empty() { field.kind.kind().keyword() } else { "enum" };
-    let items = field.item().map(|item| {
-        let declaration = field_value(item);
-        let is_plain = matches!(&declaration, Value::Object(keys) if keys.len() == 1);
-        if is_plain { Value::string(item.kind.kind().keyword()) } else { declaration }
-    });
     let is_optional = matches!(field.default, Some(Data::Null));
     FieldTable {
         kind: Some(Value::string(keyword)),
-        items,
+        items: field.item().map(items_value),
         fields: matches!(field.kind, Type::Object(_)).then(|| to_value(&field.parts)),
         values: Value::strings(field.values.iter()).non_empty(),
         default: field.default.as_ref().filter(|_| !is_optional).map(source_of),
@@ -36,6 +31,13 @@ fn field_value(field: &Field) -> Value {
         description: field.description.as_deref().map(Value::string),
     }
     .into_value()
+}
+
+/// The `items` of a list, a map or a stream: only the name of the type, if that says everything.
+pub(crate) fn items_value(item: &Field) -> Value {
+    let declaration = field_value(item);
+    let is_plain = matches!(&declaration, Value::Object(keys) if keys.len() == 1);
+    if is_plain { Value::string(item.kind.kind().keyword()) } else { declaration }
 }
 
 fn source_of(data: &Data) -> Value {

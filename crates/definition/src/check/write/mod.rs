@@ -2,5 +2,6 @@
 
 mod document;
 mod fields;
+mod streams;
 mod tasks;
 mod work;

@@ -180,6 +180,24 @@ fn time_and_memory_are_bounded_by_the_budget() {
     }
 }
 
+#[test]
+fn a_value_beside_json_becomes_json() {
+    check(
+        r#"([ctx.args] + [{'a': 1}])[1] => {"a":1}
+        (['a'] + [ctx.args])[0] => "a"
+        [ctx.args, 1, ctx.grace][2] => "129600s"
+        ([{'j': ctx.args, 'n': 1}] + [{'j': [2], 'n': 3}])[1] => {"j":[2],"n":3}
+        {id: ctx.args} + {'7': null, 'a': 1, 'b': 'x'} => {"a":1,"b":"x"}
+        {id: ctx.args, 'a': 1}['a'] => 1
+        {'j': ctx.args} + {'j': true} => {"j":true}
+        false ? ctx.args : ctx.o => null
+        false ? ctx.args : ctx.ns => [3,0,-2]
+        [ctx.args, {'$serde_json::private::Number': 1}] => fails: JSON value is nested too deeply, or has a reserved key
+        [ctx.args, 1][1] + 1 => refused: cannot apply this operator
+        [1] + ['a'] => refused: cannot apply this operator"#,
+    );
+}
+
 /// Pieces that turn a valid expression into a nearby one, which is often still valid.
 #[rustfmt::skip]
 const PIECES: &[&str] = &[

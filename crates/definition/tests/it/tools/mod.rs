@@ -106,7 +106,9 @@ fn transitions<'a>(
         all.extend([("done", &invocation.on_done), ("error", &invocation.on_error)]);
     }
     for (event, handler) in &state.handlers {
-        if let Handler::Transitions(transitions) = handler {
+        if let Handler::Transitions(transitions) | Handler::TransitionsOrIgnore(transitions) =
+            handler
+        {
             all.push((definition.event_name(*event), transitions));
         }
     }

@@ -1,4 +1,4 @@
-//! Decides which fields of `event` a wildcard handler or an `entry` assignment can read.
+//! Decides which fields of `event` a wildcard handler or an `entry` can read.
 //!
 //! Both can run for several events, so they see only the fields that these events have in common.
 
@@ -80,6 +80,7 @@ impl Reader<'_, '_> {
         let reads_event = |id| entry(id).is_some_and(|found| mentions(&found.item, "event"));
         let readers: Vec<StateId> = self.tree.ids().filter(|id| reads_event(*id)).collect();
         let mut readable = BTreeMap::new();
+        let mut has_several_events = BTreeSet::new();
         if !readers.is_empty() {
             let causes = causes(self.tree, root, states);
             let invocations = states
@@ -91,8 +92,11 @@ impl Reader<'_, '_> {
             let events =
                 EventFields { payloads: self.payloads, invocations, stopped: stopped_fields };
             for (id, found) in readers.into_iter().filter_map(|id| Some((id, entry(id)?))) {
-                let fields = self.common_fields(&events, &causes[usize::from(id.0)], &found.item);
-                readable.insert(id, fields);
+                let causes = &causes[usize::from(id.0)];
+                readable.insert(id, self.common_fields(&events, causes, &found.item));
+                if causes.len() > 1 || causes.iter().flatten().any(|event| is_wildcard(event)) {
+                    has_several_events.insert(id);
+                }
             }
         }
         for (id, state) in self.tree.ids().zip(states) {
@@ -100,7 +104,14 @@ impl Reader<'_, '_> {
             state.entry_event = readable.remove(&id).unwrap_or_default();
             let env = Environment::new(self.context).with_event(&state.entry_event);
             let hint = "`entry` can read a field only if the state is always entered by an event, and each such event declares it; otherwise use `assign` in the transition";
-            state.entry = self.tables(found, &state.key_path, env.with_event_hint(hint));
+            state.entry = self.state_actions(found, &state.key_path, env.with_event_hint(hint));
+            // The checks between machines must not trust the constraints of just one of the events.
+            if !state.entry.send.is_empty() && has_several_events.contains(&id) {
+                for field in &mut state.entry_event {
+                    *field =
+                        Field { default: field.default.clone(), ..field.without_constraints() };
+                }
+            }
         }
     }
 

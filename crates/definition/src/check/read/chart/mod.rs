@@ -1,5 +1,6 @@
 //! Reads the statechart: the tree of states, and their transitions, timers and limits.
 
+mod actions;
 mod events;
 mod limit;
 pub(crate) mod outline;

@@ -1,4 +1,4 @@
-//! Reads the `send` of a transition.
+//! Reads the `send` of a transition, an `entry` or an `exit`.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::{assignment, join};
 
 impl Reader<'_, '_> {
-    /// Reads one message, or an array of them. `env` is the environment of their transition.
+    /// Reads one message, or an array of them.
     pub(crate) fn send_actions(
         &mut self,
         found: &Member,

@@ -1,15 +1,18 @@
 //! Reads the timers of a state: `after`, `timeout` with `onTimeout`, and `retain`.
 
+use std::sync::Arc;
+
 use crate::check::draft::{DraftState, DraftTimer, DraftTransition};
+use crate::check::read::chart::transitions::Trigger;
 use crate::check::read::data::expressions::Environment;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{SCHEDULE_KEYS, TimerTable, check_keys};
-use crate::expr::{Data, Type};
+use crate::expr::{Data, Expression, Type};
 use crate::foundation::duration::duration_ms;
 use crate::foundation::limits::{MAX_RUNNING_TIMERS, MAX_TIMEOUT_MS};
 use crate::foundation::names::check_name;
 use crate::foundation::quote::quoted;
-use crate::model::chart::{Repeat, Schedule, Setting, StateId, TimerKind};
+use crate::model::chart::{Repeat, Schedule, Setting, StateId, TIMER_FIELDS, TimerKind};
 use crate::model::cron::Cron;
 use crate::syntax::diagnostic::Span;
 use crate::syntax::members::{find, object, string};
@@ -33,6 +36,18 @@ impl Reader<'_, '_> {
         draft.timers.sort_by(|a, b| a.name.cmp(&b.name));
     }
 
+    /// Reads the transitions of a timer.
+    fn timed(
+        &mut self,
+        member: &Member,
+        path: &str,
+        source: Option<StateId>,
+    ) -> Vec<DraftTransition> {
+        let hint = "the event of a timer has only `event.scheduled`, the time at which it was due";
+        let env = Environment::new(self.context).with_event(&*TIMER_FIELDS).with_event_hint(hint);
+        self.transitions(member, path, source, env, Trigger::Internal)
+    }
+
     /// Reads a timer whose key is a duration, or a number of milliseconds as in XState.
     fn fixed_timer(
         &mut self,
@@ -40,7 +55,7 @@ impl Reader<'_, '_> {
         path: &str,
         state: Option<StateId>,
     ) -> Option<DraftTimer> {
-        let transitions = self.eventless(member, path, state);
+        let transitions = self.timed(member, path, state);
         let delay_ms = member.key.parse().ok().or_else(|| duration_ms(&member.key));
         let Some(delay_ms) = delay_ms.filter(|_| check_name(&member.key).is_ok()) else {
             let hint = "use a number and a unit, such as \"15m\", or a number of milliseconds";
@@ -81,10 +96,10 @@ impl Reader<'_, '_> {
         };
         let transitions = if let Some(listed) = find(&rest, "transitions") {
             check_keys(members, path, &TimerTable::KEYS, self.report);
-            self.eventless(listed, &join(path, "transitions"), state)
+            self.timed(listed, &join(path, "transitions"), state)
         } else {
             let item = Item { value: Value::Object(rest), span: item.span };
-            self.eventless(&Member { key: name.clone(), key_span: *key_span, item }, path, state)
+            self.timed(&Member { key: name.clone(), key_span: *key_span, item }, path, state)
         };
         let schedule = self.schedule(when, find(&written, "zone"), path)?;
         Some(DraftTimer {
@@ -131,7 +146,7 @@ impl Reader<'_, '_> {
     fn period(&mut self, item: &Item, path: &str) -> Option<Setting> {
         match self.delay_or_number(item, path)? {
             Schedule::Fixed(ms @ 1..) => Some(Setting::Literal(Data::Int(ms.cast_signed()))),
-            Schedule::Delay(expression) => Some(Setting::Computed(expression)),
+            Schedule::Delay(expression) => Some(self.computed(expression, item, path)),
             Schedule::Fixed(0) | Schedule::At(_) | Schedule::Repeat(_) => {
                 let hint = Some("for example, \"1h\"".to_owned());
                 self.report.error(item.span, path, "a period must be at least 1 millisecond", hint);
@@ -165,7 +180,18 @@ impl Reader<'_, '_> {
 
     fn computed_string(&mut self, item: &Item, path: &str) -> Option<Setting> {
         let env = Environment::new(self.context);
-        self.expression(item, path, &[Type::String], env).map(Setting::Computed)
+        let expression = self.expression(item, path, &[Type::String], env)?;
+        Some(self.computed(expression, item, path))
+    }
+
+    /// A repeating timer follows its schedule at each transition, but a stream also grows without one.
+    fn computed(&mut self, expression: Arc<Expression>, item: &Item, path: &str) -> Setting {
+        if expression.reads_streams() {
+            let message = "the schedule of a repeating timer cannot read a stream";
+            let hint = "assign the length to a context field, and read that".to_owned();
+            self.report.error(item.span, path, message, Some(hint));
+        }
+        Setting::Computed(expression)
     }
 
     /// Reads the key `retain`: how long an instance stays in a final state before it is deleted.
@@ -219,7 +245,7 @@ impl Reader<'_, '_> {
             self.report.error(timeout.key_span, &timeout_path, message, hint);
             return;
         }
-        let transitions = self.eventless(then, &then_path, draft.id);
+        let transitions = self.timed(then, &then_path, draft.id);
         if transitions.last().is_some_and(|last| last.transition.guard.is_some()) {
             let message = "the last `onTimeout` transition cannot have a guard";
             let hint = "add a fallback without a guard; a timeout must always cause a transition";

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use crate::check::draft::{DraftHandler, DraftTransition, Handlers};
 use crate::check::read::annotations::{description, meta};
 use crate::check::read::data::expressions::Environment;
+use crate::check::read::data::roles;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{TransitionTable, check_keys};
 use crate::expr::Type;
 use crate::expr::field::{Field, MAX_TYPE_PARTS};
-use crate::foundation::limits::{MAX_ALTERNATIVES, MAX_ROLES};
+use crate::foundation::limits::MAX_ALTERNATIVES;
 use crate::foundation::names::{
     SEND_REJECTED_EVENT, STOPPED_EVENT, check_event, is_built_in_event, is_wildcard,
 };
@@ -52,7 +53,7 @@ impl Reader<'_, '_> {
         for member in members {
             let path = join(path, &member.key);
             check_event_key(member, &path, self.report);
-            if matches!(&member.item.value, Value::String(word) if word == "ignore") {
+            if is_ignore(&member.item) {
                 handlers.push((member.key.clone(), DraftHandler::Ignore));
                 continue;
             }
@@ -69,6 +70,8 @@ impl Reader<'_, '_> {
             let event = typed.as_deref().unwrap_or(payload);
             let env = Environment::new(self.context).with_event(event);
             let errors = self.report.error_count();
+            let shortened = without_final_ignore(member);
+            let member = shortened.as_ref().unwrap_or(member);
             let transitions = match member.key.as_str() {
                 STOPPED_EVENT => self.stopped_handler(member, &path, source, stopped_fields),
                 SEND_REJECTED_EVENT => {
@@ -77,10 +80,16 @@ impl Reader<'_, '_> {
                 }
                 _ => self.transitions(member, &path, source, env, Trigger::Proposal),
             };
+            if shortened.is_some() {
+                if self.report.error_count() == errors {
+                    self.check_final_ignore(member, &path, &transitions);
+                }
+                handlers.push((member.key.clone(), DraftHandler::TransitionsOrIgnore(transitions)));
+                continue;
+            }
             if let [DraftTransition { transition: only, .. }] = &transitions[..]
                 && only.target.is_none()
-                && only.assign.is_empty()
-                && only.send.is_empty()
+                && only.actions.is_empty()
                 && only.is_unconditional()
                 && self.report.error_count() == errors
             {
@@ -99,7 +108,25 @@ impl Reader<'_, '_> {
         handlers
     }
 
-    /// Reads the transitions of `always`, `onDone` or a timer, which have no event and no caller.
+    /// Checks the `transitions` that precede an `"ignore"`.
+    fn check_final_ignore(&mut self, member: &Member, path: &str, transitions: &[DraftTransition]) {
+        let (message, hint) = if transitions.iter().any(|it| !it.from.is_empty()) {
+            (
+                "a list with `from` cannot end in \"ignore\"",
+                "declare the list in each state, or test `state` in a guard",
+            )
+        } else if transitions.iter().any(|it| it.transition.guard.is_none()) {
+            (
+                "unreachable \"ignore\"",
+                "it applies if all guards are false; give each transition a `guard`",
+            )
+        } else {
+            return;
+        };
+        self.report.error(member.key_span, path, message, Some(hint.to_owned()));
+    }
+
+    /// Reads the transitions of `always` or `onDone`, which have no event and no caller.
     pub(crate) fn eventless(
         &mut self,
         member: &Member,
@@ -185,9 +212,7 @@ impl Reader<'_, '_> {
         let guard = guard.and_then(|found| {
             self.expression(&found.item, &join(path, "guard"), &[Type::Bool], env)
         });
-        let assign =
-            find(members, "assign").map_or_else(Vec::new, |found| self.tables(found, path, env));
-        let send = find(members, "send").map(|found| self.send_actions(found, path, env));
+        let actions = self.transition_actions(members, path, env);
         let mut roles = Vec::new();
         let mut from = Vec::new();
         for found in members.iter().filter(|it| it.key == "roles" || it.key == "from") {
@@ -200,7 +225,7 @@ impl Reader<'_, '_> {
                 let hint = Some("no caller proposes this transition".to_owned());
                 self.report.error(found.key_span, &join(path, "roles"), message, hint);
             } else if found.key == "roles" {
-                roles = self.roles(found, path);
+                roles = roles::read(found, path, self.report);
             } else {
                 from = self.sources(found, path, source);
             }
@@ -217,8 +242,7 @@ impl Reader<'_, '_> {
             source,
             target,
             guard,
-            assign: assign.into(),
-            send: send.map(Arc::from).unwrap_or_default(),
+            actions,
             roles: roles.into(),
             reenter: reenter && target.is_some(),
             description: description.map(Arc::from),
@@ -255,33 +279,6 @@ impl Reader<'_, '_> {
         states.into_iter().collect()
     }
 
-    pub(crate) fn roles(&mut self, found: &Member, path: &str) -> Vec<String> {
-        let path = join(path, &found.key);
-        let Value::Array(items) = &found.item.value else {
-            type_mismatch(&found.item, &path, "an array of roles", self.report);
-            return Vec::new();
-        };
-        if items.is_empty() || items.len() > MAX_ROLES {
-            let message = format!("expected 1 to {MAX_ROLES} roles, found {}", items.len());
-            self.report.error(found.item.span, &path, message, None);
-        }
-        let mut roles = Vec::new();
-        for item in items {
-            let Some(role) = string(item, &path, self.report) else { continue };
-            match role.parse::<quorate_api::access::Grant>() {
-                Ok(grant) if grant.role == role => roles.push(role.to_owned()),
-                Ok(_) => self.report.error(
-                    item.span,
-                    &path,
-                    "a role cannot be limited to machines here",
-                    None,
-                ),
-                Err(error) => self.report.error(item.span, &path, error.to_string(), None),
-            }
-        }
-        roles
-    }
-
     /// Reads the transitions for `invoke.stopped`.
     fn stopped_handler(
         &mut self,
@@ -303,6 +300,20 @@ impl Reader<'_, '_> {
         let env = Environment::new(self.context).with_event(fields).with_event_hint(hint);
         self.transitions(found, path, source, env, Trigger::BuiltIn)
     }
+}
+
+fn is_ignore(item: &Item) -> bool {
+    matches!(&item.value, Value::String(word) if word == "ignore")
+}
+
+/// If a handler is a list of transitions that ends in `"ignore"`, returns it without that word.
+fn without_final_ignore(handler: &Member) -> Option<Member> {
+    let (last, others) = one_or_many(&handler.item).split_last()?;
+    (is_ignore(last) && (1..MAX_ALTERNATIVES).contains(&others.len())).then(|| Member {
+        key: handler.key.clone(),
+        key_span: handler.key_span,
+        item: Item { value: Value::Array(others.to_vec()), span: handler.item.span },
+    })
 }
 
 /// Checks a key under `on` or `events`: the name of an event, or a wildcard.

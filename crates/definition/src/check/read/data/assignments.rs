@@ -3,7 +3,7 @@
 use crate::check::read::data::expressions::Environment;
 use crate::check::read::data::fields::check_field_name;
 use crate::check::read::reader::Reader;
-use crate::check::schema::keys::unfinished;
+use crate::check::schema::keys::{is_effect, unfinished};
 use crate::expr::Type;
 use crate::expr::field::MAX_FIELDS;
 use crate::foundation::limits::MAX_TABLES;
@@ -58,6 +58,12 @@ impl Reader<'_, '_> {
         let mut assignments = Vec::new();
         for member in object(item, path, self.report).unwrap_or_default() {
             let path = join(path, &member.key);
+            if is_effect(member) {
+                let message = format!("`{}` is not allowed here", member.key);
+                let hint = "put it beside `assign`, or into the last table of `entry` or `exit`";
+                self.report.error(member.key_span, &path, message, Some(hint.to_owned()));
+                continue;
+            }
             let Some(index) = self.context.iter().position(|field| field.name == member.key) else {
                 if member.key == "TODO" {
                     unfinished(member.key_span, &path, self.report);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::check::draft::ZonedExpression;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::unfinished;
 use crate::expr::field::Field;
@@ -10,8 +11,8 @@ use crate::expr::{Declarations, Expression, Type};
 use crate::foundation::quote::quoted;
 use crate::syntax::canonical::canonical;
 use crate::syntax::diagnostic::{Report, Span};
-use crate::syntax::members::string;
-use crate::syntax::tree::{Item, Value};
+use crate::syntax::members::{find, string};
+use crate::syntax::tree::{Item, Member, Value};
 
 /// What an expression can read at one place in a definition.
 #[derive(Copy, Clone)]
@@ -72,13 +73,21 @@ impl Reader<'_, '_> {
             self.report.error(item.span, path, TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
             return None;
         }
-        match Expression::parse_with(text, env.declarations, env.variables, &self.report.meter) {
+        match Expression::parse_with(
+            text,
+            env.declarations,
+            env.variables,
+            &self.stream_names,
+            &self.report.meter,
+        ) {
             Ok(found) if expected.iter().any(|kind| kind.accepts(&found.kind)) => {
                 // A migration also sees the states of an older version.
                 if !path.starts_with("migrate.") {
                     self.check_compared_states(&found, item.span, path);
                 }
-                Some(Arc::new(found))
+                let found = Arc::new(found);
+                self.note_zones(&found, item.span, path);
+                Some(found)
             }
             Ok(found) => {
                 let message =
@@ -122,6 +131,28 @@ impl Reader<'_, '_> {
             report_compile_error(self.report, item, value.text(), path, error);
         }
         Some(value)
+    }
+
+    /// Whether a zone exists is left to the lints, because `apply` runs this code too, and binaries
+    /// know different zones.
+    fn note_zones(&mut self, expression: &Arc<Expression>, span: Span, path: &str) {
+        if !expression.zones().is_empty() {
+            let expression = Arc::clone(expression);
+            self.zoned.push(ZonedExpression { expression, span, path: path.to_owned() });
+        }
+    }
+
+    /// Covers each `defaultExpr`, which was parsed before there was a reader.
+    pub(crate) fn note_zones_of_defaults(&mut self, root: &[Member]) {
+        let declared = find(root, "context").and_then(|found| found.item.value.members());
+        for field in self.context {
+            if let Some(default) = &field.computed_default
+                && let Some(found) = find(declared.unwrap_or_default(), &field.name)
+            {
+                let path = format!("context.{}.defaultExpr", field.name);
+                self.note_zones(default, found.key_span, &path);
+            }
+        }
     }
 
     /// Warns of each literal that `state` is compared with and can never be equal to.

@@ -75,11 +75,21 @@ fn field(found: &Member, parent: &str, depth: usize, report: &mut Report) -> Opt
 
 /// Reports the key of `found`, and returns `None`, unless it can be the name of a field.
 pub(crate) fn check_field_name(found: &Member, path: &str, report: &mut Report) -> Option<()> {
+    check_identifier("field", found, path, report)
+}
+
+/// The same for anything else that expressions name. `what` describes it in the message.
+pub(super) fn check_identifier(
+    what: &str,
+    found: &Member,
+    path: &str,
+    report: &mut Report,
+) -> Option<()> {
     if is_identifier(&found.key) && found.key.len() <= MAX_NAME_BYTES {
         return Some(());
     }
     let hint = "use up to 64 ASCII letters, digits and `_`, and do not start with a digit";
-    report.error(found.key_span, path, "invalid field name", Some(hint.to_owned()));
+    report.error(found.key_span, path, format!("invalid {what} name"), Some(hint.to_owned()));
     None
 }
 
@@ -185,15 +195,25 @@ fn of_type(
     if keyword == "object" {
         return Some(Field::object(name, read_level(found, path, depth + 1, report)));
     }
-    let item = if let Value::Object(members) = &found.item.value {
-        check_keys(members, path, &ITEM_KEYS, report);
-        declaration("", (members, found.key_span), path, depth + 1, report)?
-    } else {
-        let keyword = (type_name(&found.item, path, report)?, found.item.span);
-        of_type("", keyword, &[], path, depth + 1, report)?
-    };
+    let item = items("", found, path, depth + 1, report)?;
     let container = if keyword == "list" { Type::List } else { Type::Map };
     Some(Field::container(name, container, item))
+}
+
+/// Reads the `items` of a list, a map or a stream, whose type is at the level `depth`.
+pub(super) fn items(
+    name: &str,
+    found: &Member,
+    path: &str,
+    depth: usize,
+    report: &mut Report,
+) -> Option<Field> {
+    if let Value::Object(members) = &found.item.value {
+        check_keys(members, path, &ITEM_KEYS, report);
+        return declaration(name, (members, found.key_span), path, depth, report);
+    }
+    let keyword = (type_name(&found.item, path, report)?, found.item.span);
+    of_type(name, keyword, &[], path, depth, report)
 }
 
 /// Reads the `values` of an enum, and sorts them.
@@ -288,7 +308,7 @@ fn computed_defaults(members: &[Member], fields: &mut [Field], report: &mut Repo
         let path = join(&join("context", &field.name), "defaultExpr");
         let Some(text) = string(item, &path, report) else { continue };
         let names = Declarations { context: fields, event: None };
-        let parsed = Expression::parse_with(text, names, &[], &report.meter);
+        let parsed = Expression::parse_with(text, names, &[], &[], &report.meter);
         match parsed.and_then(|it| it.check_enums(field).map(|()| it)) {
             Err(error) => report_compile_error(report, item, text, &path, error),
             Ok(found) if !field.kind.accepts(&found.kind) => {

@@ -121,11 +121,15 @@ impl Apply<'_> {
             }
             // An `ignore` at the top level also covers what an instance sends as it ends.
             Err(reason) if is_unhandled(&reason) => {
+                // The guards before an `ignore` are not tried in an instance that has ended.
+                let ignores = |handler: &Handler| {
+                    *handler == Handler::Ignore || (handler.ignores_rest() && !sender.is_final())
+                };
                 let states =
                     definition.ancestors(sender.record.state).map(|state| definition.node(state));
                 Ok(states
                     .chain([definition.root()])
-                    .any(|state| state.handler(key) == Some(&Handler::Ignore)))
+                    .any(|state| state.handler(key).is_some_and(ignores)))
             }
             Err(reason) => Err(reason),
         }

@@ -27,10 +27,20 @@ pub struct StateChange {
     pub(crate) started: Timers,
     /// The name of the event, if a wildcard has matched it.
     pub(crate) event_name: Option<Box<str>>,
+    /// The items that it appends to streams, in order.
+    pub(crate) appends: Vec<Appended>,
     /// The messages that its transitions send, in order.
     pub(crate) messages: Vec<Outgoing>,
     /// Whether it repeats what has happened in another system, where its messages were sent too.
     pub(crate) is_imported: bool,
+}
+
+/// An item of an `append`, with its expression evaluated.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Appended {
+    pub(crate) stream: Arc<str>,
+    /// JSON that fits the declaration of the stream.
+    pub(crate) item: String,
 }
 
 /// A message of a `send`, with its expressions evaluated.

@@ -47,6 +47,8 @@ pub struct EvalContext<'a> {
     pub(crate) state: StateId,
     pub(crate) revision: u64,
     pub(crate) context: &'a [Data],
+    /// The length of each stream of the definition. Missing ones are 0.
+    pub(crate) streams: &'a [u64],
     pub(crate) actor: Option<&'a str>,
     /// The roles of the caller. `None`: every role.
     pub(crate) roles: Option<&'a [String]>,
@@ -68,6 +70,7 @@ impl<'a> EvalContext<'a> {
             state,
             revision,
             context: &[],
+            streams: &[],
             actor: None,
             roles: None,
             now_ms: 0,
@@ -94,6 +97,8 @@ pub(crate) fn scope<'a>(
         actor,
         now_ms,
         created_ms,
+        streams: eval.streams,
+        zones: eval.zones,
         meter,
     }
 }

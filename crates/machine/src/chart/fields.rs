@@ -7,7 +7,7 @@ use quorate_definition::field::{
 use quorate_definition::meter::FIELD_COST;
 use quorate_definition::{Definition, Migration};
 
-use super::eval::EvalContext;
+use super::eval::{EvalContext, scope};
 use super::payload::read_object;
 use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{FieldSource, Reason};
@@ -18,11 +18,10 @@ pub(crate) fn initial_context(
     given: Option<&str>,
     eval: &EvalContext<'_>,
 ) -> Result<Vec<Data>, Reason> {
-    let EvalContext { id, state, actor, now_ms, created_ms, meter, .. } = *eval;
+    let meter = eval.meter;
     let mut values = read_values(definition.context(), &read_object(given, meter)?, meter)
         .map_err(|error| Reason::InvalidField { source: FieldSource::Context, error })?;
-    let state = definition.state_name(state);
-    let scope = Scope { context: &[], event: &[], state, id, actor, now_ms, created_ms, meter };
+    let scope = scope(definition, eval, &[]);
     compute_defaults(definition.context(), &mut values, &scope, &FieldSource::Context)?;
     Ok(values)
 }
@@ -69,7 +68,8 @@ pub(crate) fn predecessor(old: &Definition, field: &Field) -> Option<usize> {
     field.kind.continues(&old.context()[index].kind).then_some(index)
 }
 
-/// Converts the context in `scope` from the version `old` to `new`, following `rules`.
+/// Converts the context in `scope` from the version `old` to `new`, following `rules`. The streams
+/// in `scope` must be those of `new`.
 pub(crate) fn migrated_context(
     old: &Definition,
     new: &Definition,

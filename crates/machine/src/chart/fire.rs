@@ -171,17 +171,17 @@ fn choose(
         eval.meter.charge(LOOKUP_COST);
         let declaration = payload_declaration(definition, number, key);
         let payload = data.values(definition, declaration, name, eval.meter)?;
-        let Handler::Transitions(all) = handler else {
+        if *handler == Handler::Defer {
             return check_deferral(definition, eval, name)
                 .map(|()| Decision::Defer { event: number });
-        };
+        }
         let fields = definition.payload(declaration).unwrap_or_default();
         let event = EventData { name, fields, values: payload.as_deref().unwrap_or_default() };
         let projected = wildcard_fields.map(|fields| event.project(fields));
         let values = projected.as_deref().unwrap_or(event.values);
         let scope = scope(definition, eval, values);
         let mut is_refused = false;
-        for transition in all.iter().filter(|transition| filter(transition)) {
+        for transition in handler.transitions().iter().filter(|transition| filter(transition)) {
             if eval.meter.spent() > max_spent {
                 return Err(Reason::OverBudget);
             }
@@ -198,9 +198,11 @@ fn choose(
                 // The evaluation budget ran out, so the guard's result is unknown. Reject: trying
                 // the next transition could choose the wrong one.
                 Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
+                Err(Reason::GuardFalse { .. }) if handler.ignores_rest() => continue,
                 Err(reason) => reason,
             };
-            is_refused |= reason.code() != RejectionCode::GuardFailed;
+            // An event must not be dropped because its guard cannot be evaluated.
+            is_refused |= handler.ignores_rest() || reason.code() != RejectionCode::GuardFailed;
             // A full state is reported first, because a message must then wait rather than fail.
             if failure.as_ref().is_none_or(|first: &Reason| reason.passes() && !first.passes()) {
                 failure = Some(reason);
@@ -209,6 +211,9 @@ fn choose(
         // Only guards fall through: an outer handler must not undo a role or a limit.
         if is_refused {
             break;
+        }
+        if handler.ignores_rest() {
+            return Ok(Decision::Ignore { event: number });
         }
     }
     Err(failure.unwrap_or_else(|| unhandled(definition, eval.state, name)))

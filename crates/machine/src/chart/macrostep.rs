@@ -4,7 +4,7 @@
 //! regions, the active states are one leaf and its ancestors, so its sets become paths in the tree.
 //!
 //! A *microstep* takes one transition: it exits states from the leaf upwards, applies the
-//! transition's assignments, and enters states downwards. A *macrostep* is one microstep for an
+//! transition's actions, and enters states downwards. A *macrostep* is one microstep for an
 //! event or a timer, followed by those for `always` and `onDone` until the instance is at rest.
 //! Nothing is written here: the result is a [`StateChange`], so a macrostep that fails has no
 //! effect.
@@ -12,15 +12,18 @@
 //! [SCXML, appendix D]: https://www.w3.org/TR/scxml/#AlgorithmforSCXMLInterpretation
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use quorate_api::outcome::RejectionCode;
-use quorate_definition::expr::Data;
+use quorate_definition::expr::{Data, Expression};
 use quorate_definition::field::{self, Field, RunningSize, check_size};
-use quorate_definition::message::SendValues;
+use quorate_definition::message::{SendAction, SendValues};
 use quorate_definition::meter::ITEMS_PER_UNIT;
-use quorate_definition::{Assignments, Definition, Schedule, State, StateId, Transition};
+use quorate_definition::{
+    Actions, Assignments, Definition, Schedule, State, StateId, TimerId, Transition,
+};
 
-use super::change::{Outgoing, StateChange};
+use super::change::{Appended, Outgoing, StateChange};
 use super::eval::{EvalContext, scope};
 use super::limit::{Occupant, admit};
 use super::repeat::{Recurrence, is_unchanged};
@@ -73,6 +76,10 @@ pub(crate) struct Macrostep<'a> {
     done: VecDeque<StateId>,
     /// The number of tables of assignments that were applied.
     tables: usize,
+    /// The lengths of the streams, once something was appended.
+    streams: Option<Vec<u64>>,
+    /// The timers whose expressions have failed. That matters only if their states stay active.
+    failed_timers: Vec<(TimerId, Reason)>,
     /// The reading of the meter at which the macrostep is given up.
     max_spent: usize,
 }
@@ -85,11 +92,22 @@ impl<'a> Macrostep<'a> {
             exited: None,
             started: Timers::default(),
             event_name: None,
+            appends: Vec::new(),
             messages: Vec::new(),
             is_imported: false,
         };
         let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
-        Macrostep { definition, eval, mode, change, done: VecDeque::new(), tables: 0, max_spent }
+        Macrostep {
+            definition,
+            eval,
+            mode,
+            change,
+            done: VecDeque::new(),
+            tables: 0,
+            streams: None,
+            failed_timers: Vec::new(),
+            max_spent,
+        }
     }
 
     /// Raises the done event of the current leaf, because all its invocations have ended. It is handled
@@ -110,9 +128,13 @@ impl<'a> Macrostep<'a> {
         self.finish()
     }
 
-    /// Takes the transition of a timer.
-    pub(crate) fn expire(mut self, transition: &Transition) -> Result<StateChange, Reason> {
-        self.microstep(transition.source, transition, EventData::default(), &[])?;
+    /// Takes the transition of a timer. Its actions read `values` as `event`.
+    pub(crate) fn expire(
+        mut self,
+        transition: &Transition,
+        values: &[Data],
+    ) -> Result<StateChange, Reason> {
+        self.microstep(transition.source, transition, EventData::default(), values)?;
         self.finish()
     }
 
@@ -141,16 +163,24 @@ impl<'a> Macrostep<'a> {
                 return Err(Reason::Unsettled { state });
             }
             steps += 1;
-            let before = (self.change.to, self.tables);
+            let before = self.progress();
             self.microstep(transition.source, transition, EventData::default(), &[])?;
             // As in XState, an `always` that changes nothing is not taken again.
-            has_changed = always.is_none() || before != (self.change.to, self.tables);
+            has_changed = always.is_none() || before != self.progress();
+        }
+        if let Some((_, reason)) = self.failed_timers.first() {
+            return Err(reason.clone());
         }
         if let Some(context) = &self.change.context {
             check_size(self.definition.context(), context).map_err(invalid_assignment)?;
         }
         self.schedule_repeating_timers()?;
         Ok(self.change)
+    }
+
+    /// A value that changes with all that the guard of an `always` can read.
+    fn progress(&self) -> (StateId, usize, usize) {
+        (self.change.to, self.tables, self.change.appends.len())
     }
 
     /// Starts the repeating timers whose state was entered, or whose schedule has changed. This
@@ -216,23 +246,49 @@ impl<'a> Macrostep<'a> {
         values: &[Data],
     ) -> Result<(), Reason> {
         let Some(target) = transition.target else {
-            return self.act(transition, values);
+            return self.act(&transition.actions, values);
         };
         let domain = self.definition.domain(source, target, transition.reenter);
         self.exit_up_to(domain)?;
-        self.act(transition, values)?;
+        self.act(&transition.actions, values)?;
         self.change.to = self.definition.initial_leaf(target);
         self.enter_down_to(self.change.to, domain, event)
     }
 
-    /// Applies the assignments of a transition, and evaluates its messages
-    /// (`executeTransitionContent`).
-    fn act(&mut self, transition: &Transition, event: &[Data]) -> Result<(), Reason> {
-        self.assign(&transition.assign, event)?;
-        if self.mode == Mode::Forced {
+    /// Runs the actions of a transition, an `entry` or an `exit` (`executeContent`).
+    fn act(&mut self, actions: &Actions, event: &[Data]) -> Result<(), Reason> {
+        if self.mode == Mode::Forced || actions.is_empty() {
             return Ok(());
         }
-        for action in transition.send.iter() {
+        self.assign(&actions.assign, event)?;
+        self.append(&actions.append, event)?;
+        self.send(&actions.send, event)
+    }
+
+    /// Evaluates the items of one `append`. All of them read the lengths as they were before it.
+    fn append(&mut self, items: &[(usize, Arc<Expression>)], event: &[Data]) -> Result<(), Reason> {
+        let streams = self.definition.streams();
+        for (index, expression) in items {
+            let stream = &streams[*index];
+            let value = expression
+                .eval(&scope(self.definition, &self.current(), event))
+                .map_err(|error| Reason::eval_failed(expression, error))?;
+            let item = stream
+                .accept(value, self.eval.meter)
+                .map_err(|error| Reason::InvalidField { source: FieldSource::Append, error })?;
+            self.charge(WRITE_COST)?;
+            self.change.appends.push(Appended { stream: Arc::clone(&stream.name), item });
+        }
+        for (index, _) in items {
+            let lengths = self.streams.get_or_insert_with(|| self.eval.streams.to_vec());
+            lengths.resize(streams.len(), 0);
+            lengths[*index] = lengths[*index].saturating_add(1);
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, actions: &[SendAction], event: &[Data]) -> Result<(), Reason> {
+        for action in actions {
             let SendValues { id, data, create } =
                 action.eval(&scope(self.definition, &self.current(), event))?;
             if data.iter().chain(&create).any(|json| json.len() > MAX_DATA_BYTES) {
@@ -256,11 +312,12 @@ impl<'a> Macrostep<'a> {
         let definition = self.definition;
         let mut outermost = None;
         for state in definition.ancestors(self.change.to).take_while(|it| Some(*it) != domain) {
-            self.assign(&definition.node(state).exit, &[])?;
+            self.act(&definition.node(state).exit, &[])?;
             outermost = Some(state);
         }
         let Some(outermost) = outermost else { return Ok(()) };
         self.change.started.stop_within(definition, outermost);
+        self.failed_timers.retain(|(id, _)| self.change.started.find(*id).is_some());
         // Only a state that was active at the start can have timers in the instance.
         let exited = &mut self.change.exited;
         if exited.is_none_or(|earlier| definition.is_within(earlier, outermost)) {
@@ -285,38 +342,39 @@ impl<'a> Macrostep<'a> {
             self.enter_down_to(parent, domain, event)?;
         }
         if !node.entry.is_empty() {
-            self.assign(&node.entry, &event.project(&node.entry_event))?;
+            self.act(&node.entry, &event.project(&node.entry_event))?;
         }
         match node.parent {
             _ if !node.is_final => {}
             Some(parent) => self.done.push_back(parent),
             // The instance ends (`exitInterpreter`).
             None => {
-                self.assign(&node.exit, &[])?;
-                self.assign(&definition.root().exit, &[])?;
+                self.act(&node.exit, &[])?;
+                self.act(&definition.root().exit, &[])?;
                 self.change.started = Timers::default();
+                self.failed_timers.clear();
             }
         }
-        self.start_timers(node)
+        self.start_timers(node);
+        Ok(())
     }
 
-    fn start_timers(&mut self, state: &State) -> Result<(), Reason> {
+    fn start_timers(&mut self, state: &State) {
         self.eval.meter.charge(state.timers.len().saturating_sub(1));
-        for timer in &state.timers {
-            let running = match timers::start(self.definition, &self.current(), *timer) {
-                Err(_) if self.mode != Mode::Proposed => timers::failed(self.eval, *timer),
-                result => result?,
-            };
+        for &id in &state.timers {
+            let started = timers::start(self.definition, &self.current(), id);
+            let running = started.unwrap_or_else(|reason| {
+                if self.mode == Mode::Proposed {
+                    self.failed_timers.push((id, reason));
+                }
+                timers::failed(self.eval, id)
+            });
             self.change.started.extend([running]);
         }
-        Ok(())
     }
 
     /// Applies tables of assignments in turn. Each reads the context that the one before has left.
     fn assign(&mut self, tables: &[Assignments], event: &[Data]) -> Result<(), Reason> {
-        if self.mode == Mode::Forced {
-            return Ok(());
-        }
         for table in tables {
             let eval = self.current();
             let scope = scope(self.definition, &eval, event);
@@ -342,7 +400,8 @@ impl<'a> Macrostep<'a> {
     /// The instance as it is now.
     fn current(&self) -> EvalContext<'_> {
         let context = self.change.context.as_deref().unwrap_or(self.eval.context);
-        EvalContext { state: self.change.to, context, ..*self.eval }
+        let streams = self.streams.as_deref().unwrap_or(self.eval.streams);
+        EvalContext { state: self.change.to, context, streams, ..*self.eval }
     }
 
     fn charge(&self, cost: usize) -> Result<(), Reason> {
@@ -355,8 +414,8 @@ impl<'a> Macrostep<'a> {
         let definition = self.definition;
         let eval = self.eval;
         self.change.to = definition.initial_leaf(target);
-        self.assign(&definition.root().entry, &[])?;
-        self.start_timers(definition.root())?;
+        self.act(&definition.root().entry, &[])?;
+        self.start_timers(definition.root());
         self.enter_down_to(self.change.to, None, EventData::default())?;
         let change = self.finish()?;
         let context = change.context.as_deref().unwrap_or(eval.context);
@@ -381,7 +440,7 @@ pub(crate) fn effective_source(
 }
 
 /// Starts a new instance with the context of `eval`. Given a `state`, it starts in the initial leaf
-/// of that one, without any assignment or further transition.
+/// of that one, without any action or further transition.
 pub(crate) fn start_instance(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -392,7 +451,7 @@ pub(crate) fn start_instance(
 }
 
 /// Moves an instance to the initial leaf of `target`, as a transition from its leaf with `reenter`
-/// would, but without any assignment or further transition.
+/// would, but without any action or further transition.
 pub(super) fn force_into(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -400,18 +459,15 @@ pub(super) fn force_into(
 ) -> StateChange {
     let mut step = Macrostep::new(definition, eval, Mode::Forced);
     // The timers of the root were stopped when the instance ended.
-    let revived = if definition.is_final(eval.state) {
+    if definition.is_final(eval.state) {
         step.change.to = definition.initial_leaf(target);
-        let result = step.start_timers(definition.root());
+        step.start_timers(definition.root());
         step.change.to = eval.state;
-        result
-    } else {
-        Ok(())
-    };
+    }
     let source = Some(eval.state);
     let target = Some(target);
     let transition = Transition { source, target, reenter: true, ..Transition::default() };
-    revived.and_then(|()| step.expire(&transition)).expect("a forced macrostep cannot fail")
+    step.expire(&transition, &[]).expect("a forced macrostep cannot fail")
 }
 
 fn invalid_assignment(error: field::FieldError) -> Reason {

@@ -23,7 +23,7 @@ mod running;
 pub(crate) mod timers;
 
 pub use self::change::StateChange;
-pub(crate) use self::change::{Cause, Outgoing, is_above, started_by};
+pub(crate) use self::change::{Appended, Cause, Outgoing, is_above, started_by};
 pub(crate) use self::eval::scope;
 pub use self::eval::{EvalContext, Trigger};
 pub use self::fire::{Decision, fire};

@@ -91,7 +91,7 @@ impl<'a> Recurrence<'a> {
                 .next(cron, (started_ms / 1_000).cast_signed(), meter)
                 .map(|seconds| seconds.cast_unsigned() * 1_000),
         };
-        RunningTimer { at_ms: at_ms.unwrap_or(RunningTimer::NEVER), id, started_ms }
+        RunningTimer::new(id, started_ms, at_ms.unwrap_or(RunningTimer::NEVER))
     }
 
     /// Returns the timer that follows one that fires at `now_ms`. Missed periods are skipped.

@@ -16,6 +16,8 @@ pub(crate) struct RunningTimer {
     pub(crate) id: TimerId,
     /// The log time from which it counts.
     pub(crate) started_ms: u64,
+    /// By how much `at_ms` was put off from the scheduled time.
+    pub(crate) postponed_ms: u64,
 }
 
 impl RunningTimer {
@@ -23,14 +25,24 @@ impl RunningTimer {
     /// so that a migration can tell it from one that is spent.
     pub(crate) const NEVER: u64 = u64::MAX;
 
+    pub(crate) fn new(id: TimerId, started_ms: u64, at_ms: u64) -> RunningTimer {
+        RunningTimer { at_ms, id, started_ms, postponed_ms: 0 }
+    }
+
+    /// The time that its schedule has yielded.
+    pub(crate) fn scheduled_ms(self) -> u64 {
+        self.at_ms.saturating_sub(self.postponed_ms)
+    }
+
     /// Returns a timer that never expires.
     pub(crate) fn off(id: TimerId, started_ms: u64) -> RunningTimer {
-        RunningTimer { at_ms: RunningTimer::NEVER, id, started_ms }
+        RunningTimer::new(id, started_ms, RunningTimer::NEVER)
     }
 
     /// Returns the same timer, put off until `earliest_ms` if it expires before that.
     pub(crate) fn not_before(self, earliest_ms: u64) -> RunningTimer {
-        RunningTimer { at_ms: self.at_ms.max(earliest_ms), ..self }
+        let at_ms = self.at_ms.max(earliest_ms);
+        RunningTimer { at_ms, postponed_ms: at_ms - self.scheduled_ms(), ..self }
     }
 
     pub(crate) fn describe(&self, definition: &Definition) -> quorate_api::instance::Timer {
@@ -73,7 +85,7 @@ impl Timers {
         self.0
             .iter_mut()
             .filter(|timer| timer.at_ms <= due_ms)
-            .for_each(|timer| timer.at_ms = at_ms);
+            .for_each(|timer| *timer = timer.not_before(at_ms));
         self.0.sort_unstable();
     }
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use quorate_definition::expr::Data;
+use quorate_definition::expr::{Data, Timestamp};
 use quorate_definition::{
     Definition, MAX_TIMEOUT_MS, Schedule, StateId, Timer, TimerId, TimerKind, Transition,
 };
@@ -24,7 +24,7 @@ pub(crate) fn start(
 ) -> Result<RunningTimer, Reason> {
     let Timer { kind, schedule, .. } = definition.timer(id);
     let now_ms = eval.now_ms;
-    let running = |at_ms| Ok(RunningTimer { at_ms, id, started_ms: now_ms });
+    let running = |at_ms| Ok(RunningTimer::new(id, now_ms, at_ms));
     let expression = match schedule {
         Schedule::Fixed(delay_ms) => return running(now_ms.saturating_add(*delay_ms)),
         Schedule::Delay(expression) | Schedule::At(expression) => expression,
@@ -50,7 +50,7 @@ pub(crate) fn start(
 /// Stands in for a timer whose expression has failed. It expires after 1 ms, so that the instance
 /// does not stay in its state for ever. A repeating timer then only records the failure.
 pub(crate) fn failed(eval: &EvalContext<'_>, id: TimerId) -> RunningTimer {
-    RunningTimer { at_ms: eval.now_ms.saturating_add(1), id, started_ms: eval.now_ms }
+    RunningTimer::new(id, eval.now_ms, eval.now_ms.saturating_add(1))
 }
 
 /// What an expired timer does.
@@ -70,7 +70,7 @@ pub(crate) struct Expiry {
 pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: RunningTimer) -> Expiry {
     let timer = definition.timer(due.id);
     let Schedule::Repeat(repeat) = &timer.schedule else {
-        return take_transition(definition, eval, timer);
+        return take_transition(definition, eval, due);
     };
     let recurrence = match Recurrence::of(definition, eval, repeat) {
         Ok(recurrence) => recurrence,
@@ -86,7 +86,7 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: Runni
         return Expiry { change: None, failure: None, is_forced: false, next: Some(current) };
     }
     let next = Some(recurrence.restart(due, eval.now_ms, eval.meter));
-    Expiry { next, ..take_transition(definition, eval, timer) }
+    Expiry { next, ..take_transition(definition, eval, due) }
 }
 
 /// Decides what a blocked timer does when it is tried again. Its time has come, whatever has happened
@@ -105,15 +105,17 @@ pub(crate) fn retry(
     {
         return expire(definition, eval, due);
     }
-    Expiry { next: running.find(due.id), ..take_transition(definition, eval, timer) }
+    Expiry { next: running.find(due.id), ..take_transition(definition, eval, due) }
 }
 
 /// Takes the first transition of a timer that is enabled and succeeds.
-fn take_transition(definition: &Definition, eval: &EvalContext<'_>, timer: &Timer) -> Expiry {
-    let scope = scope(definition, eval, &[]);
+fn take_transition(definition: &Definition, eval: &EvalContext<'_>, due: RunningTimer) -> Expiry {
+    let timer = definition.timer(due.id);
+    let event = &[Data::Timestamp(Timestamp::from_ms(due.scheduled_ms()))];
+    let scope = scope(definition, eval, event);
 
     let take = |transition: &Transition| {
-        let change = Macrostep::new(definition, eval, Mode::Timed).expire(transition)?;
+        let change = Macrostep::new(definition, eval, Mode::Timed).expire(transition, event)?;
         check_capacity(definition, eval, &change).map(|()| change)
     };
     let mut failure = None;
@@ -148,8 +150,16 @@ fn take_transition(definition: &Definition, eval: &EvalContext<'_>, timer: &Time
     };
     // A timeout keeps its guarantee, with as much of its last transition as works.
     eval.meter.start_instance();
-    let change = take(&Transition { assign: [].into(), ..last.clone() })
-        .or_else(|_| Macrostep::new(definition, eval, Mode::Forced).expire(last))
+    let mut reduced = last.clone();
+    reduced.actions.assign = [].into();
+    let mut change = take(&reduced);
+    if change.is_err() && !reduced.actions.append.is_empty() {
+        eval.meter.start_instance();
+        reduced.actions.append = [].into();
+        change = take(&reduced);
+    }
+    let change = change
+        .or_else(|_| Macrostep::new(definition, eval, Mode::Forced).expire(last, event))
         .expect("a forced macrostep cannot fail");
     Expiry { change: Some(change), failure, is_forced: true, next: None }
 }
@@ -213,8 +223,7 @@ pub(crate) fn migrate(
     predecessor: impl Fn(TimerId) -> Option<TimerId>,
 ) -> Result<Timers, Reason> {
     let start_at = |now_ms, id| start(new, &EvalContext { now_ms, ..*eval }, id);
-    let not_past =
-        |timer: RunningTimer| RunningTimer { at_ms: timer.at_ms.max(eval.now_ms), ..timer };
+    let not_past = |timer: RunningTimer| timer.not_before(eval.now_ms);
     let carry_over = |id: TimerId| {
         let after = new.timer(id);
         if after.kind == TimerKind::Retain && old.definition.is_final(old.state) {

@@ -23,6 +23,7 @@ use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{Storage, broken_invariant};
+use crate::time_zone::TimeZones;
 
 /// What the expressions of a run read: the parent as it was when it entered the state. Items can start
 /// much later, and must not depend on what has happened to the parent since.
@@ -32,8 +33,13 @@ pub(super) struct Capture {
     id: String,
     now_ms: u64,
     created_ms: u64,
+    /// The length of each stream of its definition.
+    pub(super) streams: Vec<u64>,
     #[serde(with = "crate::storage::values")]
     pub(super) context: Box<[Data]>,
+    /// The present rules, which are added when the capture is read.
+    #[serde(skip)]
+    zones: Arc<TimeZones>,
 }
 
 /// It is stored apart, so that counting does not rewrite the context.
@@ -54,6 +60,8 @@ impl Capture {
             actor,
             now_ms: self.now_ms,
             created_ms: self.created_ms,
+            streams: &self.streams,
+            zones: &*self.zones,
             meter,
         }
     }
@@ -99,7 +107,9 @@ impl Apply<'_> {
             id: scope.id.to_owned(),
             now_ms: scope.now_ms,
             created_ms: scope.created_ms,
+            streams: scope.streams.to_vec(),
             context: scope.context.into(),
+            zones: Arc::clone(&self.db.zones),
         });
         self.meter.charge(record_cost(record.len()));
         let usage = Usage { runs: 0, bytes: record.len() as u64 };
@@ -141,7 +151,7 @@ impl Apply<'_> {
             .storage
             .get(&capture_key(number))
             .unwrap_or_else(|| broken_invariant("a capture is missing"));
-        let capture: Capture = decode(&record);
+        let capture = Capture { zones: Arc::clone(&self.db.zones), ..decode(&record) };
         self.meter.charge(
             LOOKUP_COST + record.len() / COPY_BYTES_PER_UNIT + field::size_cost(&capture.context),
         );

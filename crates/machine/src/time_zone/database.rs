@@ -5,14 +5,15 @@ use std::sync::{Arc, LazyLock};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use quorate_definition::expr::ZONE_RULE_SECONDS;
 
 use super::TimeZones;
 use super::zone::{Change, Zone};
 
 /// The start of 2020. Timers look only ahead, and the past is most of the database.
-const START: Timestamp = Timestamp::constant(1_577_836_800, 0);
+const START: Timestamp = Timestamp::constant(ZONE_RULE_SECONDS.start, 0);
 /// The start of 2200. From then on, each zone keeps its last offset.
-const END: Timestamp = Timestamp::constant(7_258_118_400, 0);
+const END: Timestamp = Timestamp::constant(ZONE_RULE_SECONDS.end, 0);
 
 /// The rules of a zone cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

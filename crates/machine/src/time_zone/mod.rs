@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use quorate_api::time_zones::is_newer;
+use quorate_definition::expr::ZoneRules;
 use serde::{Deserialize, Serialize};
 
 pub use self::database::TimeZoneError;
@@ -129,6 +130,12 @@ impl TimeZones {
 
     pub(crate) fn load(storage: &Storage) -> io::Result<Arc<TimeZones>> {
         storage.load_metadata(&Key::new(kind::TIME_ZONES))
+    }
+}
+
+impl ZoneRules for TimeZones {
+    fn offset_at(&self, zone: &str, seconds: i64) -> Option<i64> {
+        Some(self.get(zone)?.offset_at(seconds))
     }
 }
 

@@ -152,6 +152,11 @@ impl Apply<'_> {
             }
             lineage::check(self.db.catalog.known(new.name()), old, new, meter)?;
             let rules = migration_of(old, new);
+            let lengths = new.streams().iter().map(|stream| {
+                let mut captured = old.streams().iter().zip(&capture.streams);
+                captured.find(|(it, _)| it.name == stream.name).map_or(0, |(_, length)| *length)
+            });
+            capture.streams = lengths.collect();
             let context = migrated_context(old, new, rules, &capture.scope(None, meter))?;
             if let Some(field) = old.lost_value(&capture.context, new, rules, meter) {
                 return Err(Reason::DataLoss { from: old.version(), to: new.version(), field });

@@ -1,5 +1,6 @@
 //! The effect of commands.
 
+mod actions;
 mod bounds;
 pub(crate) mod bulk;
 pub(crate) mod contexts;

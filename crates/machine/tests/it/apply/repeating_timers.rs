@@ -330,3 +330,49 @@ fn all_rules_fit_in_a_quarter_of_a_log_entry() {
     Command::UpdateTimeZones(TimeZones::bundled()).encode(&mut bytes);
     assert!(bytes.len() < 256 << 10, "{} bytes", bytes.len());
 }
+
+#[test]
+fn a_late_timer_reads_the_time_for_which_it_was_scheduled() {
+    let assign = "assign.log = 'string(event.scheduled)'";
+    for timer in [
+        format!("after.t = {{ cron = '0 9 * * *', {assign} }}"),
+        format!("after.t = {{ every = '9h', {assign} }}"),
+        format!("after.9h = {{ guard = 'event.scheduled < time', {assign} }}"),
+        format!("timeout = '9h'\nonTimeout = {{ target = 'A', {assign} }}"),
+    ] {
+        let mut chart = Chart::in_2027(&format!("initial = 'A'\n[states.A]\n{timer}"));
+        chart.runs_by("01-03 12:34");
+        assert_eq!(chart.log(), "2027-01-01T09:00:00Z", "{timer}");
+    }
+}
+
+#[test]
+fn pausing_a_loop_of_timers_does_not_move_their_scheduled_times() {
+    let mut chart = Chart::in_2027(
+        "initial = 'A'
+        [states.A.after.t]
+        at = 'created'
+        guard = 'ctx.n < 110 && event.scheduled == created'
+        target = 'A'
+        reenter = true
+        assign.n = 'ctx.n + 1'",
+    );
+    assert_eq!(chart.runs_by("01-02 00:00"), 110);
+}
+
+#[test]
+fn a_monthly_timer_keeps_its_local_day_and_time() {
+    let mut chart = Chart::in_2027(
+        r#"initial = 'A'
+        context.zone = { type = 'string', default = 'Europe/Berlin' }
+        [states.A.after.t]
+        at = "nextMonthly(timestamp('2027-01-31T00:30:00+01:00'), 1, ctx.zone)"
+        target = 'A'
+        reenter = true"#,
+    );
+    for time in ["01-31 00:30+01:00", "02-28 00:30+01:00", "03-31 00:30+02:00", "04-30 00:30+02:00"]
+    {
+        assert_eq!(chart.next_ms(), Some(ms(time)), "{time}");
+        chart.runs_by(time);
+    }
+}

@@ -14,6 +14,7 @@
 //! | `storage` | the table, and the encoding of keys and records |
 //! | `choice` | the steps that the rules leave open, for observers |
 //! | `error` | why commands and queries fail |
+//! | `test_clock` | a clock that only commands move |
 //! | `time_zone` | the replicated rules of time zones, for cron timers |
 //! | `chart` | the pure interpreter; [`fire`] decides a single proposal |
 //! | `catalog` | definitions and their versions |
@@ -23,12 +24,14 @@
 //! | `quota` | how much is stored |
 //! | `job` | the queues of work that is left to later entries, such as messages |
 //! | `blocked` | waiting work and incidents |
+//! | `stream` | the records of streams, and their retention |
 //! | [`task`] | the queues and leases of tasks |
 //! | `instance` | records and indexes; the `Apply` through which all later modules change them |
 //! | `deployment` | adds definitions atomically, if they fit the versions in use |
 //! | `invocation` | decides which tasks and children an instance has, and what their outcomes mean |
 //! | `transition` | the write path; proposals, timers and deletions |
 //! | `worker` | polls, reports, and leases that expire |
+//! | `append` | writes to a stream without a transition |
 //! | `messaging` | delivers messages |
 //! | `scheduler` | does the background work: machines take turns, within one budget |
 //! | `repair` | retries, resolves and discards incidents |
@@ -41,6 +44,7 @@
 //! The definition language is in [`quorate_definition`]. Its main items are re-exported here.
 
 mod access;
+mod append;
 mod blocked;
 mod bulk;
 mod catalog;
@@ -63,8 +67,10 @@ pub mod simulation;
 mod state;
 mod statistics;
 mod storage;
+mod stream;
 mod suspension;
 pub mod task;
+mod test_clock;
 mod time_zone;
 mod transition;
 mod upgrade;
@@ -118,6 +124,8 @@ pub use statistics::{
     Activity, Counted, MAX_SERIES, MAX_SERIES_PER_MACHINE, MAX_TRIGGERS_PER_EDGE, OVERFLOW_LABEL,
     Series,
 };
+pub use stream::{AppendCommand, RecordContent, StoredRecord, StreamStart};
+pub use test_clock::{ClockCommand, PendingWork};
 pub use time_zone::{TimeZoneError, TimeZones};
 pub use webhook::{
     DeliveryFailure, FailureKind, MAX_PARKED_BYTES, MAX_PARKED_EVENTS, MAX_WEBHOOK_ERROR_BYTES,

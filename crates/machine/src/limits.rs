@@ -77,7 +77,8 @@ pub struct Limits {
     /// least 1.
     pub max_evictions: usize,
     /// The work that one timer entry spends on removing garbage from the event log, in the units
-    /// of a [`Meter`](crate::Meter). An event costs about 10. At least 1.
+    /// of a [`Meter`](crate::Meter). It spends as much on the expired records of streams, and on
+    /// those of deleted ones. An event or a record costs about 10. At least 1.
     pub sweep_budget: usize,
     /// Every this many revisions, an event is listed in the table, so that a page of a long history
     /// can be read from there. At least 1. It must never change for a stored state.

@@ -9,6 +9,7 @@ use crate::feed::Position;
 use crate::incident::{Incident, WaitingWork};
 use crate::open_work::OpenWork;
 use crate::relations::{DeferredEvent, Invocation, Parent};
+use crate::stream::StreamExtent;
 use crate::task::Task;
 use crate::token::Etag;
 
@@ -93,6 +94,10 @@ pub struct Instance<S = String, C = Map<String, Value>> {
     /// The number of all deferred events; absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deferred_count: Option<u64>,
+    /// The streams by name, including those that only an earlier version has declared; absent if
+    /// there are none. An append changes them without changing `revision` or `etag`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub streams: BTreeMap<String, StreamExtent>,
     /// The creation time, in milliseconds since the Unix epoch. An import can set it.
     pub created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
@@ -185,6 +190,9 @@ pub struct InstanceSummary {
     /// The data of the instance. Present only if the request asked for it with `context=true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Map<String, Value>>,
+    /// The streams by name; only together with `context`, and absent if there are none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub streams: BTreeMap<String, StreamExtent>,
 }
 
 /// The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted

@@ -89,6 +89,8 @@ pub enum ProblemCode {
     InstanceNotFound,
     /// The machine has no task with this name, or no open task with this id.
     TaskNotFound,
+    /// The instance has no stream with this name.
+    StreamNotFound,
     /// This version of the machine exists with another definition.
     VersionConflict,
     /// The request id was used before for another request.
@@ -99,7 +101,7 @@ pub enum ProblemCode {
     QuotaExceeded,
     /// The cluster refuses the request; the detail gives the reason.
     Refused,
-    /// The requested part of a history or of the feed is no longer kept, or a restore has undone it.
+    /// The requested part of a history, a stream or the feed is no longer kept, or a restore has undone it.
     Compacted,
     /// The request's body did not arrive in time.
     RequestTimeout,
@@ -185,6 +187,7 @@ impl ProblemCode {
             ProblemCode::MethodNotAllowed => of(405, Exit::Error),
             ProblemCode::MachineNotFound
             | ProblemCode::InstanceNotFound
+            | ProblemCode::StreamNotFound
             | ProblemCode::TaskNotFound => of(404, Exit::NotFound),
             ProblemCode::VersionConflict | ProblemCode::IdempotencyConflict => {
                 of(409, Exit::Conflict)

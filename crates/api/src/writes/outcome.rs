@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::problem::WasApplied;
 use crate::status_codes::{Exit, StatusCodes, of};
+use crate::stream::Appended;
 use crate::token::Etag;
 
 /// The response to a proposal: the outcome and, with `?explain=true`, a trace of the proposal
@@ -47,6 +48,8 @@ pub(crate) struct ResponseFields {
     index: Option<u64>,
     term: Option<u64>,
     etag: Option<Etag>,
+    offset: Option<u64>,
+    length: Option<u64>,
     #[serde(default)]
     started_tasks: Vec<String>,
     pub(crate) code: Option<String>,
@@ -63,6 +66,7 @@ pub(crate) enum OutcomeKind {
     Committed,
     Ignored,
     Deferred,
+    Appended,
     Rejected,
 }
 
@@ -116,6 +120,12 @@ impl ResponseFields {
                 term: term?,
                 etag: etag?,
             }),
+            OutcomeKind::Appended => Outcome::Appended(Appended {
+                offset: self.offset?,
+                length: self.length?,
+                index: index?,
+                term: term?,
+            }),
             OutcomeKind::Rejected => {
                 let code = RejectionCode::from_word(&self.code?);
                 let detail = self.detail?;
@@ -145,11 +155,11 @@ impl TryFrom<ResponseFields> for ProposalResponse {
     }
 }
 
-/// The outcome of a creation or a proposal, whether it was sent alone, in a batch or in a
-/// transaction.
+/// The outcome of a creation, a proposal or an append, whether it was sent alone, in a batch or in
+/// a transaction.
 ///
 /// A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored`, `Deferred` or
-/// `Rejected`.
+/// `Rejected`. An append is `Appended` or `Rejected`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
@@ -162,6 +172,8 @@ pub enum Outcome {
     Ignored(Ignored),
     /// The current state defers the event: the instance keeps it for a later state.
     Deferred(Deferred),
+    /// The items were appended to the stream.
+    Appended(Appended),
     /// The command was rejected and changed nothing.
     Rejected(Rejection),
 }
@@ -307,7 +319,7 @@ pub enum RejectionCode {
     NoTransition,
     /// A guard is false, or the evaluation of an expression failed.
     GuardFailed,
-    /// The data of the proposal is not valid.
+    /// The data of the proposal, or an item for a stream, is not valid.
     PayloadInvalid,
     /// A limit was reached, such as the number of instances in a state.
     LimitReached,
@@ -338,6 +350,8 @@ pub enum RejectionCode {
     WouldDefer,
     /// The instance must first work off its overdue timers and deferred events.
     InstanceBusy,
+    /// The instance's version declares no stream with this name.
+    StreamNotFound,
     /// A code that this client does not know. No server sends it.
     #[serde(other)]
     Other = 255,
@@ -346,7 +360,7 @@ pub enum RejectionCode {
 impl RejectionCode {
     /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the
     /// variants.
-    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 21] = [
+    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 22] = [
         (RejectionCode::MachineNotFound, "machine_not_found", of(404, Exit::NotFound)),
         (RejectionCode::InstanceNotFound, "instance_not_found", of(404, Exit::NotFound)),
         (RejectionCode::AlreadyExists, "already_exists", of(409, Exit::Conflict)),
@@ -368,6 +382,7 @@ impl RejectionCode {
         (RejectionCode::MachineSuspended, "machine_suspended", of(409, Exit::Rejected)),
         (RejectionCode::WouldDefer, "would_defer", of(409, Exit::Rejected)),
         (RejectionCode::InstanceBusy, "instance_busy", of(409, Exit::Rejected)),
+        (RejectionCode::StreamNotFound, "stream_not_found", of(404, Exit::NotFound)),
     ];
 
     /// Whether the cause passes, and says nothing about the request itself. Send such a request
@@ -420,19 +435,23 @@ impl Outcome {
     pub const fn status_codes(&self) -> StatusCodes {
         match self {
             Outcome::Created(_) => of(201, Exit::Ok),
-            Outcome::Committed(_) | Outcome::Ignored(_) | Outcome::Deferred(_) => of(200, Exit::Ok),
+            Outcome::Committed(_)
+            | Outcome::Ignored(_)
+            | Outcome::Deferred(_)
+            | Outcome::Appended(_) => of(200, Exit::Ok),
             Outcome::Rejected(rejection) => rejection.code.status_codes(),
         }
     }
 
-    /// Returns `created`, `committed`, `ignored`, `deferred`, or the code of a rejection, for use
-    /// as a metric label.
+    /// Returns `created`, `committed`, `ignored`, `deferred`, `appended`, or the code of a
+    /// rejection, for use as a metric label.
     pub const fn label(&self) -> &'static str {
         match self {
             Outcome::Created(_) => "created",
             Outcome::Committed(_) => "committed",
             Outcome::Ignored(_) => "ignored",
             Outcome::Deferred(_) => "deferred",
+            Outcome::Appended(_) => "appended",
             Outcome::Rejected(rejection) => rejection.code.as_str(),
         }
     }

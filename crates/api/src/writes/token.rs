@@ -1,4 +1,4 @@
-//! The tokens [`TaskId`], [`Lease`] and [`Etag`].
+//! The tokens [`TaskId`], [`Lease`], [`Etag`] and [`StreamCursor`].
 //!
 //! Each includes the epoch of the log entry that made it (see [`Position::epoch`]), so a token
 //! never repeats: not when an id is deleted and used again, and not after a restore. They have
@@ -60,6 +60,7 @@ macro_rules! serialize_as_text {
 serialize_as_text!(TaskId { number: number, epoch: epoch });
 serialize_as_text!(Lease { number: number, serial: serial, epoch: epoch });
 serialize_as_text!(Etag { 0: position });
+serialize_as_text!(StreamCursor { epoch: epoch, index: index, stream: stream, offset: offset });
 
 /// Identifies a task through all its attempts. Treat its text, `t-EPOCH-NUMBER`, as opaque.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -152,6 +153,46 @@ impl FromStr for Etag {
         position.map(Etag).ok_or(TokenError(
             "invalid etag; pass the `etag` of a read or a write of the instance, unchanged",
         ))
+    }
+}
+
+/// A reader's place in a stream. Its text is `s-EPOCH-INDEX-STREAM-OFFSET`. To resume within a
+/// page, replace the offset; treat the rest as opaque.
+///
+/// Unlike an offset, it is refused by a later instance with the same id, and after a restore that
+/// has undone what the reader saw.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+pub struct StreamCursor {
+    /// The epoch of the entry at `index`.
+    pub epoch: u64,
+    /// A log index at which the instance and all records before `offset` existed.
+    pub index: u64,
+    /// A hash of the stream's name and of the creation of its instance.
+    pub stream: u64,
+    /// The offset of the next record to read.
+    pub offset: u64,
+}
+
+impl fmt::Display for StreamCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "s-{:016x}-{}-{:016x}-{}", self.epoch, self.index, self.stream, self.offset)
+    }
+}
+
+impl FromStr for StreamCursor {
+    type Err = TokenError;
+
+    fn from_str(text: &str) -> Result<StreamCursor, TokenError> {
+        let read = || {
+            let mut parts = text.strip_prefix("s-")?.splitn(4, '-');
+            Some(StreamCursor {
+                epoch: parse_epoch(parts.next()?)?,
+                index: parse_digits(parts.next()?)?,
+                stream: parse_epoch(parts.next()?)?,
+                offset: parse_digits(parts.next()?)?,
+            })
+        };
+        read().ok_or(TokenError("invalid cursor; pass that of a page of the stream, unchanged"))
     }
 }
 

@@ -10,12 +10,13 @@ use quorate_api::deployment::{
 use quorate_definition::Definition;
 use quorate_definition::link::{Contact, Effect, Misfit};
 use quorate_definition::meter::Meter;
+use quorate_definition::stream::Stream;
 use serde_json::Value;
 
 use super::check::{Finding, Party, Severity};
 use super::usage::Usage;
 use super::{Decision, DefineCommand, Defined};
-use crate::catalog::DefineOutcome;
+use crate::catalog::{DefineOutcome, Machine};
 use crate::instance::Database;
 
 impl Database {
@@ -47,6 +48,10 @@ impl Database {
                 )
             });
         }
+        for definition in &definitions {
+            plan.warnings.extend(self.stream_warnings(definition));
+        }
+        plan.warnings.truncate(MAX_LISTED - 1);
         if !is_complete {
             plan.warnings.push(general(
                 "checking all versions in use takes too much work, so some were not checked",
@@ -74,6 +79,34 @@ impl Database {
             }
         }
         (reply, plan)
+    }
+
+    /// Warns of the streams that a new version drops, or whose type it narrows.
+    fn stream_warnings(&self, new: &Definition) -> Vec<DeploymentFinding> {
+        let old = self.catalog.get(new.name()).map(Machine::latest);
+        let Some(old) = old.filter(|old| old.version() < new.version()) else { return Vec::new() };
+        let warn = |stream: &Stream| {
+            let (change, hint) = match new.stream(&stream.name) {
+                Some(kept) if kept.items.accepts_all(&stream.items) => return None,
+                Some(_) => (
+                    "the new type does not admit all earlier items",
+                    "instances with such items cannot migrate; give the new type a stream with a new name",
+                ),
+                None => (
+                    "the stream is no longer declared",
+                    "a migration ends the stream, and leaves its records readable; stop its writers first",
+                ),
+            };
+            let path = format!("streams.{}", stream.name);
+            let message = format!("{} version {}, at {path}: {change}", new.name(), new.version());
+            Some(DeploymentFinding {
+                machine: Some(new.name().to_owned()),
+                version: Some(new.version()),
+                path: Some(path),
+                ..general(&message, hint)
+            })
+        };
+        old.streams().iter().filter_map(warn).collect()
     }
 
     fn describe_definition(&self, definition: &Definition, usage: &Usage<'_>) -> DeployedMachine {

@@ -150,9 +150,10 @@ fn explain(reason: &Reason) -> String {
     match source {
         FieldSource::Context => format!("input {error}"),
         FieldSource::Payload { .. } => error.to_string(),
-        FieldSource::Assignment | FieldSource::Migration | FieldSource::Message => {
-            reason.to_string()
-        }
+        FieldSource::Assignment
+        | FieldSource::Migration
+        | FieldSource::Message
+        | FieldSource::Append => reason.to_string(),
     }
 }
 

@@ -86,6 +86,39 @@ pub enum QueryError {
         /// An existing name that is similar to the requested one, for a "did you mean" hint.
         suggestion: Option<String>,
     },
+    /// The instance has no stream with this name.
+    #[error("the instance has no stream {stream:?}{}", hint(.suggestion.as_ref()))]
+    StreamNotFound {
+        /// The requested name.
+        stream: String,
+        /// A declared name that is similar to the requested one, for a "did you mean" hint.
+        suggestion: Option<String>,
+    },
+    /// The stream's retention has removed the record at this offset.
+    #[error("offset {offset} has expired; the first retained offset is {first_offset}")]
+    OffsetExpired {
+        /// The requested offset.
+        offset: u64,
+        /// The least offset that can be read.
+        first_offset: u64,
+    },
+    /// The stream has not reached this offset.
+    #[error("offset {offset} is beyond the end of the stream, whose next offset is {next_offset}")]
+    OffsetBeyondEnd {
+        /// The requested offset.
+        offset: u64,
+        /// The greatest offset at which a read can start.
+        next_offset: u64,
+    },
+    /// An import has reserved this offset, and has not filled it yet.
+    #[error("the record at offset {offset} has not been imported yet")]
+    StreamImporting {
+        /// The requested offset.
+        offset: u64,
+    },
+    /// The cursor is not one of this stream.
+    #[error("the cursor is of another stream, or its instance was deleted and the id used again")]
+    ForeignCursor,
     /// The cursor is not one that a page of this list has returned.
     #[error("invalid cursor; pass that of the previous page, unchanged")]
     InvalidCursor,

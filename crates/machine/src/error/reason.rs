@@ -4,6 +4,8 @@
 //! releases, so a node formats the message when it responds. Variants are stored by number, so add
 //! new ones at the end.
 
+use std::ops::Range;
+
 use quorate_api::incident::WaitReason;
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
@@ -296,6 +298,49 @@ pub enum Reason {
     ItemsChanged,
     /// The cluster was restored, and nobody has resumed it yet.
     ClusterPaused,
+    /// The version of the instance declares no stream with this name.
+    StreamNotFound {
+        /// The requested name.
+        stream: String,
+    },
+    /// The caller has none of the roles of the stream.
+    MissingStreamRole {
+        /// The name of the stream.
+        stream: String,
+        /// The roles that permit an append.
+        roles: Vec<String>,
+    },
+    /// Nothing can be appended, because the instance is in a final state.
+    StreamEnded {
+        /// The current state of the instance.
+        state: String,
+    },
+    /// An item of an append violates the type of its stream.
+    ItemInvalid {
+        /// Its position in the append, from 0.
+        position: u64,
+        /// The violated constraint. Its path starts with the name of the stream.
+        error: FieldError,
+    },
+    /// The items of an append, with their defaults, are too much work for one log entry.
+    AppendOverBudget,
+    /// The lease of an append is for a task of another instance.
+    LeaseOfOtherInstance,
+    /// Imported records would leave a gap, or go beyond what the import of their instance has reserved.
+    OffsetsNotReserved {
+        /// The offsets that are still to be imported.
+        missing: Range<u64>,
+    },
+    /// A migration would give a stream a type that its stored items may not have.
+    StreamTypeChanged {
+        /// The name of the stream.
+        stream: String,
+    },
+    /// A migration would leave an instance with too many streams.
+    TooManyStreams {
+        /// The most streams that an instance can have.
+        max: u64,
+    },
 }
 
 /// Where an invalid field value came from.
@@ -314,6 +359,8 @@ pub enum FieldSource {
     Migration,
     /// A message, or the `output` of a final state.
     Message,
+    /// An `append` in a definition.
+    Append,
 }
 
 impl Reason {
@@ -363,6 +410,7 @@ impl Reason {
         match self {
             Reason::MachineNotFound { machine: name }
             | Reason::TaskNotFound { task: name }
+            | Reason::StreamNotFound { stream: name }
             | Reason::UnknownTimeZone { zone: name, .. }
             | Reason::UnknownEvent { event: name }
             | Reason::UnknownState { to: name } => Some(name),
@@ -386,6 +434,7 @@ impl Reason {
             | Reason::UnknownTimeZone { zone: text, .. }
             | Reason::InvalidCondition { condition: text }
             // A path can hold the key of a map.
+            | Reason::ItemInvalid { error: FieldError { field: text, .. }, .. }
             | Reason::InvalidField { error: FieldError { field: text, .. }, .. } => {
                 "(redacted)".clone_into(text);
             }
@@ -402,7 +451,7 @@ impl Reason {
             | Reason::InvalidSchedule { .. }
             | Reason::UnknownTimeZone { .. } => self.redact(),
             Reason::InvalidField {
-                source: FieldSource::Assignment | FieldSource::Message,
+                source: FieldSource::Assignment | FieldSource::Message | FieldSource::Append,
                 error: FieldError { field, .. },
             } => field.truncate(field.find(['.', '[']).unwrap_or(field.len())),
             _ => {}
@@ -417,14 +466,17 @@ impl Reason {
             Reason::InstanceNotFound { .. } => RejectionCode::InstanceNotFound,
             Reason::AlreadyExists { .. } => RejectionCode::AlreadyExists,
             Reason::QuotaExceeded { .. } | Reason::DiskSpaceLow => RejectionCode::QuotaExceeded,
-            Reason::StateLimit { .. } | Reason::DeferredFull { .. } => RejectionCode::LimitReached,
+            Reason::StateLimit { .. }
+            | Reason::DeferredFull { .. }
+            | Reason::TooManyStreams { .. } => RejectionCode::LimitReached,
             Reason::UnknownEvent { .. } => RejectionCode::UnknownEvent,
             Reason::NotHandled { .. }
             | Reason::NoPath { .. }
             | Reason::UnknownState { .. }
             | Reason::StateNotMapped { .. } => RejectionCode::NoTransition,
-            Reason::Final { .. } => RejectionCode::Final,
-            Reason::LeaseLost => RejectionCode::LeaseLost,
+            Reason::Final { .. } | Reason::StreamEnded { .. } => RejectionCode::Final,
+            Reason::LeaseLost | Reason::LeaseOfOtherInstance => RejectionCode::LeaseLost,
+            Reason::StreamNotFound { .. } => RejectionCode::StreamNotFound,
             Reason::WouldDefer => RejectionCode::WouldDefer,
             Reason::Conflict { .. }
             | Reason::EtagChanged
@@ -447,6 +499,8 @@ impl Reason {
             | Reason::DataLoss { .. }
             | Reason::RulesMissing { .. }
             | Reason::ItemsChanged
+            | Reason::OffsetsNotReserved { .. }
+            | Reason::StreamTypeChanged { .. }
             | Reason::Needed { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
             Reason::MachineSuspended | Reason::ClusterPaused => RejectionCode::MachineSuspended,
@@ -457,16 +511,20 @@ impl Reason {
             | Reason::TooManyOutcomes
             | Reason::MessageTooLarge { .. }
             | Reason::ItemCount { .. } => RejectionCode::TooLarge,
-            Reason::Signature(_) | Reason::MissingRole { .. } => RejectionCode::Forbidden,
+            Reason::Signature(_)
+            | Reason::MissingRole { .. }
+            | Reason::MissingStreamRole { .. } => RejectionCode::Forbidden,
             Reason::InvalidField {
-                source: FieldSource::Assignment | FieldSource::Migration,
+                source: FieldSource::Assignment | FieldSource::Migration | FieldSource::Append,
                 ..
             } => RejectionCode::InvariantViolated,
-            Reason::Malformed | Reason::InvalidField { .. } | Reason::InvalidCondition { .. } => {
-                RejectionCode::PayloadInvalid
-            }
+            Reason::Malformed
+            | Reason::InvalidField { .. }
+            | Reason::ItemInvalid { .. }
+            | Reason::InvalidCondition { .. } => RejectionCode::PayloadInvalid,
             Reason::Expression { error: EvalError { kind: EvalErrorKind::Cost, .. }, .. }
             | Reason::Unsettled { .. }
+            | Reason::AppendOverBudget
             | Reason::OverBudget => RejectionCode::CostExceeded,
             Reason::GuardFalse { .. }
             | Reason::Expression { .. }
@@ -626,6 +684,7 @@ impl std::fmt::Display for Reason {
                 FieldSource::Context => write!(f, "context {error}"),
                 FieldSource::Message => write!(f, "{error}"),
                 FieldSource::Payload { .. } => write!(f, "data {error}"),
+                FieldSource::Append => write!(f, "invalid append: {} {}", error.field, error.kind),
                 FieldSource::Assignment => {
                     write!(f, "invalid assignment: ctx.{} {}", error.field, error.kind)
                 }
@@ -670,6 +729,32 @@ impl std::fmt::Display for Reason {
                 f,
                 "output is too large: {bytes} bytes (limit {MAX_OUTPUT_BYTES}); store large data elsewhere and pass a reference"
             ),
+            Reason::StreamNotFound { stream } => {
+                write!(f, "the version of the instance declares no stream {stream:?}")
+            }
+            Reason::MissingStreamRole { stream, roles } => {
+                write!(f, "appending to stream {stream:?} requires the role {}", roles.join(" or "))
+            }
+            Reason::StreamEnded { state } => write!(f, "the stream has ended, because state {state:?} is final"),
+            Reason::ItemInvalid { position, error } => {
+                write!(f, "item {position} is invalid: {} {}", error.field, error.kind)
+            }
+            Reason::AppendOverBudget => f.write_str("the items exceed the cost limit; append fewer at a time"),
+            Reason::LeaseOfOtherInstance => f.write_str("the lease is for a task of another instance"),
+            Reason::OffsetsNotReserved { missing } if missing.is_empty() => f.write_str(
+                "the stream awaits no records; only the import of an instance can reserve offsets, with `streams`",
+            ),
+            Reason::OffsetsNotReserved { missing } => {
+                write!(f, "the stream awaits the records at offsets {} to {}, in order", missing.start, missing.end - 1)
+            }
+            Reason::StreamTypeChanged { stream } => write!(
+                f,
+                "the stored items of stream {stream:?} may not fit its new type; give the new type a stream \
+                 with a new name, or allow data loss to keep them unchecked"
+            ),
+            Reason::TooManyStreams { max } => {
+                write!(f, "the instance would have more than {max} streams, with those of its earlier versions")
+            }
             Reason::EtagChanged => f.write_str("the instance has changed since it had this etag"),
             Reason::NotLatestVersion { latest } => {
                 write!(f, "the migration is not to the latest version, which is {latest}")

@@ -88,7 +88,7 @@ impl Purges {
         self.is_sweeping() || self.due_ms.is_some_and(|due_ms| due_ms <= now_ms)
     }
 
-    pub(super) fn is_sweeping(&self) -> bool {
+    pub(crate) fn is_sweeping(&self) -> bool {
         self.sweeping.is_some()
     }
 

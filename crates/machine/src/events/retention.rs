@@ -100,18 +100,22 @@ impl EventLog {
         self.sweep.written_bytes = 0;
     }
 
-    /// Does one step of the work that only timer entries do: sweeps, and compactions.
+    /// Does one step of the work that only timer entries do: sweeps, and compactions. A compaction
+    /// ends only once `is_rest_removed`, which stands for the deleted data outside the event log.
     pub(crate) fn maintain(
         &mut self,
         storage: &mut Storage,
         settings: &StorageSettings,
         histories: &FindHistory<'_>,
         entry: &Context,
+        is_rest_removed: bool,
     ) {
         let meter = Meter::new(storage.limits.sweep_budget);
         while !meter.is_exhausted() && self.sweep_next_block(storage, histories, &meter).is_some() {
         }
-        self.advance_compaction(storage, settings, entry.entry.index.0);
+        if is_rest_removed || !self.purges.is_sweeping() {
+            self.advance_compaction(storage, settings, entry.entry.index.0);
+        }
         self.forget_purges(storage);
     }
 

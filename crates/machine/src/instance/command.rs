@@ -1,13 +1,17 @@
 //! The commands that change one instance.
 
+use std::collections::BTreeMap;
+
 use quorate_api::history::MAX_ORIGINAL_TIME_MS;
 use quorate_api::proposal::{Expect, Propose};
+use quorate_api::stream::StreamExtent;
 use quorate_api::token::Etag;
 use quorate_definition::check_path;
 use serde::{Deserialize, Serialize};
 
 use crate::chart::Trigger;
 use crate::error::{CheckError, check_instance, check_json, malformed};
+use crate::stream::{StoredRecord, check_extents, check_records};
 
 /// A proposal to an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -114,6 +118,7 @@ impl ProposeCommand {
 ///     context: None,
 ///     state: Some("Stopped".into()),
 ///     original_time_ms: Some(1_704_164_645_000),
+///     streams: Default::default(),
 /// };
 /// assert!(Command::Import(import).check().is_ok());
 /// ```
@@ -132,6 +137,9 @@ pub enum ImportCommand {
         state: Option<String>,
         /// When the instance was created.
         original_time_ms: Option<u64>,
+        /// Only with `state`: the records that its streams have. Their offsets are reserved for
+        /// [`ImportCommand::Records`].
+        streams: BTreeMap<String, StreamExtent>,
     },
     /// Like [`Command::Propose`](crate::Command::Propose).
     Event {
@@ -140,28 +148,52 @@ pub enum ImportCommand {
         /// When the event happened, if that is known.
         original_time_ms: Option<u64>,
     },
+    /// Fills the next reserved offsets of a stream, and skips those that are filled already. The
+    /// items are not checked against the stream's type, because they may be of an earlier one.
+    Records {
+        /// The machine's name.
+        machine: String,
+        /// The instance's id.
+        id: String,
+        /// The stream's name.
+        stream: String,
+        /// The offset of the first record.
+        offset: u64,
+        /// Within the limits of [`AppendCommand::items`](crate::AppendCommand::items).
+        records: Vec<StoredRecord>,
+    },
 }
 
 impl ImportCommand {
     /// The machine's name.
     pub fn machine(&self) -> &str {
         match self {
-            ImportCommand::Instance { machine, .. } => machine,
+            ImportCommand::Instance { machine, .. } | ImportCommand::Records { machine, .. } => {
+                machine
+            }
             ImportCommand::Event { proposal, .. } => &proposal.machine,
         }
     }
 
     pub(crate) fn check(&self) -> Result<(), CheckError> {
         let time_ms = match self {
-            ImportCommand::Instance { machine, id, context, state, original_time_ms } => {
+            ImportCommand::Instance { machine, id, context, state, original_time_ms, streams } => {
                 check_instance(machine, id)?;
                 context.as_ref().map_or(Ok(()), |context| check_json("context", context))?;
                 state.as_deref().map_or(Ok(()), check_path).map_err(malformed("state"))?;
+                if state.is_none() && !streams.is_empty() {
+                    return Err(malformed("streams")("only a creation with `state` can have them"));
+                }
+                check_extents(streams)?;
                 original_time_ms.unwrap_or_default()
             }
             ImportCommand::Event { proposal, original_time_ms } => {
                 proposal.check()?;
                 original_time_ms.unwrap_or_default()
+            }
+            ImportCommand::Records { machine, id, stream, offset, records } => {
+                check_instance(machine, id)?;
+                return check_records(stream, *offset, records);
             }
         };
         if time_ms > MAX_ORIGINAL_TIME_MS {

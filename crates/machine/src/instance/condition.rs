@@ -100,13 +100,11 @@ impl<'a> Condition<'a> {
             .or_insert_with(|| read(text, definition, meter).ok());
         let scope = Scope {
             context: &record.context,
-            event: &[],
             state: definition.state_name(record.state),
             id,
-            actor: None,
             now_ms: self.now_ms,
             created_ms: record.created_ms,
-            meter,
+            ..Scope::empty(meter)
         };
         found.as_ref().is_some_and(|condition| condition.eval(&scope) == Ok(Data::Bool(true)))
     }

@@ -15,6 +15,7 @@
 //! | `relations` | the parent of an instance, and the roles of its messages | |
 //! | `stalled` | its own steps that are blocked | |
 //! | `deferred` | events that wait for a later state | see there |
+//! | `streams` | how its streams follow an instance | |
 //! | `define` | adds and deletes machines | |
 //! | `condition`, `query/` | `where` expressions, and reads | |
 
@@ -31,6 +32,7 @@ mod record;
 mod relations;
 mod reply;
 mod stalled;
+mod streams;
 mod write;
 
 use std::io;
@@ -52,7 +54,7 @@ pub(crate) use self::population::{Leaf, Population};
 pub use self::query::{Filter, MAX_LIST_SCAN, StateUsage, Tally};
 pub(crate) use self::quota::Demand;
 use self::record::history_finder;
-pub(crate) use self::record::{ActiveRun, Instance, Runs};
+pub(crate) use self::record::{ActiveRun, Instance, InstanceHeader, Runs};
 pub(crate) use self::relations::{LinkStatus, ParentLink};
 pub(crate) use self::reply::Accepted;
 pub use self::reply::{Committed, Created, Deferred, Deleted, Ignored};
@@ -68,8 +70,10 @@ use crate::statistics::Statistics;
 use crate::storage::key::Feature;
 use crate::storage::record::to_slice;
 use crate::storage::{SharedMap, Storage, inconsistent};
+use crate::stream::Streams;
 use crate::suspension::Suspensions;
 use crate::task::Tasks;
+use crate::test_clock::TestClock;
 use crate::time_zone::TimeZones;
 
 /// The instances of all machines, with the features that they depend on. A clone is a cheap,
@@ -78,6 +82,7 @@ use crate::time_zone::TimeZones;
 pub(crate) struct Database {
     pub(crate) storage: Storage,
     pub(crate) zones: Arc<TimeZones>,
+    pub(crate) test_clock: Option<TestClock>,
     pub(crate) catalog: Catalog,
     pub(crate) events: EventLog,
     pub(crate) statistics: Statistics,
@@ -85,6 +90,7 @@ pub(crate) struct Database {
     pub(crate) jobs: Jobs,
     pub(crate) blocked: BlockedWork,
     pub(crate) suspensions: Suspensions,
+    pub(crate) streams: Streams,
     pub(crate) tasks: Tasks,
     instances: Instances,
 }
@@ -110,6 +116,7 @@ struct Savepoint {
     quota: Quota,
     jobs: Jobs,
     blocked: BlockedWork,
+    streams: Streams,
     tasks: Tasks,
     instances: Instances,
 }
@@ -156,6 +163,7 @@ impl Database {
         Database {
             storage,
             zones: Arc::default(),
+            test_clock: None,
             instances: Instances::new(&catalog),
             catalog,
             events: EventLog::default(),
@@ -164,6 +172,7 @@ impl Database {
             jobs: Jobs::default(),
             blocked: BlockedWork::default(),
             suspensions: Suspensions::default(),
+            streams: Streams::default(),
             tasks: Tasks::default(),
         }
     }
@@ -171,6 +180,7 @@ impl Database {
     /// Replaces all metadata with what was saved last.
     pub(crate) fn load_metadata(&mut self) -> io::Result<()> {
         self.zones = TimeZones::load(&self.storage)?;
+        self.test_clock = self.storage.load_metadata(&Feature::TestClock.key())?;
         self.catalog = Catalog::load(&self.storage)?;
         self.events = EventLog::load(&self.storage)?;
         self.statistics = Statistics::load(&self.storage, &self.catalog)?;
@@ -178,6 +188,7 @@ impl Database {
         self.jobs = self.storage.load_metadata(&Feature::Jobs.key())?;
         self.suspensions = self.storage.load_metadata(&Feature::Suspensions.key())?;
         self.blocked = self.storage.load_metadata(&Feature::Blocked.key())?;
+        self.streams = self.storage.load_metadata(&Feature::Streams.key())?;
         self.tasks = Tasks::load(&self.storage)?;
         self.instances = Instances::load(&self.storage, &self.catalog)?;
         Ok(())
@@ -189,6 +200,8 @@ impl Database {
         self.statistics.save(&mut self.storage);
         self.tasks.save(&mut self.storage);
         self.storage.put(Feature::Blocked.key(), to_slice(&self.blocked));
+        self.storage.put(Feature::TestClock.key(), to_slice(&self.test_clock));
+        self.storage.put(Feature::Streams.key(), to_slice(&self.streams));
         self.storage.put(Feature::Quota.key(), to_slice(&self.quota));
         self.storage.put(Feature::Jobs.key(), to_slice(&self.jobs));
         self.storage.put(Feature::Suspensions.key(), to_slice(&self.suspensions));
@@ -205,6 +218,7 @@ impl Database {
             quota: self.quota,
             jobs: self.jobs.clone(),
             blocked: self.blocked.clone(),
+            streams: self.streams.clone(),
             tasks: self.tasks.clone(),
             instances: self.instances.clone(),
         }
@@ -221,6 +235,7 @@ impl Database {
         self.quota = savepoint.quota;
         self.jobs = savepoint.jobs;
         self.blocked = savepoint.blocked;
+        self.streams = savepoint.streams;
         self.tasks = savepoint.tasks;
         self.instances = savepoint.instances;
     }
@@ -261,7 +276,14 @@ impl Database {
         let has_backlog = self.events.has_backlog(self.quota.settings(), self.limits())
             || self.has_obsolete_indexes();
         let purges_ms = self.events.purges.wake_at_ms(self.now_ms());
-        [has_backlog.then_some(self.now_ms()), purges_ms].into_iter().flatten().min()
+        let streams_ms = self.streams.wake_at_ms(self.now_ms());
+        [has_backlog.then_some(self.now_ms()), purges_ms, streams_ms].into_iter().flatten().min()
+    }
+
+    /// The real timestamp of the last entry, even if there is a test clock. It is for times that
+    /// other processes compare with their own clocks.
+    pub(crate) fn log_ms(&self) -> u64 {
+        self.test_clock.map_or(self.now_ms(), |clock| clock.log_ms)
     }
 
     /// Does the retention work that follows each command and each timer entry.
@@ -272,9 +294,28 @@ impl Database {
 
     /// Does one step of the housekeeping that only timer entries do.
     pub(crate) fn maintain(&mut self, entry: &Context) {
+        self.maintain_streams(entry);
+        let is_rest_removed = self.streams.are_awaited_removed();
         let histories = history_finder(&self.catalog);
-        self.events.maintain(&mut self.storage, self.quota.settings(), &histories, entry);
+        self.events.maintain(
+            &mut self.storage,
+            self.quota.settings(),
+            &histories,
+            entry,
+            is_rest_removed,
+        );
         drop(histories);
         self.remove_obsolete_indexes();
+    }
+
+    fn maintain_streams(&mut self, entry: &Context) {
+        let Database { streams, storage, quota, events, .. } = self;
+        // Each has a budget of its own, so that neither can starve the other.
+        let budget = storage.limits.sweep_budget;
+        streams.writer(storage, quota, entry, &Meter::new(budget)).remove_expired();
+        streams.writer(storage, quota, entry, &Meter::new(budget)).remove_deleted();
+        if !events.purges.is_sweeping() {
+            streams.await_deleted();
+        }
     }
 }

@@ -26,6 +26,7 @@ use crate::events::{Address, Event, EventId, History};
 use crate::storage::key::{Key, kind, text_of};
 use crate::storage::record::decode;
 use crate::storage::{Storage, broken_invariant};
+use crate::time_zone::TimeZones;
 
 /// The logical size of an instance with its index entries, without its id, context and history.
 const INSTANCE_BYTES: usize = 128;
@@ -38,7 +39,7 @@ const MAX_ALLOWED_BYTES: usize = 4 << 10;
 /// One instance of a machine, as it is stored. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct InstanceRecord {
-    /// This comes first, so that retention need not decode the rest.
+    /// This and the next two come first, so that retention and streams need not decode the rest.
     pub(crate) history: History,
     /// The version of the definition.
     pub(crate) version: u64,
@@ -118,8 +119,18 @@ pub(crate) struct Instance<'a> {
     pub(crate) definition: Arc<Definition>,
     pub(crate) machine_id: MachineId,
     pub(super) definition_id: DefinitionId,
+    /// The length of each stream of `definition`, in their order.
+    pub(crate) stream_lengths: Vec<u64>,
     /// How the table has the instance. `None` for a new one.
     pub(super) stored: Option<Stored>,
+}
+
+/// What can be known about an instance without decoding its context.
+pub(crate) struct InstanceHeader {
+    /// The event that created it.
+    pub(crate) created: EventId,
+    pub(crate) definition: Arc<Definition>,
+    pub(crate) state: StateId,
 }
 
 /// What the indexes need to know about an instance as it was last read or written.
@@ -160,9 +171,15 @@ impl InstanceRecord {
     }
 }
 
-impl<'a> Instance<'a> {
+impl Database {
     /// Decodes a record, and charges for its size.
-    pub(super) fn decode(machine: &Machine, id: &'a str, bytes: &[u8], meter: &Meter) -> Self {
+    pub(super) fn decode<'a>(
+        &self,
+        machine: &Machine,
+        id: &'a str,
+        bytes: &[u8],
+        meter: &Meter,
+    ) -> Instance<'a> {
         let record: InstanceRecord = decode(bytes);
         let items: usize = record.context.iter().map(Data::parts).sum();
         meter.charge(bytes.len() / COPY_BYTES_PER_UNIT + items / DECODED_ITEMS_PER_UNIT);
@@ -180,11 +197,28 @@ impl<'a> Instance<'a> {
             definition: Arc::clone(&version.definition),
             machine_id: machine.id(),
             definition_id: version.id,
+            stream_lengths: self.stream_lengths(record.history.created(), definition, meter),
             stored: Some(Stored::at(record.index_position(version.id))),
             record,
         }
     }
 
+    pub(crate) fn load_header(
+        &self,
+        machine: &Machine,
+        id: &str,
+        meter: &Meter,
+    ) -> Option<InstanceHeader> {
+        let bytes = self.storage.get(&instance_key(machine.id(), id))?;
+        // The whole record may have to come from the disk.
+        meter.charge(LOOKUP_COST + bytes.len() / COPY_BYTES_PER_UNIT);
+        let (history, version, state): (History, u64, StateId) = decode(&bytes);
+        let definition = Arc::clone(&machine.known_version(version).definition);
+        Some(InstanceHeader { created: history.created(), definition, state })
+    }
+}
+
+impl Instance<'_> {
     pub(crate) fn state_name(&self) -> &str {
         self.definition.state_name(self.record.state)
     }
@@ -203,6 +237,7 @@ impl<'a> Instance<'a> {
         &'b self,
         actor: Option<&'b str>,
         now_ms: u64,
+        zones: &'b TimeZones,
         meter: &'b Meter,
     ) -> Scope<'b> {
         Scope {
@@ -213,6 +248,8 @@ impl<'a> Instance<'a> {
             actor,
             now_ms,
             created_ms: self.record.created_ms,
+            streams: &self.stream_lengths,
+            zones,
             meter,
         }
     }
@@ -297,7 +334,7 @@ impl Database {
         meter: &Meter,
     ) -> Option<Instance<'a>> {
         let bytes = self.storage.get(&instance_key(machine.id(), id))?;
-        Some(Instance::decode(machine, id, &bytes, meter))
+        Some(self.decode(machine, id, &bytes, meter))
     }
 
     /// Reads the instance at an address, unless it has been deleted.
@@ -354,6 +391,7 @@ impl Database {
             state: instance.record.state,
             revision: instance.record.revision,
             context: &instance.record.context,
+            streams: &instance.stream_lengths,
             actor: entry.actor.as_deref(),
             roles,
             now_ms: entry.timestamp_ms,

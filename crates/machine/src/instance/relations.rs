@@ -17,6 +17,8 @@ pub(crate) struct Relations {
     pub(crate) parent: Option<ParentLink>,
     pub(super) stalled: Vec<Stalled>,
     pub(super) deferred: DeferredEvents,
+    /// Whether it may have streams that its version does not declare, which only a scan can find.
+    pub(super) has_undeclared_streams: bool,
 }
 
 /// Ties a child to its parent.
@@ -40,8 +42,12 @@ pub(crate) enum LinkStatus {
 
 impl InstanceRecord {
     pub(crate) fn relations(&self) -> &Relations {
-        static NONE: Relations =
-            Relations { parent: None, stalled: Vec::new(), deferred: DeferredEvents::NONE };
+        static NONE: Relations = Relations {
+            parent: None,
+            stalled: Vec::new(),
+            deferred: DeferredEvents::NONE,
+            has_undeclared_streams: false,
+        };
         self.relations.as_deref().unwrap_or(&NONE)
     }
 

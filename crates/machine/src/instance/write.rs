@@ -1,10 +1,12 @@
 //! The only functions that write the record of an instance. They keep its history, the indexes, the
 //! counts, the statistics and the quota consistent with the record.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
 use quorate_api::outcome::RejectionCode;
+use quorate_api::stream::StreamExtent;
 use quorate_definition::StateId;
 use quorate_definition::expr::Data;
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
@@ -14,7 +16,7 @@ use super::record::{Instance, InstanceRecord, Runs, instance_key};
 use super::relations::ParentLink;
 use super::stalled::Stalled;
 use crate::catalog::MachineId;
-use crate::chart::{Cause, Outgoing, StateChange, Timers, Trigger};
+use crate::chart::{Appended, Cause, Outgoing, StateChange, Timers, Trigger};
 use crate::cost::WRITE_COST;
 use crate::events::{Details, Event, EventKind, History, NewContext, Origin};
 use crate::statistics::Traversal;
@@ -33,6 +35,8 @@ pub(crate) struct NewInstance<'a> {
     pub(crate) state: Option<&'a str>,
     /// For an import: when the instance was created.
     pub(crate) original_time_ms: Option<u64>,
+    /// For an import: the records that its streams have, and that later commands will bring.
+    pub(crate) streams: Option<&'a BTreeMap<String, StreamExtent>>,
     /// The other instance that creates this one.
     pub(crate) origin: Option<&'a Origin>,
     pub(crate) parent: Option<&'a ParentLink>,
@@ -50,6 +54,8 @@ pub(crate) struct MigratingInstance {
     pub(crate) exited: Option<StateId>,
     /// What the eventless transitions send.
     pub(crate) messages: Vec<Outgoing>,
+    /// What they append.
+    pub(crate) appends: Vec<Appended>,
 }
 
 impl Apply<'_> {
@@ -94,6 +100,7 @@ impl Apply<'_> {
             definition: Arc::clone(&definition),
             machine_id: machine.id(),
             definition_id: version.id,
+            stream_lengths: new.stream_lengths(&definition),
             stored: None,
         };
         let traversal = Traversal {
@@ -106,6 +113,7 @@ impl Apply<'_> {
         };
         self.count_traversal(instance.machine_id, &traversal);
         self.db.instances.total += 1;
+        self.reserve_streams(&mut instance, new);
 
         if let Some(parent) = new.parent {
             instance.record.relations_mut().parent = Some(parent.clone());
@@ -165,6 +173,8 @@ impl Apply<'_> {
     pub(crate) fn change_version(&mut self, instance: &mut Instance<'_>, to: MigratingInstance) {
         self.meter.charge(instance.index_cost());
 
+        let new = Arc::clone(self.db.catalog.known(instance.definition.name()).latest());
+        self.migrate_streams(instance, &new);
         instance.set_version(self.db.catalog.known(instance.definition.name()).latest_version());
         instance.set_context(to.context);
         self.replace_stalled(instance, to.stalled);
@@ -186,6 +196,7 @@ impl Apply<'_> {
     /// them.
     pub(crate) fn remove_instance(&mut self, instance: &Instance<'_>, details: Details<'_>) {
         self.meter.charge(WRITE_COST + instance.index_cost());
+        self.delete_streams(instance);
 
         let db = &mut *self.db;
         db.remove_from_indexes(instance, self.meter);

@@ -389,6 +389,7 @@ impl Apply<'_> {
             state: None,
             is_imported: false,
             original_time_ms: None,
+            streams: None,
             origin: Some(&run.parent),
             parent: Some(&parent),
         };

@@ -1,5 +1,6 @@
 //! What is particular to the items that are tasks.
 
+use quorate_api::stream::AttemptEnd;
 use quorate_api::task::TaskOutcome;
 
 use super::record::{Item, Phase, Run};
@@ -52,6 +53,7 @@ impl Apply<'_> {
     }
 
     pub(super) fn cancel_task(&mut self, run: &mut Run, item: Item, task: &Task) {
+        self.write_attempt_end(task, AttemptEnd::Cancelled);
         // A purge erases the input, so the worker loses its lease at once.
         let is_purged = self.db.events.was_purged(&self.db.storage, run.parent());
         if run.only_item.is_some() && !task.is_cancelling() {
@@ -67,6 +69,12 @@ impl Apply<'_> {
         };
         self.tasks_mut().remove(task);
         self.end_item(run, item, Outcome { kind: task.effect, result });
+    }
+
+    /// Whether a task was cancelled, or will be once the job of its run gets to it.
+    pub(crate) fn is_cancelled(&self, task: &Task) -> bool {
+        task.is_cancelling()
+            || (task.item.index > 0 && self.head_of(task.item.run).0 != Phase::Running)
     }
 
     /// Cancels a task if its run is stopping, or migrates it if its run has migrated, and returns the task

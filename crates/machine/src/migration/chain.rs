@@ -11,9 +11,9 @@ use crate::catalog::{Machine, Routes, changed_fields, lineage, migration_of, ren
 use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
-use crate::instance::{ActiveRun, Apply, Instance, MigratingInstance};
+use crate::events::EventId;
+use crate::instance::{ActiveRun, Apply, Database, Instance, MigratingInstance};
 use crate::invocation::{Renames, RunChanges, Successors};
-use crate::time_zone::TimeZones;
 
 /// A reply lists at most this many versions for a group, because it is cached.
 const MAX_LISTED_RULES: usize = 16;
@@ -61,7 +61,6 @@ impl<'a> Chain<'a> {
         instance: &Instance<'_>,
     ) -> Result<Plan, Reason> {
         let record = &instance.record;
-        let zones = &apply.db.zones;
         let now_ms = apply.entry.timestamp_ms;
         // The chain has a budget of its own, so that an instance does not fail because of its
         // position in the batch.
@@ -70,7 +69,8 @@ impl<'a> Chain<'a> {
             id: instance.id,
             created_ms: record.created_ms,
             now_ms,
-            zones,
+            db: apply.db,
+            created: record.history.created(),
             meter: &own,
             allow_data_loss: self.allow_data_loss,
         };
@@ -83,6 +83,7 @@ impl<'a> Chain<'a> {
             stalled: instance.stalled_steps().to_vec(),
             exited: None,
             messages: Vec::new(),
+            appends: Vec::new(),
         };
         let mut renames = Renames::default();
         let mut assigned = BTreeSet::new();
@@ -99,6 +100,7 @@ impl<'a> Chain<'a> {
             });
         let plan = migrated.and_then(|migrated| {
             let new = self.machine.latest();
+            apply.db.check_streams_migrate(instance, self.allow_data_loss, &own)?;
             let mapped_leaf = migrated.state;
             let successors =
                 apply.find_successors(instance, new, mapped_leaf, &renames, assigned)?;
@@ -116,14 +118,21 @@ struct Circumstances<'a> {
     id: &'a str,
     created_ms: u64,
     now_ms: u64,
-    zones: &'a TimeZones,
+    db: &'a Database,
+    /// The event that has created the instance.
+    created: EventId,
     meter: &'a Meter,
     allow_data_loss: bool,
 }
 
 impl Circumstances<'_> {
     /// A migration has no actor, and ignores the limits of states.
-    fn eval_context<'a>(&'a self, state: StateId, context: &'a [Data]) -> EvalContext<'a> {
+    fn eval_context<'a>(
+        &'a self,
+        state: StateId,
+        context: &'a [Data],
+        streams: &'a [u64],
+    ) -> EvalContext<'a> {
         EvalContext {
             id: self.id,
             state,
@@ -134,7 +143,8 @@ impl Circumstances<'_> {
             now_ms: self.now_ms,
             created_ms: self.created_ms,
             meter: self.meter,
-            zones: self.zones,
+            streams,
+            zones: &self.db.zones,
             occupancy: None,
         }
     }
@@ -150,7 +160,8 @@ impl Circumstances<'_> {
         let state = new_leaf(old, new, from.state)
             .map_err(|to| Reason::StateNotMapped { version: new.version(), state: to.into() })?;
         let rules = migration_of(old, new);
-        let old_scope = scope(old, &self.eval_context(from.state, &from.context), &[]);
+        let streams = self.db.stream_lengths(self.created, new, self.meter);
+        let old_scope = scope(old, &self.eval_context(from.state, &from.context, &streams), &[]);
         let context = fields::migrated_context(old, new, rules, &old_scope)?;
         if !self.allow_data_loss
             && let Some(field) = old.lost_value(&from.context, new, rules, self.meter)
@@ -165,7 +176,7 @@ impl Circumstances<'_> {
             ended_ms: from.ended_ms,
             assigns: rules.is_some_and(|rules| !rules.assign.is_empty()),
         };
-        let eval = self.eval_context(state, &context);
+        let eval = self.eval_context(state, &context, &streams);
         let predecessor =
             |id| before.predecessor(new, state, id, |path| renamed_state(old, new, path));
         let timers = timers::migrate(&before, new, &eval, predecessor)?;
@@ -185,6 +196,7 @@ impl Circumstances<'_> {
             stalled,
             exited: None,
             messages: Vec::new(),
+            appends: Vec::new(),
         })
     }
 
@@ -207,12 +219,14 @@ impl Circumstances<'_> {
             return Ok(migrated);
         }
         self.meter.start_instance();
-        let eval = self.eval_context(migrated.state, &migrated.context);
+        let streams = self.db.stream_lengths(self.created, definition, self.meter);
+        let eval = self.eval_context(migrated.state, &migrated.context, &streams);
         let change = Macrostep::new(definition, &eval, Mode::Proposed).resume(done)?;
         change.update_timers(definition, &mut migrated.timers);
         migrated.state = change.to;
         migrated.exited = change.exited;
         migrated.messages = change.messages;
+        migrated.appends = change.appends;
         if let Some(context) = change.context {
             migrated.context = context.into();
         }

@@ -1,9 +1,11 @@
 //! The commands of the registry, and the checks that need no state.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::definition::HOUSEKEEPING;
 use quorate_api::storage::StorageChange;
+use quorate_api::stream::{Append, StreamExtent};
 use quorate_api::token::Etag;
 use quorate_definition::{BUILT_IN, Definition};
 use quorate_replica::state_machine::Codec;
@@ -13,11 +15,13 @@ use crate::access::{AccessChange, Requester, SignedProposal};
 use crate::bulk::BulkCommand;
 use crate::catalog::MAX_DEFINITION_BYTES;
 use crate::deployment::DefineCommand;
-use crate::error::{CheckError, at_most, check_instance, check_json, check_machine};
+use crate::error::{CheckError, at_most, check_instance, check_json, check_machine, malformed};
 use crate::instance::{ImportCommand, NewInstance, ProposeCommand};
 use crate::migration::MigrateCommand;
 use crate::repair::RepairCommand;
+use crate::stream::{AppendCommand, StoredRecord};
 use crate::task::{Operation, TaskCommand};
+use crate::test_clock::ClockCommand;
 use crate::time_zone::TimeZones;
 use crate::webhook::WebhookChange;
 
@@ -49,7 +53,7 @@ pub enum Command {
     Import(ImportCommand),
     /// Starts, ends or manages tasks.
     Task(TaskCommand),
-    /// Applies several creations, proposals and completions of tasks atomically: at most
+    /// Applies several creations, proposals, appends and completions of tasks atomically: at most
     /// [`MAX_TRANSACTION_STEPS`] steps and 1 MiB.
     Transact(#[serde(with = "super::codec::steps")] Vec<Command>),
     /// Deletes an instance with its history.
@@ -143,6 +147,10 @@ pub enum Command {
     PauseCluster,
     /// Ends that pause. The outcome is [`Unknown`](crate::TableOutcome::Unknown) if there is none.
     ResumeCluster,
+    /// Appends items to a stream of an instance.
+    Append(AppendCommand),
+    /// Starts or moves the test clock.
+    Clock(ClockCommand),
 }
 
 /// The stored form of a change. Its JSON leaves out fields, which a format without names cannot.
@@ -171,7 +179,54 @@ impl Command {
         if state.is_none() && original_time_ms.is_none() {
             return Command::Create { machine, id, context };
         }
-        Command::Import(ImportCommand::Instance { machine, id, context, state, original_time_ms })
+        Command::Import(ImportCommand::Instance {
+            machine,
+            id,
+            context,
+            state,
+            original_time_ms,
+            streams: BTreeMap::new(),
+        })
+    }
+
+    /// Lets the import of an instance reserve the offsets of its streams' records.
+    ///
+    /// # Errors
+    /// If there are `extents`, and the command is not a creation with a state.
+    pub fn with_streams(
+        mut self,
+        extents: BTreeMap<String, StreamExtent>,
+    ) -> Result<Command, CheckError> {
+        if let Command::Import(ImportCommand::Instance { state: Some(_), streams, .. }) = &mut self
+        {
+            *streams = extents;
+        } else if !extents.is_empty() {
+            return Err(malformed("streams")("only a creation with `state` can have them"));
+        }
+        Ok(self)
+    }
+
+    /// Builds an append by a caller with every role, which is an import if `body` has records.
+    ///
+    /// # Errors
+    /// If records come with items or a lease, are not consecutive, or are neither items nor ends.
+    pub fn append(
+        machine: String,
+        id: String,
+        stream: String,
+        body: Append,
+    ) -> Result<Command, CheckError> {
+        let Append { items, lease, records } = body;
+        let Some(offset) = records.first().map(|record| record.offset) else {
+            let items = items.iter().map(ToString::to_string).collect();
+            let append = AppendCommand { machine, id, stream, items, lease, roles: None };
+            return Ok(Command::Append(append));
+        };
+        if !items.is_empty() || lease.is_some() {
+            return Err(malformed("records")("cannot be combined with `items` or `lease`"));
+        }
+        let records = StoredRecord::from_export(records)?;
+        Ok(Command::Import(ImportCommand::Records { machine, id, stream, offset, records }))
     }
 
     /// Builds a proposal, which is an import if it has an original time.
@@ -197,6 +252,7 @@ impl Command {
                 context,
                 state: None,
                 original_time_ms: None,
+                streams: BTreeMap::new(),
             }),
             Command::Propose(proposal) => {
                 Command::Import(ImportCommand::Event { proposal, original_time_ms: None })
@@ -219,6 +275,7 @@ impl Command {
             }
             Command::Propose(proposal) => proposal.check(),
             Command::Import(import) => import.check(),
+            Command::Append(append) => append.check(),
             Command::Task(command) => command.check(),
             Command::Transact(steps) => check_steps(steps),
             Command::Bulk(bulk) => bulk.check(),
@@ -236,6 +293,7 @@ impl Command {
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
             Command::Webhook { name, change } => change.check(name),
             Command::UpdateTimeZones(zones) => zones.check(),
+            Command::Clock(command) => command.check(),
             Command::Configure(_)
             | Command::Compact
             | Command::Watermark { .. }
@@ -250,7 +308,10 @@ impl Command {
     pub(super) fn machine_that_must_run(&self) -> Option<&str> {
         match self {
             Command::Create { machine, .. }
-            | Command::Import(ImportCommand::Instance { machine, .. })
+            | Command::Import(
+                ImportCommand::Instance { machine, .. } | ImportCommand::Records { machine, .. },
+            )
+            | Command::Append(AppendCommand { machine, .. })
             | Command::Migrate(MigrateCommand { machine, .. })
             | Command::Abandon { machine, .. } => Some(machine),
             Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
@@ -280,6 +341,7 @@ impl Command {
             | Command::Webhook { .. }
             | Command::Configure(_)
             | Command::UpdateTimeZones(_)
+            | Command::Clock(_)
             | Command::Compact
             | Command::Watermark { .. }
             | Command::SetBackupLocation { .. }
@@ -300,6 +362,7 @@ impl Command {
                 is_imported: false,
                 state: None,
                 original_time_ms: None,
+                streams: None,
                 origin: None,
                 parent: None,
             });
@@ -310,6 +373,7 @@ impl Command {
             context,
             state,
             original_time_ms,
+            streams,
         }) = self
         else {
             return None;
@@ -321,6 +385,7 @@ impl Command {
             is_imported: true,
             state: state.as_deref(),
             original_time_ms: *original_time_ms,
+            streams: Some(streams),
             origin: None,
             parent: None,
         })
@@ -344,11 +409,14 @@ fn check_steps(steps: &[Command]) -> Result<(), CheckError> {
             too_large @ CheckError::TooLarge { .. } => too_large,
         };
         step.check().map_err(in_step)?;
-        if !matches!(step, Command::Create { .. } | Command::Propose(_) | Command::Import(_))
-            && !matches!(step, Command::Task(command) if command.is_step())
+        if !matches!(
+            step,
+            Command::Create { .. } | Command::Propose(_) | Command::Import(_) | Command::Append(_)
+        ) && !matches!(step, Command::Task(command) if command.is_step())
         {
-            let detail =
-                format!("step {index} must be a creation, a proposal or the completion of a task");
+            let detail = format!(
+                "step {index} must be a creation, a proposal, an append or the completion of a task"
+            );
             return Err(CheckError::Malformed { detail });
         }
         step.encode(&mut bytes);

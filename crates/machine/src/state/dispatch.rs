@@ -50,7 +50,8 @@ impl Registry {
                 apply.atomically(|apply| apply.apply_task_command(step)).into()
             }),
             Command::Create { .. }
-            | Command::Import(ImportCommand::Instance { .. })
+            | Command::Import(ImportCommand::Instance { .. } | ImportCommand::Records { .. })
+            | Command::Append(_)
             | Command::Task(_) => self.with_apply(entry, meter, |apply| apply.apply_step(command)),
             Command::Transact(steps) => {
                 Reply::Transacted(self.with_apply(entry, meter, |apply| apply.transact(steps)))
@@ -112,6 +113,7 @@ impl Registry {
                 table_reply(entry, TableOutcome::Done)
             }
             Command::ResumeCluster => table_reply(entry, self.resume_cluster()),
+            Command::Clock(command) => table_reply(entry, self.move_clock(entry, command)),
         }
     }
 
@@ -187,12 +189,14 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         | Command::SetBackupLocation { .. }
         | Command::PauseCluster
         | Command::ResumeCluster
+        | Command::Clock(_)
         | Command::Resume { .. }
         | Command::UpdateTimeZones(_) => table_reply(entry, TableOutcome::Invalid),
         Command::Create { .. }
         | Command::Propose(_)
         | Command::Signed(_)
         | Command::Import(_)
+        | Command::Append(_)
         | Command::Task(_)
         | Command::Transact(_)
         | Command::Delete { .. }

@@ -1,5 +1,6 @@
 //! The registry, and its implementation of `StateMachine`.
 
+use std::borrow::Cow;
 use std::io;
 use std::ops::Deref;
 use std::path::Path;
@@ -87,6 +88,11 @@ pub trait StateObserver: Send + Sync {
     fn applied(&self, view: &View, entry: &Context, reply: &Reply);
     /// Called after timers have fired, and after the state was replaced.
     fn changed(&self);
+    /// Called after the state was replaced, which may have changed any stream.
+    fn replaced(&self) {}
+    /// Called after a command or a timer entry that may have changed what a reader at the end of one
+    /// of this instance's streams gets.
+    fn stream_changed(&self, _machine: &str, _id: &str) {}
     /// Called for each step that an entry takes by its own choice.
     fn chosen(&self, _step: Choice<'_>) {}
 }
@@ -217,6 +223,14 @@ impl Registry {
         }
     }
 
+    fn notify_readers(&mut self) {
+        for (machine, id) in self.view.db.streams.take_changed() {
+            for observer in &self.observers.state {
+                observer.stream_changed(&machine, &id);
+            }
+        }
+    }
+
     pub(super) fn notify_principals(&self) {
         if let Some(observer) = &self.observers.principals {
             observer(&self.access.principals);
@@ -227,22 +241,39 @@ impl Registry {
     fn reload(&mut self) -> io::Result<()> {
         self.view.load_metadata(self.migrations)?;
         self.notify_principals();
+        self.observers.state.iter().for_each(|observer| observer.replaced());
         self.notify_changed();
         Ok(())
+    }
+
+    /// When background work is due next, on the clock that machines see.
+    pub(super) fn next_work_ms(&self) -> Option<u64> {
+        let suspensions = &self.db.suspensions;
+        let must_upgrade =
+            self.upgrade.pending(self.migrations).is_some() && !suspensions.contains(HOUSEKEEPING);
+        let all = [
+            Scheduler::wake_at_ms(&self.db),
+            self.db.housekeeping_at_ms(),
+            must_upgrade.then_some(self.db.now_ms()),
+        ];
+        all.into_iter().flatten().min()
     }
 
     /// Whether the cluster has stood still before `entry`, as on a host that was paused.
     fn was_frozen(&self, entry: &Context) -> bool {
         let Some(max_lag_ms) = self.db.limits().max_timer_lag_ms else { return false };
         let is_long_ago = |time_ms| entry.timestamp_ms.saturating_sub(time_ms) > max_lag_ms;
-        is_long_ago(self.db.now_ms()) && self.wake_at_ms().is_some_and(is_long_ago)
+        is_long_ago(self.db.log_ms()) && self.wake_at_ms().is_some_and(is_long_ago)
     }
 
-    fn begin(&mut self, entry: &Context) {
-        let was_frozen = self.was_frozen(entry);
-        self.view.db.tasks.advance(entry, was_frozen);
-        self.view.db.events.begin(entry);
-        self.view.upgrade.begin(entry);
+    /// Returns the entry as machines see it.
+    fn begin<'a>(&mut self, log_entry: &'a Context) -> Cow<'a, Context> {
+        let was_frozen = self.was_frozen(log_entry);
+        let entry = self.with_machine_time(log_entry);
+        self.view.db.tasks.advance(&entry, self.view.db.test_clock, was_frozen);
+        self.view.db.events.begin(&entry);
+        self.view.upgrade.begin(&entry);
+        entry
     }
 
     /// Counts from the reply, because a rollback would also undo the count of its own rejection.
@@ -281,6 +312,7 @@ fn is_fully_metered(command: &Command) -> bool {
             | Command::Propose(_)
             | Command::Signed(_)
             | Command::Import(_)
+            | Command::Append(_)
             | Command::Transact(_)
             | Command::Delete { .. }
     )
@@ -298,18 +330,19 @@ impl StateMachine for Registry {
         Some(state_machine::Digest::Replies)
     }
 
-    fn apply(&mut self, entry: &Context, command: Command) -> Reply {
+    fn apply(&mut self, log_entry: &Context, command: Command) -> Reply {
         // First, so that the observer does not attribute this work to the command.
         self.dropped.pop();
         if let Some(observer) = &mut self.observers.apply {
             observer.before();
         }
-        self.begin(entry);
+        let entry = &*self.begin(log_entry);
         // Each command has a meter of its own, so its reply does not depend on its place in a
         // group.
         let meter = Meter::default();
         let is_fully_metered = is_fully_metered(&command);
         let is_resume = matches!(command, Command::Resume { .. });
+        let is_clock = matches!(command, Command::Clock(_));
         let earlier_purges = self.db.events.purges.count;
         let reply = self.dispatch(entry, command, &meter);
         self.view.webhooks.discard_purged(&mut self.view.db, earlier_purges);
@@ -318,12 +351,16 @@ impl StateMachine for Registry {
             apply.deliver_newly_stopped();
             apply.publish_notices();
         });
-        self.view.db.blocked.note_change();
+        // Otherwise each step would make waiting work due again, and so keep the clock from moving.
+        if !is_clock {
+            self.view.db.blocked.note_change();
+        }
+        self.notify_readers();
         for observer in &self.observers.state {
-            observer.applied(&self.view, entry, &reply);
+            observer.applied(&self.view, log_entry, &reply);
         }
         if let Some(observer) = &mut self.observers.apply {
-            observer.after(entry);
+            observer.after(log_entry);
         }
         // If resumed housekeeping panicked in this entry, a suspension at this entry could not help:
         // the command would lift it again.
@@ -355,23 +392,19 @@ impl StateMachine for Registry {
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
-        let suspensions = &self.db.suspensions;
-        let must_upgrade =
-            self.upgrade.pending(self.migrations).is_some() && !suspensions.contains(HOUSEKEEPING);
-        let all = [
-            Scheduler::wake_at_ms(&self.db),
-            self.db.housekeeping_at_ms(),
-            must_upgrade.then_some(self.db.now_ms()),
-        ];
-        all.into_iter().flatten().min()
+        match self.db.test_clock {
+            None => self.next_work_ms(),
+            Some(clock) => self.wake_with_test_clock_ms(clock),
+        }
     }
 
-    fn wake(&mut self, entry: &Context) {
-        self.begin(entry);
+    fn wake(&mut self, log_entry: &Context) {
+        let entry = &*self.begin(log_entry);
         let meter = Meter::new(self.db.limits().background_budget);
         let mut scheduler = self.view.scheduler.clone();
         self.with_apply(entry, &meter, |apply| scheduler.run(apply));
         self.view.scheduler = scheduler;
+        self.notify_readers();
         self.finish(&Meter::default());
         let migrations = self.migrations;
         self.do_housekeeping(|view| {

@@ -1,6 +1,7 @@
 //! Replies to commands. They are cached for retries as part of the replicated state, so they stay
 //! small.
 
+use quorate_api::stream::Appended;
 use serde::{Deserialize, Serialize};
 
 use crate::bulk::BulkReply;
@@ -50,6 +51,8 @@ pub enum Reply {
     Abandoned,
     /// The reply to `Repair`.
     Repaired(Repaired),
+    /// Reply to `Append`, and to an import of records: they are stored.
+    Appended(Appended),
 }
 
 /// The reply to a transaction.

@@ -53,6 +53,11 @@ impl Apply<'_> {
             Command::Task(command) => {
                 return self.apply_task_command(command).into();
             }
+            Command::Append(append) => return self.append(&append).map(Reply::Appended).into(),
+            Command::Import(ImportCommand::Records { machine, id, stream, offset, records }) => {
+                let imported = self.import_records((&machine, &id), &stream, offset, records);
+                return imported.map(Reply::Appended).into();
+            }
             other => {
                 let malformed = || Rejected::new(self.entry, "", Reason::Malformed);
                 let new = other.new_instance().ok_or_else(malformed);

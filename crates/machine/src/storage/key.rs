@@ -35,6 +35,12 @@ pub(crate) mod kind {
     pub(crate) const PURGED: u8 = 21;
     pub(crate) const PURGE: u8 = 22;
 
+    // stream
+    pub(crate) const STREAM: u8 = 24;
+    pub(crate) const STREAM_RECORD: u8 = 25;
+    pub(crate) const STREAM_DUE: u8 = 26;
+    pub(crate) const DELETED_STREAM: u8 = 27;
+
     // statistics, access, webhook and time_zone
     pub(crate) const STATISTICS: u8 = 32;
     pub(crate) const SIGNATURE: u8 = 34;
@@ -71,6 +77,8 @@ pub(crate) enum Feature {
     Suspensions = 12,
     Scheduler = 13,
     Backup = 14,
+    Streams = 15,
+    TestClock = 16,
 }
 
 impl Feature {

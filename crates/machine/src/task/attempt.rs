@@ -57,7 +57,7 @@ impl TaskWriter<'_> {
     pub(crate) fn close_attempt(&mut self, task: &Task, ending: Ending<'_>) -> Vec<Attempt> {
         let terms = task.terms().expect("an attempt has a lease");
         let tasks = &mut *self.tasks;
-        let ended_ms = tasks.now_ms().min(tasks.lease_end_ms(task.queue, terms));
+        let ended_ms = tasks.now_ms().min(tasks.task_time(tasks.lease_end_ms(task.queue, terms)));
         let attempt = Attempt {
             attempt: task.attempt,
             worker: Arc::clone(&terms.worker),
@@ -107,7 +107,7 @@ impl TaskWriter<'_> {
                 // A report or a late renewal shows that the worker has survived the attempt.
                 new.is_suspect = old.terms().is_some_and(|terms| {
                     let has_run_out =
-                        self.tasks.lease_end_ms(old.queue, terms) <= self.tasks.now_ms();
+                        self.tasks.lease_end_ms(old.queue, terms) <= self.tasks.lease_now_ms();
                     has_run_out && !terms.is_renewed_late
                 });
                 (

@@ -55,7 +55,9 @@ impl TaskReader<'_> {
         audit.compare("tasks of a queue", &queue.counts, &recounted.counts);
         audit.compare("tasks of a queue by state", &queue.states, &recounted.states);
         let has_work = !queue.is_at_rest() || (queue.is_dropped && tasks.is_empty());
-        audit.require("a queue with work is scheduled", !has_work || queue.is_scheduled(), queue);
+        let lease_due_ms = self.tasks.lease_clock.and_then(|clock| clock.due_ms);
+        let is_scheduled = queue.is_scheduled() || (queue.has_leases() && lease_due_ms.is_some());
+        audit.require("a queue with work is scheduled", !has_work || is_scheduled, queue);
         self.audit_keys(id, tasks, audit);
     }
 }

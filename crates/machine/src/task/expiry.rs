@@ -8,7 +8,7 @@ use quorate_api::task::TaskStatus;
 use quorate_store::Slice;
 
 use super::keys::QueueId;
-use super::record::{Phase, TIMED_STATUSES, Task};
+use super::record::{Phase, Task};
 use super::rotation::KeyWriter;
 use super::{TaskReader, TaskWriter, keys};
 use crate::cost::SEEK_COST;
@@ -23,6 +23,8 @@ struct Expiring {
     after_ms: u64,
     /// No entry expires before this.
     earliest_ms: u64,
+    /// The present, on the clock that the times of the index are on.
+    now_ms: u64,
 }
 
 impl Expiring {
@@ -42,15 +44,35 @@ impl TaskReader<'_> {
 
     fn with_status(&self, id: QueueId, status: TaskStatus) -> Expiring {
         let len = self.tasks.queue(id).counts.get(status);
-        let earliest_ms =
-            if status == TaskStatus::Scheduled { 0 } else { self.tasks.grace_end_ms(id) };
-        Expiring { prefix: keys::status(id, status), len, after_ms: 0, earliest_ms }
+        let (earliest_ms, now_ms) = if status == TaskStatus::Scheduled {
+            (0, self.tasks.now_ms())
+        } else {
+            (self.tasks.grace_end_ms(id), self.tasks.lease_now_ms())
+        };
+        Expiring { prefix: keys::status(id, status), len, after_ms: 0, earliest_ms, now_ms }
     }
 
     fn recent_starts(&self, id: QueueId) -> Expiring {
         let queue = self.tasks.queue(id);
         let after_ms = queue.limits().rate.map_or(0, |rate| rate.per_ms);
-        Expiring { prefix: keys::starts(id), len: queue.recent_starts, after_ms, earliest_ms: 0 }
+        Expiring {
+            prefix: keys::starts(id),
+            len: queue.recent_starts,
+            after_ms,
+            earliest_ms: 0,
+            now_ms: self.tasks.now_ms(),
+        }
+    }
+
+    /// It is never in the past: a queue with a backlog goes behind the others that are due, so that
+    /// they take turns.
+    fn next_expiry_ms(&self, index: &Expiring) -> Option<u64> {
+        if index.len == 0 {
+            return None;
+        }
+        self.meter.charge(SEEK_COST);
+        let (entry, _) = self.storage.scan(&index.prefix).next()?;
+        Some(index.expiry_ms(&entry).max(index.now_ms))
     }
 
     /// Reads as many expired entries as one step handles. In a deleted machine, all have expired.
@@ -58,8 +80,7 @@ impl TaskReader<'_> {
         if index.len == 0 {
             return Vec::new();
         }
-        let tasks = self.tasks;
-        let until_ms = if tasks.queue(id).is_dropped { u64::MAX } else { tasks.now_ms() };
+        let until_ms = if self.tasks.queue(id).is_dropped { u64::MAX } else { index.now_ms };
         let entries = self.storage.scan(&index.prefix).take(self.storage.limits.max_tasks_per_step);
         let expired: Vec<_> =
             entries.take_while(|(it, _)| index.expiry_ms(it) <= until_ms).collect();
@@ -122,14 +143,18 @@ impl TaskWriter<'_> {
         if (queue.is_dropped && !queue.is_at_rest()) || queue.recheck_from.is_some() {
             return self.tasks.set_due(id, Some(now_ms));
         }
-        let first_expiry = |index: Expiring| {
-            self.meter.charge(SEEK_COST);
-            self.storage.scan(&index.prefix).next().map(|(entry, _)| index.expiry_ms(&entry))
-        };
-        let indexes = TIMED_STATUSES.map(|status| self.read().with_status(id, status));
-        let indexes = indexes.into_iter().chain([self.read().recent_starts(id)]);
-        let next_ms = indexes.filter(|index| index.len > 0).filter_map(first_expiry).min();
-        // A queue with a backlog goes behind the others that are due, so that they take turns.
-        self.tasks.set_due(id, next_ms.map(|next_ms| next_ms.max(now_ms)));
+        let tasks = self.read();
+        let delays = [tasks.with_status(id, TaskStatus::Scheduled), tasks.recent_starts(id)];
+        let leases =
+            [TaskStatus::Cancelling, TaskStatus::Running].map(|it| tasks.with_status(id, it));
+        let [delay_end_ms, lease_end_ms] = [delays, leases]
+            .map(|indexes| indexes.iter().filter_map(|index| tasks.next_expiry_ms(index)).min());
+        if self.tasks.lease_clock.is_none() {
+            return self.tasks.set_due(id, delay_end_ms.into_iter().chain(lease_end_ms).min());
+        }
+        self.tasks.set_due(id, delay_end_ms);
+        if let Some(time_ms) = lease_end_ms {
+            self.tasks.wake_for_lease(id, time_ms);
+        }
     }
 }

@@ -12,7 +12,7 @@ use super::reply::RenewalResult;
 use super::{TaskWriter, Tasks};
 
 impl Task {
-    fn terms_mut(&mut self) -> &mut LeaseTerms {
+    pub(super) fn terms_mut(&mut self) -> &mut LeaseTerms {
         let (Phase::Running(terms) | Phase::Cancelling(terms)) = &mut self.phase else {
             unreachable!("the task has a lease");
         };
@@ -33,7 +33,7 @@ impl Tasks {
 
     /// Whether the task has an attempt that is past its `timeout`.
     pub(crate) fn has_timed_out(&self, task: &Task) -> bool {
-        task.terms().is_some_and(|terms| terms.timeout_at_ms <= self.now_ms())
+        task.terms().is_some_and(|terms| terms.timeout_at_ms <= self.lease_now_ms())
     }
 }
 
@@ -44,7 +44,7 @@ impl TaskWriter<'_> {
             let status = if is_completed { LeaseStatus::Completed } else { LeaseStatus::Lost };
             return RenewalResult { status, expires_in_ms: 0 };
         };
-        let now_ms = self.tasks.now_ms();
+        let now_ms = self.tasks.lease_now_ms();
         let has_timed_out = self.tasks.has_timed_out(&old);
         let mut new = old.clone();
         let terms = new.terms_mut();
@@ -68,7 +68,7 @@ impl TaskWriter<'_> {
     pub(crate) fn postpone_expiry(&mut self, old: &Task) -> bool {
         let Some(terms) = old.terms() else { return false };
         let end_ms = self.tasks.lease_end_ms(old.queue, terms);
-        if end_ms <= self.tasks.now_ms() || self.tasks.queue(old.queue).is_dropped {
+        if end_ms <= self.tasks.lease_now_ms() || self.tasks.queue(old.queue).is_dropped {
             return false;
         }
         let mut new = old.clone();

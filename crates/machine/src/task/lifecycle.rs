@@ -7,7 +7,7 @@ use quorate_definition::task::InputError;
 
 use super::TaskWriter;
 use super::keys::Part;
-use super::record::{Phase, Task};
+use super::record::{LeaseTerms, Phase, Task};
 use crate::error::Failure;
 use crate::events::Address;
 use crate::job::{Declaration, ItemKey};
@@ -153,8 +153,10 @@ impl TaskWriter<'_> {
     /// Asks the worker of a task to stop. Returns false if no worker holds the task.
     pub(crate) fn cancel_attempt(&mut self, task: &Task) -> bool {
         let Some(terms) = task.terms() else { return false };
+        // For its streams, the attempt has ended with the cancellation.
+        let terms = LeaseTerms { first_offsets: Vec::new(), ..terms.clone() };
         // The handler is still at work, so the task keeps its place in all limits.
-        let cancelling = Task { phase: Phase::Cancelling(terms.clone()), ..task.clone() };
+        let cancelling = Task { phase: Phase::Cancelling(terms), ..task.clone() };
         self.write_task(Some(task), Some(&cancelling));
         true
     }

@@ -48,11 +48,13 @@
 //! |---|---|
 //! | `command`, `reply` | what enters and leaves the log |
 //! | `keys`, `record`, `queue` | what is stored for a task, and for all tasks of one name |
+//! | `clock` | keeps leases on real time if there is a test clock |
 //! | `rotation` | which task of which key is next |
 //! | `write` | the one function that changes a task, with all its indexes and counts |
 //! | `lifecycle` | creates, cancels, retries and removes a task |
 //! | `poll`, `attempt` | start an attempt, and end one |
 //! | `lease` | when a lease ends, also after an outage |
+//! | `streams` | remembers to which streams an attempt has appended |
 //! | `retry` | ends the wait of a retry for an operator |
 //! | `expiry` | what the passing of time does |
 //! | `query` | reads |
@@ -60,6 +62,7 @@
 
 mod attempt;
 mod audit;
+mod clock;
 mod command;
 mod expiry;
 mod keys;
@@ -73,6 +76,7 @@ mod record;
 mod reply;
 mod retry;
 mod rotation;
+mod streams;
 mod write;
 
 use quorate_definition::meter::Meter;

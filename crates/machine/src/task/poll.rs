@@ -196,15 +196,16 @@ impl TaskReader<'_> {
 
     fn with_new_lease(&self, task: &Task, poll: &Poll<'_>) -> Task {
         let settings = self.tasks.queue(task.queue).settings;
-        let now_ms = self.tasks.now_ms();
+        let now_ms = self.tasks.lease_now_ms();
         let terms = LeaseTerms {
             worker: Arc::clone(&poll.worker),
             epoch: poll.epoch,
-            started_ms: now_ms,
+            started_ms: self.tasks.now_ms(),
             lease_ms: settings.lease_ms,
             expires_ms: now_ms.saturating_add(settings.lease_ms),
             timeout_at_ms: now_ms.saturating_add(settings.timeout_ms),
             is_renewed_late: false,
+            first_offsets: Vec::new(),
         };
         Task {
             attempt: task.attempt + 1,

@@ -183,7 +183,7 @@ impl TaskReader<'_> {
         leases: &[Lease],
         now_ms: u64,
     ) -> Result<Vec<LeasedTask>, QueryError> {
-        let now_ms = self.tasks.time_at(now_ms);
+        let now_ms = self.tasks.lease_time_at(now_ms);
         let describe = |lease: &Lease| {
             let task = self.held_task(machine, *lease)?;
             let terms = task.terms()?;
@@ -357,8 +357,9 @@ impl TaskReader<'_> {
             worker: terms.map(|terms| terms.worker.to_string()),
             lease: task.lease(),
             started_ms: terms.map(|terms| tasks.log_time(terms.started_ms)),
-            lease_expires_ms: terms
-                .map(|terms| tasks.log_time(tasks.lease_end_ms(task.queue, terms))),
+            lease_expires_ms: terms.map(|terms| {
+                tasks.log_time(tasks.task_time(tasks.lease_end_ms(task.queue, terms)))
+            }),
             progress: self.json_part(task, Part::Progress),
             error: self.last_failure(task).map(Into::into),
             output: self.json_part(task, Part::Output),

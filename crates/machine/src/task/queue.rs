@@ -12,6 +12,7 @@ use quorate_definition::task::{self as declared, Retry};
 use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
+use super::clock::LeaseClock;
 use super::command::{FlowLimits, RateLimit};
 use super::keys::{PerLane, QueueId};
 use super::record::{Phase, TIMED_STATUSES, Task};
@@ -22,6 +23,7 @@ use crate::storage::key::Feature;
 use crate::storage::record::to_slice;
 use crate::storage::{SharedMap, SharedSet, Storage, broken_invariant};
 use crate::suspension::Suspensions;
+use crate::test_clock::TestClock;
 
 /// The metadata of tasks: all queues. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -38,6 +40,7 @@ pub(crate) struct Tasks {
     now_ms: u64,
     /// How far `now_ms` is ahead of log time.
     offset_ms: u64,
+    pub(super) lease_clock: Option<LeaseClock>,
     /// The epoch of the last entry. Each leader has its own.
     epoch: u64,
     /// The time of the first entry after the last election or freeze.
@@ -184,6 +187,10 @@ impl Queue {
         by_leases.min(by_rate)
     }
 
+    pub(super) fn has_leases(&self) -> bool {
+        self.counts.running + self.counts.cancelling > 0
+    }
+
     /// Call this once a new lease has been counted.
     pub(super) fn note_new_lease(&mut self) {
         let is_only_one = self.counts.running + self.counts.cancelling == 1;
@@ -235,6 +242,15 @@ pub(super) fn room(limit: Option<u32>, used: u64) -> u64 {
     limit.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(used))
 }
 
+/// Returns `due_ms`, or first a time shortly before it.
+///
+/// A freeze shows only in an entry that is late. Without this earlier one, a freeze that ends
+/// together with a lease would go unnoticed, and leave its worker no time to renew.
+pub(super) fn with_probe_ms(due_ms: u64, now_ms: u64, limits: &Limits) -> u64 {
+    let probe_ms = due_ms.saturating_sub(limits.max_timer_lag_ms.unwrap_or(0).saturating_mul(2));
+    if now_ms < probe_ms { probe_ms } else { due_ms }
+}
+
 impl Tasks {
     pub(crate) fn load(storage: &Storage) -> std::io::Result<Tasks> {
         let mut tasks: Tasks = storage.load_metadata(&Feature::Tasks.key())?;
@@ -254,12 +270,20 @@ impl Tasks {
     }
 
     /// Follows the timestamp of an entry, and notes if the entry ends an outage.
-    pub(crate) fn advance(&mut self, entry: &Context, was_frozen: bool) {
+    pub(crate) fn advance(
+        &mut self,
+        entry: &Context,
+        test_clock: Option<TestClock>,
+        was_frozen: bool,
+    ) {
         self.now_ms = self.time_at(entry.timestamp_ms);
         self.offset_ms = self.now_ms - entry.timestamp_ms;
+        if let Some(clock) = test_clock {
+            self.advance_lease_clock(clock.log_ms);
+        }
         if was_frozen || self.epoch != entry.epoch {
             self.epoch = entry.epoch;
-            self.outage_end_ms = self.now_ms;
+            self.outage_end_ms = self.lease_now_ms();
         }
     }
 
@@ -471,11 +495,7 @@ impl Tasks {
     pub(crate) fn wake_at_ms(&self, suspensions: &Suspensions, limits: &Limits) -> Option<u64> {
         let (due_ms, _) =
             self.due.iter().find(|(_, id)| !suspensions.contains(&self.queue(*id).machine))?;
-        // A freeze shows only in an entry that is late. Without this earlier one, a freeze that ends
-        // together with a lease would go unnoticed, and leave its worker no time to renew.
-        let probe_ms =
-            due_ms.saturating_sub(limits.max_timer_lag_ms.unwrap_or(0).saturating_mul(2));
-        Some(self.log_time(if self.now_ms < probe_ms { probe_ms } else { *due_ms }))
+        Some(self.log_time(with_probe_ms(*due_ms, self.now_ms, limits)))
     }
 
     /// Notes that a machine has been suspended until now, which is an outage for its leases. The
@@ -483,7 +503,7 @@ impl Tasks {
     pub(crate) fn note_suspension(&mut self, machine: &str) {
         let ids: Vec<QueueId> = self.of_machine(machine).map(|(id, _)| id).collect();
         for id in ids {
-            self.queue_mut(id).suspended_ms = self.now_ms;
+            self.queue_mut(id).suspended_ms = self.lease_now_ms();
         }
     }
 

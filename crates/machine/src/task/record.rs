@@ -66,7 +66,7 @@ pub(super) enum Phase {
     Cancelling(LeaseTerms),
 }
 
-/// The terms of a lease.
+/// The terms of a lease. Its end and its timeout are on the [clock of leases](super::clock).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LeaseTerms {
     pub(super) worker: Arc<str>,
@@ -81,6 +81,8 @@ pub(super) struct LeaseTerms {
     pub(super) timeout_at_ms: u64,
     /// Whether a renewal has shown that the worker was still alive after the timeout.
     pub(super) is_renewed_late: bool,
+    /// The streams that must get the end of the attempt, each with the offset of its first item.
+    pub(super) first_offsets: Vec<(String, u64)>,
 }
 
 impl Phase {
@@ -182,7 +184,7 @@ impl TaskReader<'_> {
         let task = self.task_of(machine, lease.number)?;
         let terms = task.terms()?;
         let holds = task.lease() == Some(lease)
-            && self.tasks.now_ms() < self.tasks.lease_end_ms(task.queue, terms);
+            && self.tasks.lease_now_ms() < self.tasks.lease_end_ms(task.queue, terms);
         holds.then_some(task)
     }
 

@@ -133,7 +133,9 @@ impl TaskWriter<'_> {
             new.for_each_rare_entry(&queue.machine, |entry| {
                 self.storage.insert(entry, Slice::new(&[]))
             });
-            if TIMED_STATUSES.contains(&new.phase.status()) {
+            if let Some(terms) = new.terms() {
+                self.tasks.wake_for_lease(new.queue, terms.expires_ms);
+            } else if TIMED_STATUSES.contains(&new.phase.status()) {
                 self.tasks.wake_by(new.queue, new.phase.rank());
             }
         }

@@ -102,11 +102,13 @@ impl Apply<'_> {
             self.db.admit(if new.origin.is_some() { Demand::Receiver } else { Demand::NewData })?;
         }
         self.meter.start_instance();
+        let streams = new.stream_lengths(definition);
         let mut eval = EvalContext {
             id: new.id,
             state: state.unwrap_or(definition.initial()),
             revision: 0,
             context: &[],
+            streams: &streams,
             actor: self.entry.actor.as_deref(),
             roles: None,
             now_ms: self.entry.timestamp_ms,
@@ -153,6 +155,7 @@ impl Apply<'_> {
             is_imported: source.is_import(),
             state: None,
             original_time_ms: source.original_time_ms(),
+            streams: None,
             origin: source.origin(),
             parent: None,
         })?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_api::relations::EventCauseKind;
 
-use crate::chart::{Cause, Outgoing, StateChange};
+use crate::chart::{Appended, Cause, Outgoing, StateChange};
 use crate::error::Failure;
 use crate::events::{Details, EventKind};
 use crate::instance::{Apply, Instance, MigratingInstance, NewInstance};
@@ -21,6 +21,7 @@ impl Apply<'_> {
         mut change: StateChange,
     ) -> Instance<'a> {
         let messages = std::mem::take(&mut change.messages);
+        let appends = std::mem::take(&mut change.appends);
         let mut instance = self.new_instance(new, change);
 
         let definition = Arc::clone(&instance.definition);
@@ -30,7 +31,14 @@ impl Apply<'_> {
             origin: new.origin.cloned().map(Box::new),
             ..Details::of(self.entry, None)
         };
-        self.write_revision(&mut instance, RevisionKind::Creation, messages, kind, details);
+        self.write_revision(
+            &mut instance,
+            RevisionKind::Creation,
+            messages,
+            appends,
+            kind,
+            details,
+        );
         instance
     }
 
@@ -52,6 +60,7 @@ impl Apply<'_> {
         self.change_state(instance, cause, &mut change, details.original_time_ms);
 
         let messages = std::mem::take(&mut change.messages);
+        let appends = std::mem::take(&mut change.appends);
         let label = cause.label(&definition);
         let kind = match cause {
             Cause::Event(event) => {
@@ -67,6 +76,7 @@ impl Apply<'_> {
             instance,
             RevisionKind::Transition { cause, exited: change.exited },
             messages,
+            appends,
             kind,
             details,
         );
@@ -89,11 +99,12 @@ impl Apply<'_> {
         let old = Arc::clone(&instance.definition);
         let revision_kind = RevisionKind::Migration { old: &old, exited: to.exited, successors };
         let messages = std::mem::take(&mut to.messages);
+        let appends = std::mem::take(&mut to.appends);
         self.change_version(instance, to);
 
         let new = Arc::clone(&instance.definition);
         let kind = EventKind::Migrated { to: new.state_name(instance.record.state) };
-        self.write_revision(instance, revision_kind, messages, kind, Details::default());
+        self.write_revision(instance, revision_kind, messages, appends, kind, Details::default());
     }
 
     /// Deletes an instance, and cancels its work.
@@ -113,10 +124,12 @@ impl Apply<'_> {
         instance: &mut Instance<'_>,
         revision: RevisionKind<'_>,
         messages: Vec<Outgoing>,
+        appends: Vec<Appended>,
         kind: EventKind<'_>,
         mut details: Details<'_>,
     ) {
         self.count_revision(instance);
+        instance.count_appends(&appends);
         self.lift_stopped_timers(instance, revision);
         let is_releasing =
             instance.deferred_due_ms().is_some() || instance.stalled(Step::Deferred).is_some();
@@ -131,6 +144,8 @@ impl Apply<'_> {
         if !is_imported {
             messages.into_iter().for_each(|event| self.send(instance, event));
         }
+        // The items come after the ends of the attempts that this revision has cancelled.
+        self.write_appends(instance, appends);
         self.update_parent(instance, revision);
         self.save_revision(instance, kind, details);
     }

@@ -1,5 +1,6 @@
 //! Applies the outcome of an attempt to the task and to its run.
 
+use quorate_api::stream::AttemptEnd;
 use quorate_api::task::{Lease, ReportStatus, error_code};
 
 use crate::error::{Applied, Failure, Reason, Rejected};
@@ -49,11 +50,18 @@ impl Apply<'_> {
     pub(super) fn end_attempt(&mut self, task: &Task, ending: Ending<'_>) -> ReportResult {
         let task = &task.after(ending);
         let attempts = self.tasks_mut().close_attempt(task, ending);
+        if let Some(end) = ending.without_success() {
+            self.write_attempt_end(task, end);
+        }
         if let Some(status) = self.tasks_mut().schedule_next_attempt(task, ending, &attempts) {
             return status.into();
         }
         let mut run = self.known_run(task.item.run);
         let settled = self.settle_task(&mut run, task, ending, attempts);
+        if let Ending::Completed(_) = ending {
+            let end = if settled.is_ok() { AttemptEnd::Completed } else { AttemptEnd::Failed };
+            self.write_attempt_end(task, end);
+        }
         self.conclude_run(run);
         match settled {
             Ok(()) if task.is_cancelling() => ReportStatus::Cancelled.into(),
@@ -85,6 +93,7 @@ impl Apply<'_> {
         let before = load(self);
 
         let attempts = self.tasks_mut().close_attempt(&task, ending);
+        self.write_attempt_end(&task, AttemptEnd::Completed);
         let mut run = self.known_run(task.item.run);
         let event = format!("(done {})", run.name());
         let refusal = match self.settle_task(&mut run, &task, ending, attempts) {

@@ -42,6 +42,11 @@ fn proposal(trigger: Trigger) -> ProposeCommand {
     }
 }
 
+fn append(body: &str) -> Command {
+    Command::append("job".into(), "7".into(), "log".into(), serde_json::from_str(body).unwrap())
+        .unwrap()
+}
+
 fn commands() -> Vec<Command> {
     let definition = Definition::lifecycle();
     let bare = ProposeCommand {
@@ -110,6 +115,13 @@ fn commands() -> Vec<Command> {
         Command::SetBackupLocation { hash: 7 },
         Command::PauseCluster,
         Command::ResumeCluster,
+        append(r#"{"items":[1,"a"],"lease":"l-00000000000000ab-8.1"}"#),
+        append(
+            r#"{"records":[{"offset":3,"time_ms":5,"item":null},{"offset":4,"time_ms":6,"ended":"released",
+                "attempt":{"task":"work","task_id":"t-00000000000000ab-8","number":1,"first_offset":2}}]}"#,
+        ),
+        Command::Clock(quorate_machine::ClockCommand::Start { time_ms: 5 }),
+        Command::Clock(quorate_machine::ClockCommand::Step { until_ms: 9, waits_for_tasks: true }),
         Command::Resume { machine: "order".into() },
         bulk(BulkAction::Purge { force: true }),
         Command::Configure(quorate_machine::StorageChange {

@@ -23,6 +23,7 @@ fn documented_definitions_have_no_errors_or_warnings() {
         "tasks.md",
         "children.md",
         "messages.md",
+        "streams.md",
     ] {
         let mut definitions = 0;
         for (language, text) in blocks(&reference_page(name)) {

@@ -251,6 +251,7 @@ pub(crate) fn summary(reply: &Reply) -> String {
         Reply::Deferred(deferred) => {
             format!("{} defers {} r{}", deferred.state, deferred.event, deferred.revision)
         }
+        Reply::Appended(it) => format!("appended at {}, length {}", it.offset, it.length),
         Reply::Abandoned => "abandoned".to_owned(),
         Reply::Repaired(step) => format!("{step:?}"),
         Reply::Table(changed) => format!("{:?}", changed.outcome),

@@ -27,7 +27,7 @@ impl Database {
             let mut counts = stored.emptied();
             let prefix = instance_key(machine.id(), "");
             for (key, record) in records.iter().filter(|(key, _)| key.starts_with(&*prefix)) {
-                let instance = Instance::decode(machine, id_of(key), record, meter);
+                let instance = self.decode(machine, id_of(key), record, meter);
                 let new = Some(Indexed::current(&instance));
                 let change = Reindexing { machine: machine.id(), id: instance.id, old: None, new };
                 deadlines.update(&mut rebuilt, &change);

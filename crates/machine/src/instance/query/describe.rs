@@ -73,6 +73,9 @@ impl Database {
             Reason::TaskNotFound { .. } => {
                 return Some(Box::new(definition.tasks().iter().map(|task| &*task.name)));
             }
+            Reason::StreamNotFound { .. } => {
+                return Some(Box::new(definition.streams().iter().map(|stream| &*stream.name)));
+            }
             Reason::UnknownState { .. } => {
                 return Some(Box::new(
                     definition.states().map(|state| definition.state_name(state)),

@@ -117,6 +117,7 @@ impl Database {
                 since_ms: record.since_ms,
                 changed_ms: record.changed_ms,
                 etag: self.etag(record),
+                streams: context.iter().flat_map(|_| self.describe_streams(instance)).collect(),
                 context,
             });
             rows.len() < limit && json.len() < PAGE_CONTEXT_BYTES
@@ -159,7 +160,7 @@ impl Database {
         }
         let mut all = self.records_by_id(population.machine.id(), prefix, after);
         let (last, _) = all.find(|(key, record)| {
-            let instance = Instance::decode(population.machine, id_of(key), record, meter);
+            let instance = self.decode(population.machine, id_of(key), record, meter);
             !selection.offer(&instance, &mut accept)
         })?;
         all.next().map(|_| id_of(&last).to_owned())
@@ -234,7 +235,7 @@ impl Database {
         let with_age =
             self.records_by_id(population.machine.id(), prefix, None).map(|(key, record)| {
                 meter.charge(1);
-                let instance = Instance::decode(population.machine, id_of(&key), &record, &meter);
+                let instance = self.decode(population.machine, id_of(&key), &record, &meter);
                 (!meter.is_exhausted()).then(|| (instance.record.entered, instance.id.to_owned()))
             });
         let mut found: Vec<_> = with_age.collect::<Option<_>>()?;

@@ -4,6 +4,7 @@ mod count;
 mod describe;
 mod history;
 mod list;
+mod stream;
 mod usage;
 
 use quorate_api::definition::MachineSummary;
@@ -51,6 +52,7 @@ impl Database {
             waiting: Vec::new(),
             deferred: instance.describe_deferred(&self.storage),
             deferred_count: instance.has_deferred().then_some(record.relations().deferred.len),
+            streams: self.describe_streams(instance),
             created_ms: record.created_ms,
             since_ms: record.since_ms,
             changed_ms: record.changed_ms,

@@ -56,6 +56,7 @@ impl View {
         let deferred_work = recount_deferred_work(storage);
         audit.compare("deferred work of versions", &self.db.jobs.deferred_work, &deferred_work);
         let tasks = self.read_tasks(|tasks| tasks.audit(audit));
+        self.db.audit_streams(instances, &tasks, audit);
         let jobs: Vec<&Job> = queued.iter().chain(waiting).collect();
         let mut holds = audit_runs(storage, instances, &tasks, &jobs, audit);
         holds

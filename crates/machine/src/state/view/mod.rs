@@ -6,6 +6,7 @@ mod feed;
 mod instances;
 mod open_work;
 mod relations;
+mod streams;
 mod tasks;
 
 use std::sync::Arc;

@@ -8,7 +8,9 @@ mod leases;
 mod operations;
 mod purges;
 mod random;
+mod streams;
 mod suspects;
+mod test_clock;
 
 use quorate_api::history::HistoryRecord;
 use quorate_api::task::{self as api, Lease, LeasedTask, TaskQueue};

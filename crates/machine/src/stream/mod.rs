@@ -1,0 +1,97 @@
+//! Streams: append-only sequences of records that belong to an instance, but are stored apart from
+//! it (`docs/reference/streams.md`, ADR 114).
+//!
+//! This module knows nothing about states or leases. An instance is given by the event that created
+//! it, its *owner*.
+//!
+//! | file | contents | keys |
+//! |---|---|---|
+//! | `command` | what enters the log | |
+//! | `head` | what is stored for a whole stream | `STREAM` owner, name |
+//! | `record` | an item, or the end of an attempt | `STREAM_RECORD` stream, offset |
+//! | `write` | appends and imports records | |
+//! | `retention` | removes expired records and deleted streams | `STREAM_DUE` time, stream; `DELETED_STREAM` sequence |
+//! | `audit` | recounts, for tests | |
+
+mod audit;
+mod command;
+mod head;
+mod record;
+mod retention;
+mod write;
+
+use std::ops::Range;
+
+use quorate_api::stream::StreamCursor;
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
+use serde::{Deserialize, Serialize};
+
+pub use self::command::AppendCommand;
+pub(crate) use self::command::{check_extents, check_records};
+pub(crate) use self::head::{Head, StreamKey};
+pub use self::record::{RecordContent, StoredRecord};
+use self::retention::Due;
+use crate::quota::Quota;
+use crate::storage::Storage;
+
+/// The most streams of an instance, including those that its version no longer declares. It bounds
+/// the work of a deletion.
+pub(crate) const MAX_KEPT_STREAMS: usize = 256;
+
+/// Where a read of a stream starts.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum StreamStart {
+    /// At the oldest record that has not expired.
+    Oldest,
+    /// At the record with this offset.
+    Offset(u64),
+    /// Where an earlier page has ended.
+    After(StreamCursor),
+}
+
+/// The metadata of streams.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Streams {
+    last_number: u64,
+    /// The index of due times has no entry before this. A scan starts here, so that it need not skip
+    /// what earlier steps have removed.
+    first_due: Option<Due>,
+    /// The sequence numbers of the deleted streams that still have records.
+    deleted: Range<u64>,
+    /// A compaction ends only once the deleted streams below this number are gone.
+    awaited: u64,
+    /// The machines and ids of the instances whose readers must be woken after the current command.
+    #[serde(skip)]
+    changed: Vec<(String, String)>,
+}
+
+/// Changes streams. Its fields are all that this module can touch.
+pub(crate) struct StreamWriter<'a> {
+    streams: &'a mut Streams,
+    storage: &'a mut Storage,
+    quota: &'a mut Quota,
+    entry: &'a Context,
+    meter: &'a Meter,
+}
+
+impl Streams {
+    pub(crate) fn writer<'a>(
+        &'a mut self,
+        storage: &'a mut Storage,
+        quota: &'a mut Quota,
+        entry: &'a Context,
+        meter: &'a Meter,
+    ) -> StreamWriter<'a> {
+        StreamWriter { streams: self, storage, quota, entry, meter }
+    }
+
+    pub(crate) fn note_change(&mut self, machine: &str, id: &str) {
+        self.changed.push((machine.to_owned(), id.to_owned()));
+    }
+
+    pub(crate) fn take_changed(&mut self) -> Vec<(String, String)> {
+        self.changed.dedup();
+        std::mem::take(&mut self.changed)
+    }
+}

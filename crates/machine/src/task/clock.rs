@@ -1,0 +1,85 @@
+//! Keeps leases on real time while machines follow a test clock (ADR 118).
+//!
+//! Workers renew by their own clocks, so a leap of the test clock must not end a lease, and its
+//! standstill must not preserve that of a dead worker. Without a test clock, the *clock of leases* is
+//! simply the [clock of tasks](Tasks::now_ms).
+
+use serde::{Deserialize, Serialize};
+
+use super::Tasks;
+use super::keys::{Lane, QueueId};
+use super::queue::with_probe_ms;
+use crate::limits::Limits;
+use crate::suspension::Suspensions;
+use crate::test_clock::PendingWork;
+
+/// The clock of leases, if there is a test clock. It follows log time.
+#[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct LeaseClock {
+    now_ms: u64,
+    /// No lease ends before this, except in queues that are due. It may be too early.
+    pub(super) due_ms: Option<u64>,
+}
+
+impl Tasks {
+    /// The clock on which leases and the `timeout` of attempts end, in milliseconds.
+    pub(super) fn lease_now_ms(&self) -> u64 {
+        self.lease_clock.map_or(self.now_ms(), |clock| clock.now_ms)
+    }
+
+    /// What the clock of leases would show for a next entry with this timestamp.
+    pub(super) fn lease_time_at(&self, log_ms: u64) -> u64 {
+        self.lease_clock.map_or(self.time_at(log_ms), |clock| clock.now_ms.max(log_ms))
+    }
+
+    /// Converts a time on the clock of leases to the clock of tasks, to show or record it.
+    pub(super) fn task_time(&self, time_ms: u64) -> u64 {
+        let Some(clock) = self.lease_clock else { return time_ms };
+        self.now_ms().saturating_add(time_ms.saturating_sub(clock.now_ms))
+    }
+
+    /// Follows log time. When a lease may have ended, each queue that has some becomes due, and then
+    /// registers its next one again.
+    pub(super) fn advance_lease_clock(&mut self, log_ms: u64) {
+        let clock = self.lease_clock.get_or_insert_default();
+        let now_ms = clock.now_ms.max(log_ms);
+        clock.now_ms = now_ms;
+        if clock.due_ms.take_if(|due_ms| *due_ms <= now_ms).is_none() {
+            return;
+        }
+        let with_leases = self.all_queues().filter(|(_, queue)| queue.has_leases());
+        let ids: Vec<QueueId> = with_leases.map(|(id, _)| id).collect();
+        for id in ids {
+            self.wake_by(id, self.now_ms());
+        }
+    }
+
+    /// Like [`wake_by`](Self::wake_by), for a time on the clock of leases.
+    pub(super) fn wake_for_lease(&mut self, id: QueueId, time_ms: u64) {
+        match &mut self.lease_clock {
+            Some(clock) => clock.due_ms = Some(clock.due_ms.unwrap_or(time_ms).min(time_ms)),
+            None => self.wake_by(id, time_ms),
+        }
+    }
+
+    /// The log time at which leases need a timer entry, although the test clock stands still.
+    pub(crate) fn wake_for_leases_ms(&self, limits: &Limits) -> Option<u64> {
+        let clock = self.lease_clock?;
+        Some(with_probe_ms(clock.due_ms?, clock.now_ms, limits))
+    }
+
+    /// Finds a task that is running or could start. Those that a pause or a rate holds back do not
+    /// count, because no worker can help them.
+    pub(crate) fn pending_work(&self, suspensions: &Suspensions) -> Option<PendingWork> {
+        let (_, queue) = self.all_queues().find(|(_, queue)| {
+            let keys = queue.eligible_keys[Lane::Regular] + queue.eligible_keys[Lane::Suspects];
+            let can_start = queue.capacity() > 0 && keys > 0;
+            (can_start || queue.has_leases()) && !suspensions.contains(&queue.machine)
+        })?;
+        Some(PendingWork::Task {
+            machine: queue.machine.to_string(),
+            task: queue.name.to_string(),
+            is_leased: queue.has_leases(),
+        })
+    }
+}

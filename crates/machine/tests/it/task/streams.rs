@@ -1,0 +1,381 @@
+//! The rules of `docs/reference/streams.md`.
+
+use std::sync::{Arc, mpsc};
+
+use quorate_api::stream::{MAX_ITEM_BYTES, StreamPage};
+use quorate_api::task::Lease;
+use quorate_machine::task::{Operation, Output};
+use quorate_machine::{
+    Command, DefineCommand, Limits, MigrateCommand, QueryError, Reply, StateObserver, StreamStart,
+    View,
+};
+use quorate_replica::state_machine::{Context, StateMachine};
+use serde_json::{Value, json};
+
+use super::{Jobs, failure, permanent, read, success};
+use crate::support::{definition, propose, summary};
+
+/// A task that may append to `log`, followed by further `keys`.
+fn chart(keys: &str) -> String {
+    format!(
+        r#"
+        streams.log.items = "string"
+        states.A.invoke.task = "work"
+        states.A.invoke.onDone = {{ target = "Done", append.log = "'done'" }}
+        states.A.on.cancel = {{ target = "Cancelled", append.log = "'bye'" }}
+        states.Cancelled = {{ type = "final", error = "cancelled" }}
+        tasks.work.lease = "10s"
+        tasks.work.timeout = "15s"
+        {keys}
+        "#
+    )
+}
+
+/// Has the instance `a` of [`chart`].
+fn with_instance(keys: &str) -> Jobs {
+    let mut jobs = Jobs::new(&chart(keys));
+    jobs.add("a");
+    jobs
+}
+
+fn append(body: Value) -> Command {
+    Command::append("m".into(), "a".into(), "log".into(), read(body)).unwrap()
+}
+
+#[track_caller]
+fn assert_starts(text: &str, prefix: &str) {
+    assert!(text.starts_with(prefix), "{text}");
+}
+
+impl Jobs {
+    fn audited(&mut self, command: &Command) -> String {
+        let reply = self.driver.apply(command);
+        assert_eq!(self.driver.registry.audit(), Vec::<String>::new());
+        self.driver.describe(&reply)
+    }
+
+    /// Appends each word as an item.
+    fn append(&mut self, words: &str, lease: Option<Lease>) -> String {
+        self.audited(&append(json!({ "items": Vec::from_iter(words.split(' ')), "lease": lease })))
+    }
+
+    fn page(&self, start: StreamStart, limit: usize) -> Result<StreamPage, QueryError> {
+        self.driver.registry.read_stream("m", "a", "log", start, limit)
+    }
+
+    /// The retained records and the end. `@` is followed by the first offset of a record's attempt.
+    fn log(&self) -> String {
+        assert_eq!(self.driver.registry.audit(), Vec::<String>::new());
+        let page = self.page(StreamStart::Oldest, 100).unwrap();
+        let records = page.records.into_iter().map(|record| {
+            let text = match record.ended {
+                Some(end) => format!("({})", end.as_str()),
+                None => record.item.unwrap().to_string().replace('"', ""),
+            };
+            text + &record.attempt.map(|it| format!("@{}", it.first_offset)).unwrap_or_default()
+        });
+        let end = page.end.map(|end| format!("[{:?} {}]", end.reason, end.state));
+        records.chain(end).collect::<Vec<_>>().join(" ")
+    }
+
+    fn quota_used(&self) -> u64 {
+        self.driver.registry.storage_usage().used_bytes
+    }
+}
+
+#[test]
+fn an_append_makes_no_revision_and_the_end_follows_the_last_record() {
+    let mut jobs = with_instance("");
+    let before = jobs.get("a").etag;
+    assert_eq!(jobs.append("x y", None), "appended at 0, length 2");
+    assert_eq!(jobs.get("a").etag, before);
+    jobs.propose("a cancel");
+    assert_starts(&jobs.append("z", None), "final");
+
+    let first = jobs.page(StreamStart::Offset(0), 2).unwrap();
+    assert!(first.more && first.end.is_none());
+    let cursor = first.cursor.to_string().parse().unwrap();
+    let last = jobs.page(StreamStart::After(cursor), 2).unwrap();
+    assert_eq!((last.records.len(), last.records[0].offset, last.more), (1, 2, false));
+    let end = json!({ "reason": "final", "state": "Cancelled", "error": "cancelled" });
+    assert_eq!(json!(last.end), end);
+    let beyond = QueryError::OffsetBeyondEnd { offset: 4, next_offset: 3 };
+    assert_eq!(jobs.page(StreamStart::Offset(4), 1), Err(beyond));
+}
+
+#[test]
+fn a_rejected_append_or_transaction_stores_nothing() {
+    let mut jobs = with_instance("streams.log.roles = ['support']");
+    let lease = jobs.start();
+    let wrong_type = append(json!({ "items": ["x", 1], "lease": lease }));
+    assert_starts(&jobs.audited(&wrong_type), "payload_invalid: item 1 is invalid: log ");
+    assert_starts(&jobs.append(&"x".repeat(MAX_ITEM_BYTES), None), "too_large");
+    assert_starts(&jobs.audited(&append(json!({}))), "payload_invalid");
+
+    let valid = append(json!({ "items": ["x"], "lease": lease }));
+    let steps = vec![valid.clone(), propose("m/a unknown")];
+    assert_starts(&jobs.audited(&Command::Transact(steps)), "step 1");
+    let Command::Append(mut command) = valid else { panic!() };
+    command.roles = Some(vec!["worker".into()]);
+    assert_starts(&jobs.audited(&Command::Append(command.clone())), "forbidden");
+    command.stream = "logs".into();
+    assert!(jobs.audited(&Command::Append(command)).ends_with("did you mean \"log\"?"));
+    jobs.add("b");
+    let other = jobs.start();
+    assert_starts(&jobs.append("x", Some(other)), "lease_lost");
+
+    jobs.complete(lease);
+    assert_eq!(jobs.log(), "done [Final Done]");
+}
+
+#[test]
+fn every_end_of_an_attempt_is_written_even_above_the_quota() {
+    type End = fn(&mut Jobs, Lease) -> String;
+    let cases: [(End, &str); 8] = [
+        (|jobs, lease| jobs.complete(lease), "(completed)@0 done [Final Done]"),
+        (
+            |jobs, lease| {
+                let step = jobs.command(Operation::Complete { lease, output: Output::None });
+                jobs.audited(&Command::Transact(vec![step]))
+            },
+            "(completed)@0 done [Final Done]",
+        ),
+        (|jobs, lease| jobs.report(lease, failure("no")), "(failed)@0"),
+        (|jobs, lease| jobs.report(lease, permanent("no")), "(failed)@0"),
+        (|jobs, lease| jobs.report(lease, success(json!({ "n": "text" }))), "(failed)@0"),
+        (|jobs, lease| jobs.report(lease, json!({ "action": "release" })), "(released)@0"),
+        (|jobs, _| jobs.wait(10_000).to_string(), "(lease_expired)@0"),
+        (|jobs, _| jobs.propose("a cancel"), "(cancelled)@0 bye [Final Cancelled]"),
+    ];
+    for (end, expected) in cases {
+        let mut jobs = with_instance("tasks.work.output.n = { type = 'int', default = 0 }");
+        let lease = jobs.start();
+        jobs.append("x", Some(lease));
+        jobs.driver.set_quota(1);
+        assert_starts(&jobs.append("full", Some(lease)), "quota_exceeded");
+        end(&mut jobs, lease);
+        assert_starts(&jobs.append("late", Some(lease)), "lease_lost");
+        jobs.complete(lease);
+        assert_eq!(jobs.log(), format!("x@0 {expected}"));
+    }
+}
+
+#[test]
+fn an_attempt_that_has_timed_out_cannot_append_and_ends_before_the_next() {
+    let mut jobs = with_instance("");
+    let first = jobs.start();
+    jobs.append("x", Some(first));
+    jobs.wait(9_000);
+    jobs.renew(first, None);
+    jobs.append("y", Some(first));
+    jobs.wait(6_000);
+    assert_starts(&jobs.append("late", Some(first)), "lease_lost");
+    jobs.wait(10_000);
+    jobs.wait(60_000);
+    let second = jobs.start();
+    assert_eq!(jobs.append("z", Some(second)), "appended at 3, length 3");
+    assert_eq!(jobs.log(), "x@0 y@0 (timed_out)@0 z@3");
+}
+
+#[test]
+fn overdue_timers_fire_before_an_append() {
+    let mut jobs = with_instance("states.A.after.1s = 'Cancelled'");
+    let lease = jobs.start();
+    jobs.driver.clock_offset_ms += 1_000;
+    assert_starts(&jobs.append("x", Some(lease)), "lease_lost");
+}
+
+#[test]
+fn the_end_waits_for_the_attempts_that_a_fan_out_cancels_later() {
+    let mut jobs = with_instance("states.A.invoke.forEach = '2'");
+    jobs.wait(0);
+    let lease = jobs.poll(2)[1].lease;
+    jobs.append("x", Some(lease));
+    jobs.propose("a cancel");
+    assert_starts(&jobs.append("late", Some(lease)), "lease_lost");
+    assert_eq!(jobs.log(), "x@0 bye");
+    jobs.wait(0);
+    assert_eq!(jobs.log(), "x@0 bye (cancelled)@0 [Final Cancelled]");
+}
+
+#[test]
+fn retention_removes_the_oldest_records_and_shows_that_an_attempt_was_cut() {
+    let mut jobs = with_instance("streams.log.retention = { maxItems = 2, maxAge = '5s' }");
+    let lease = jobs.start();
+    jobs.append("x y", Some(lease));
+    let used = jobs.quota_used();
+    jobs.wait(2_000);
+    jobs.append("z", Some(lease));
+    assert_eq!((jobs.log().as_str(), jobs.quota_used()), ("y@0 z@0", used));
+    let expired = QueryError::OffsetExpired { offset: 0, first_offset: 1 };
+    assert_eq!(jobs.page(StreamStart::Offset(0), 1), Err(expired));
+
+    let snapshot = jobs.snapshot();
+    jobs.driver.registry.restore(&mut &snapshot[..]).unwrap();
+    for (delay_ms, expected) in [(2_999, "y@0 z@0"), (1, "z@0"), (2_000, "")] {
+        jobs.wait(delay_ms);
+        assert_eq!(jobs.log(), expected);
+    }
+    assert_eq!(jobs.append("w", None), "appended at 3, length 4");
+}
+
+#[test]
+fn a_cursor_continues_neither_in_rewritten_history_nor_in_another_instance() {
+    let mut jobs = with_instance("");
+    let at_end =
+        |jobs: &Jobs| StreamStart::After(jobs.page(StreamStart::Oldest, 9).unwrap().cursor);
+    jobs.append("x", None);
+    let kept = at_end(&jobs);
+    let backup = jobs.snapshot();
+    jobs.append("y", None);
+    let undone = at_end(&jobs);
+
+    jobs.driver.registry.restore(&mut &backup[..]).unwrap();
+    jobs.driver.index -= 1;
+    jobs.driver.epoch += 1;
+    jobs.append("v w", None);
+    assert_eq!(jobs.page(undone, 9), Err(QueryError::UnknownPosition));
+    assert_eq!(jobs.page(kept, 9).unwrap().records.len(), 2);
+
+    jobs.delete("a");
+    assert!(matches!(jobs.page(kept, 9), Err(QueryError::InstanceNotFound { .. })));
+    jobs.add("a");
+    jobs.append("p q", None);
+    assert_eq!(jobs.page(kept, 9), Err(QueryError::ForeignCursor));
+    assert_eq!(jobs.log(), "p q");
+}
+
+#[test]
+fn a_purge_removes_records_in_steps_and_its_compaction_waits_for_them() {
+    let mut jobs = Jobs::with_limits(&chart(""), Limits { sweep_budget: 1, ..Limits::default() });
+    let empty = jobs.quota_used();
+    jobs.add("a");
+    let lease = jobs.start();
+    jobs.append(&["secret"; 20].join(" "), Some(lease));
+    jobs.audited(&Command::Purge { machine: "m".into(), id: "a".into(), force: true, etag: None });
+    jobs.audited(&Command::Compact);
+    let steps = (1..100).find(|_| {
+        jobs.driver.wake();
+        jobs.driver.registry.storage_usage().compaction_index > 0
+    });
+    assert!(steps >= Some(20), "{steps:?}");
+    assert!(!jobs.snapshot().windows(6).any(|bytes| bytes == b"secret"));
+    assert_eq!(jobs.quota_used(), empty);
+}
+
+#[test]
+fn a_migration_keeps_a_removed_stream_and_refuses_another_type() {
+    let plain = |keys: &str| format!("states.A.on.end = 'Done'\n{keys}");
+    let mut jobs = Jobs::new(&plain("streams.log.items = 'string'"));
+    jobs.add("a");
+    jobs.append("x y", None);
+    for (keys, warning) in [("", "no longer declared"), ("streams.log.items = 'int'", "new type")] {
+        let header =
+            "format = 1\nmachine = 'm'\nversion = 2\ninitial = 'A'\nstates.Done.type = 'final'";
+        let new = definition(&format!("{header}\n{}", plain(keys)));
+        let command = DefineCommand::new([&*new], false);
+        let (_, plan) = jobs.driver.registry.plan_deployment(&command, None, &|_| true);
+        assert!(plan.warnings[0].message.contains(warning), "{plan:?}");
+    }
+
+    jobs.define(&plain(""));
+    jobs.migrate();
+    assert_eq!(jobs.log(), "x y [Removed A]");
+    assert_eq!(jobs.get("a").streams["log"].length, 2);
+    assert_starts(&jobs.append("z", None), "stream_not_found");
+
+    jobs.define(&plain(
+        "streams.log = { items = 'int', retention.maxItems = 2 }
+         states.A.always = { guard = 'streams.log.length == 2', target = 'Done', append.log = '7' }",
+    ));
+    assert!(summary(&Reply::Migrated(jobs.migrate())).contains("may not fit its new type"));
+    jobs.driver.migrate(MigrateCommand { allow_data_loss: true, ..MigrateCommand::new("m") });
+    assert_eq!(jobs.log(), "y 7 [Final Done]");
+}
+
+#[test]
+fn imported_records_come_before_what_is_appended_meanwhile() {
+    let mut jobs = Jobs::new(&chart(""));
+    let extent = json!({ "first_offset": 5, "next_offset": 7, "length": 6 });
+    let creation = Command::creation("m".into(), "a".into(), None, Some("A".into()), None);
+    jobs.audited(&creation.with_streams(read(json!({ "log": extent, "old": extent }))).unwrap());
+    jobs.propose("a cancel");
+    assert_eq!(jobs.get("a").streams["log"].length, 7);
+    assert_eq!(jobs.get("a").streams["old"].length, 6);
+
+    let import = |offsets: &[u64]| {
+        let record = |offset| json!({ "offset": offset, "time_ms": 1, "item": offset });
+        append(json!({ "records": Vec::from_iter(offsets.iter().copied().map(record)) }))
+    };
+    assert_starts(&jobs.audited(&import(&[6])), "conflict");
+    jobs.audited(&import(&[5]));
+    assert_eq!(jobs.log(), "5");
+    assert_eq!(
+        jobs.page(StreamStart::Offset(6), 9),
+        Err(QueryError::StreamImporting { offset: 6 })
+    );
+    assert_starts(&jobs.audited(&import(&[6, 7])), "conflict");
+    jobs.audited(&import(&[5, 6]));
+    assert_eq!(jobs.log(), "5 6 bye [Final Cancelled]");
+
+    jobs.delete("a");
+    jobs.wait(0);
+    assert_eq!(jobs.driver.registry.audit(), Vec::<String>::new());
+}
+
+#[test]
+fn a_page_is_bounded_in_bytes() {
+    let mut jobs = with_instance("");
+    for _ in 0..6 {
+        assert_starts(&jobs.append(&"x".repeat(250_000), None), "appended");
+    }
+    let page = jobs.page(StreamStart::Oldest, 100).unwrap();
+    assert_eq!((page.records.len(), page.more), (5, true));
+}
+
+#[test]
+fn a_transcript_costs_its_size_once_unless_the_history_keeps_it_too() {
+    let text = "x".repeat(1_000);
+    let direct = append(json!({ "items": [text] }));
+    let event = propose(&format!("m/a say data={}", json!({ "text": text })));
+    let cases =
+        [(&direct, "", 100..105), (&event, "history = 10", 100..115), (&event, "", 200..225)];
+    for (command, history, expected) in cases {
+        let mut jobs = with_instance(&format!(
+            "{history}\nevents.say.payload.text = 'string'\nstates.A.on.say.append.log = 'event.text'"
+        ));
+        let before = jobs.quota_used();
+        for _ in 0..200 {
+            jobs.driver.apply(command);
+        }
+        let percent = (jobs.quota_used() - before) * 100 / 200_000;
+        assert!(expected.contains(&percent), "{percent}% with {history:?}");
+    }
+}
+
+struct Woken(mpsc::SyncSender<String>);
+
+impl StateObserver for Woken {
+    fn applied(&self, _: &View, _: &Context, _: &Reply) {}
+
+    fn changed(&self) {}
+
+    fn stream_changed(&self, _: &str, id: &str) {
+        self.0.try_send(id.to_owned()).unwrap();
+    }
+}
+
+#[test]
+fn observers_learn_of_records_ends_and_deletions() {
+    let mut jobs = with_instance("");
+    let (sender, woken) = mpsc::sync_channel(8);
+    jobs.driver.registry.observe_state(Arc::new(Woken(sender)));
+    let lease = jobs.start();
+    jobs.add("b c d");
+    jobs.append("x", Some(lease));
+    jobs.wait(10_000);
+    assert_eq!(Vec::from_iter(woken.try_iter()), ["a", "a"]);
+    jobs.propose("b !Done");
+    jobs.delete("c");
+    assert_eq!(Vec::from_iter(woken.try_iter()), ["b", "c"]);
+}

@@ -6,14 +6,16 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_machine::task::{Operation, TaskCommand, TaskReply};
 use quorate_machine::{
-    BulkAction, BulkCommand, Command, EventFilter, Expect, Filter, ImportCommand, Limits,
-    MAX_FEATURE_LEVEL, QueryError, Registry, Reply, StorageChange, Transacted, View, WebhookChange,
+    AppendCommand, BulkAction, BulkCommand, ClockCommand, Command, EventFilter, Expect, Filter,
+    ImportCommand, Limits, MAX_FEATURE_LEVEL, QueryError, Registry, Reply, StorageChange,
+    Transacted, View, WebhookChange,
 };
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Codec, Context, OnDisk, StateMachine};
 use quorate_sim::MemoryStore;
 use quorate_sim::check::Violation;
 
+use crate::clock;
 use crate::definitions::MACHINES;
 use crate::dry_run::Applied;
 use crate::ledger::Ledger;
@@ -115,8 +117,10 @@ impl Checked {
             matches!(command, Command::Propose(_)) && entry.timestamp_ms.is_multiple_of(8);
         let has_dry_run =
             self.ledger.is_some() && matches!(command, Command::Define(_) | Command::Migrate(_));
-        let before = (is_repeated || has_dry_run || matches!(command, Command::Transact(_)))
-            .then(|| self.registry.clone());
+        let before = (is_repeated
+            || has_dry_run
+            || matches!(command, Command::Transact(_) | Command::Clock(_)))
+        .then(|| self.registry.clone());
         if let Some(ledger) = &mut self.ledger {
             ledger.before_command(&self.registry, &entry, command)?;
         }
@@ -128,6 +132,7 @@ impl Checked {
         }
 
         assert_eq!(decode::<Reply>(&encode(&reply)), reply, "a reply survives its encoding");
+        let elapsed_ms = entry.timestamp_ms.saturating_sub(self.last.timestamp_ms);
         self.last = entry;
         match (command, &reply, before) {
             (Command::Transact(steps), Reply::Transacted(outcome), Some(before)) => {
@@ -140,6 +145,9 @@ impl Checked {
                 let applied =
                     Applied { before, after: &self.registry, entry: &self.last, command, reply };
                 applied.check(self.ledger.as_mut().expect("only such a run has kept the state"))?;
+            }
+            (Command::Clock(command), _, Some(before)) => {
+                clock::check(&before, &self.registry, *command, elapsed_ms)?;
             }
             (_, _, Some(before)) => {
                 check_as_transaction(before, &self.registry, &self.last, command, &reply)?
@@ -235,13 +243,14 @@ impl Checked {
     fn check_committed(&self, steps: &[Command], outcome: &Transacted) -> Result<(), Violation> {
         for (number, step) in steps.iter().enumerate() {
             let reply = outcome.replies.get(number);
-            let revision = match reply {
-                Some(Reply::Created(created)) => Some(created.revision),
-                Some(Reply::Committed(committed)) => Some(committed.revision),
-                Some(Reply::Ignored(ignored)) => Some(ignored.revision),
-                _ => None,
+            let has_effect = match reply {
+                Some(Reply::Created(created)) => self.shows_effect(step, created.revision),
+                Some(Reply::Committed(committed)) => self.shows_effect(step, committed.revision),
+                Some(Reply::Ignored(ignored)) => self.shows_effect(step, ignored.revision),
+                Some(Reply::Appended(appended)) => self.shows_length(step, appended.length),
+                _ => false,
             };
-            if !revision.is_some_and(|revision| self.shows_effect(step, revision)) {
+            if !has_effect {
                 return Err(Violation::safety(
                     ATOMIC,
                     format!("a step has had no effect: number {number}, with {reply:?}"),
@@ -263,6 +272,15 @@ impl Checked {
         let instance =
             address(step).and_then(|(machine, id)| self.registry.instance(machine, id).ok());
         instance.is_some_and(|instance| instance.revision >= revision)
+    }
+
+    fn shows_length(&self, step: &Command, length: u64) -> bool {
+        let (Command::Append(AppendCommand { machine, id, stream, .. })
+        | Command::Import(ImportCommand::Records { machine, id, stream, .. })) = step
+        else {
+            return false;
+        };
+        self.registry.instance(machine, id).is_ok_and(|it| it.streams[stream].length >= length)
     }
 
     fn check_rolled_back(&self, steps: &[Command], mut before: Registry) -> Result<(), Violation> {
@@ -306,7 +324,7 @@ impl Checked {
 
     fn query(&self) -> Result<(), QueryError> {
         let view = &self.registry;
-        let now_ms = self.last.timestamp_ms;
+        let now_ms = view.time_at(self.last.timestamp_ms);
         for machine in MACHINES.into_iter().filter(|it| view.definition(it, None).is_ok()) {
             view.histories(machine, &Filter::default(), 20, None)?;
             view.list(machine, &Filter { newest_first: true, ..Filter::default() }, 5, None)?;
@@ -447,9 +465,18 @@ impl Checked {
     }
 
     fn come_to_rest(&mut self) -> Result<(), Violation> {
+        let until_ms = self.registry.time_at(self.last.timestamp_ms) + YEAR_MS;
         for _ in 0..MAX_ENTRIES_UNTIL_REST {
-            let Some(at_ms) = self.registry.wake_at_ms() else { return Ok(()) };
-            self.wake(self.next_entry(at_ms.max(self.last.timestamp_ms)))?;
+            if let Some(at_ms) = self.registry.wake_at_ms() {
+                self.wake(self.next_entry(at_ms.max(self.last.timestamp_ms)))?;
+            } else if self.registry.test_time_ms().is_some_and(|now_ms| now_ms < until_ms) {
+                self.send(&Command::Clock(ClockCommand::Step {
+                    until_ms,
+                    waits_for_tasks: false,
+                }))?;
+            } else {
+                return Ok(());
+            }
         }
         let what = format!("queued jobs: {:?}", self.registry.queued_jobs());
         Err(Violation::liveness("an empty cluster comes to rest", what))
@@ -461,6 +488,8 @@ impl Checked {
 pub(crate) fn address(step: &Command) -> Option<(&str, &str)> {
     match step {
         Command::Create { machine, id, .. }
+        | Command::Append(AppendCommand { machine, id, .. })
+        | Command::Import(ImportCommand::Records { machine, id, .. })
         | Command::Import(ImportCommand::Instance { machine, id, .. }) => Some((machine, id)),
         Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
             Some((&proposal.machine, &proposal.id))
@@ -470,7 +499,7 @@ pub(crate) fn address(step: &Command) -> Option<(&str, &str)> {
 }
 
 fn has_created(reply: &Reply) -> bool {
-    matches!(reply, Reply::Created(_))
+    matches!(reply, Reply::Created(_) | Reply::Appended(_))
         || matches!(reply, Reply::Committed(it) if it.created)
         || matches!(reply, Reply::Ignored(it) if it.created)
 }

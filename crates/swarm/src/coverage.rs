@@ -27,6 +27,7 @@ enum Situation {
     OldVersion,
     TimerOverdue,
     EventDeferred,
+    RecordsExpired,
     TaskReady,
     TaskScheduled,
     TaskLeased,
@@ -54,6 +55,7 @@ enum Situation {
     AboveWatermark,
     Compacting,
     Suspended,
+    TestClock,
 }
 
 impl Situation {
@@ -74,10 +76,13 @@ impl Situation {
             Situation::OldVersion => instance(&|it| {
                 view.definition(machine, None).is_ok_and(|latest| latest.version() > it.version)
             }),
-            Situation::TimerOverdue => {
-                instance(&|it| it.timers.iter().any(|timer| timer.deadline_ms <= now_ms))
-            }
+            Situation::TimerOverdue => instance(&|it| {
+                it.timers.iter().any(|timer| timer.deadline_ms <= view.time_at(now_ms))
+            }),
             Situation::EventDeferred => instance(&|it| !it.deferred.is_empty()),
+            Situation::RecordsExpired => {
+                instance(&|it| it.streams.values().any(|extent| extent.first_offset > 0))
+            }
             Situation::TaskReady => has_task(TaskStatus::Ready),
             Situation::TaskScheduled => has_task(TaskStatus::Scheduled),
             Situation::TaskLeased => has_task(TaskStatus::Running),
@@ -112,6 +117,7 @@ impl Situation {
             }
             Situation::AboveWatermark => view.storage_usage().watermark_reached,
             Situation::Compacting => view.storage_usage().compacting,
+            Situation::TestClock => view.test_time_ms().is_some(),
             Situation::Suspended => view.suspended_machines().iter().any(|it| it == machine),
         }
     }

@@ -14,6 +14,7 @@
 //! | [`coverage`] | counts each kind of command against each situation of its instance |
 //! | `checked` | a registry that checks the invariants as it applies entries |
 //! | `ledger` | accounts for each piece of accepted work, from the outside |
+//! | `clock` | checks the commands of the test clock |
 //! | `dry_run` | compares `apply` and `migrate` with their dry runs |
 //! | `twin` | a second registry, which differs in a way that must not change any result |
 //! | [`run`] | runs a seed on one registry, without Raft |
@@ -34,6 +35,7 @@ macro_rules! ensure {
 }
 
 mod checked;
+mod clock;
 pub mod cluster;
 pub mod commands;
 pub mod coverage;

@@ -34,6 +34,7 @@ pub(crate) enum Feature {
     Retention,
     Roles,
     StateLimits,
+    Streams,
     StructuredFields,
     Tasks,
     Timers,
@@ -43,7 +44,7 @@ pub(crate) enum Feature {
 /// and two pieces of work hardly ever meet.
 const FOCUSES: [&[Feature]; 3] = [
     &[Feature::Messages, Feature::Deferral, Feature::StateLimits],
-    &[Feature::Tasks, Feature::FanOuts],
+    &[Feature::Tasks, Feature::FanOuts, Feature::Streams],
     &[Feature::Children, Feature::FanOuts, Feature::Messages],
 ];
 
@@ -69,6 +70,9 @@ pub struct Setup {
     pub(crate) has_ledger: bool,
     /// Whether the run has a focus. Its clients then look for work to do.
     pub(crate) is_focused: bool,
+    /// Whether the run begins by starting a test clock. It then has no ledger, because the journal
+    /// needs a time that moves.
+    pub(crate) has_test_clock: bool,
     /// How a second registry differs that must have the same results.
     pub(crate) twin: Option<Variant>,
     /// Who edits the definitions during the run. Each machine then has only its first version here.
@@ -91,7 +95,8 @@ impl Setup {
         let team = (scale == Scale::Small && Setup::has_team(seed))
             .then(|| pick(rng, &[Team::Careful, Team::Careful, Team::Reckless]));
         let has_ledger = scale == Scale::Small && (team.is_some() || rng.chance(750));
-        let is_focused = has_ledger && (team.is_some() || rng.chance(600));
+        let has_test_clock = scale == Scale::Small && !has_ledger && rng.chance(400);
+        let is_focused = (has_ledger || has_test_clock) && (team.is_some() || rng.chance(600));
         let focus = if is_focused { pick(rng, &FOCUSES) } else { &[] };
         features.extend(focus);
         if team.is_some() {
@@ -100,7 +105,9 @@ impl Setup {
             features.remove(&Feature::Roles);
         }
         // Only a twin with the same definitions can follow their edits.
-        let variants = if team.is_some() { &[Variant::Restart] } else { Variant::VARIANTS };
+        // The others also assume that time passes by itself.
+        let variants =
+            if team.is_some() || has_test_clock { &[Variant::Restart] } else { Variant::VARIANTS };
         let twin = (scale == Scale::Small && rng.chance(250)).then(|| pick(rng, variants));
         let machines = MACHINES
             .map(|name| (name, definitions::draw(name, &features, focus, scale, has_ledger, rng)));
@@ -112,6 +119,7 @@ impl Setup {
             mix: draw_mix(rng, is_focused),
             is_focused,
             has_ledger,
+            has_test_clock,
             twin,
             team,
         };
@@ -122,6 +130,12 @@ impl Setup {
                 .for_each(|versions| *versions = vec![edits::prepare(&versions[0])]);
             setup.mix.extend([Kind::Define, Kind::Define, Kind::Migrate, Kind::Retry].repeat(10));
             setup.mix.extend([Kind::ReportComplete, Kind::ReportFail].repeat(30));
+        }
+        if features.contains(&Feature::Streams) {
+            setup.mix.extend([Kind::Append, Kind::AppendWithLease].repeat(setup.mix.len() / 16));
+        }
+        if has_test_clock {
+            setup.mix.extend([Kind::StepClock].repeat(setup.mix.len() / 8));
         }
         if let Some(variant) = twin {
             variant.restrict(&mut setup);

@@ -263,7 +263,20 @@ fn essence(instance: Instance) -> impl PartialEq + std::fmt::Debug {
     // An instance keeps the ended run of a `forEach`, but not that of a single task.
     let runs: Vec<_> =
         invocations.into_iter().filter(|it| it.status != InvocationStatus::Ended).collect();
-    (machine, id, state, context, timers, parent, deferred, tasks, incidents, waiting, runs)
+    (
+        machine,
+        id,
+        state,
+        context,
+        timers,
+        parent,
+        deferred,
+        tasks,
+        incidents,
+        waiting,
+        runs,
+        instance.streams,
+    )
 }
 
 /// Checks that a transaction of one proposal does to `before` what the proposal has done.

@@ -1,4 +1,4 @@
-//! Draws the commands about principals, webhooks and storage.
+//! Draws the commands about principals, webhooks, storage and time.
 
 use std::sync::LazyLock;
 
@@ -6,9 +6,9 @@ use quorate_api::feed::Start;
 use quorate_api::signed::PURPOSE;
 use quorate_api::webhooks::{Secret, SecretHeaders};
 use quorate_machine::{
-    AccessChange, Command, DeliveryFailure, EventFilter, FailureKind, Hash, LogPosition, Position,
-    Principal, PublicKey, Requester, SignedProposal, StorageChange, TimeZones, Webhook,
-    WebhookChange, WebhookSettings,
+    AccessChange, ClockCommand, Command, DeliveryFailure, EventFilter, FailureKind, Hash,
+    LogPosition, Position, Principal, PublicKey, Requester, SignedProposal, StorageChange,
+    TimeZones, Webhook, WebhookChange, WebhookSettings,
 };
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::json;
@@ -177,6 +177,29 @@ impl Draft<'_> {
             event: self.parked().map(|position| position.log).unwrap_or_default(),
             failure: self.maybe(500, Self::delivery_failure),
         }
+    }
+}
+
+/// # The test clock
+impl Draft<'_> {
+    /// A run that must keep the log time sends a valid time only when it is too late for that.
+    pub(super) fn start_clock(&mut self) -> Command {
+        let time_ms = if self.setup.has_test_clock || self.view.instances() > 0 {
+            // In the years 2001 and 2096, so before and after the log time.
+            self.one_of(&[1_000_000_000_000, 4_000_000_000_000])
+        } else {
+            self.one_of(&[0, u64::MAX])
+        };
+        Command::Clock(ClockCommand::Start { time_ms })
+    }
+
+    pub(super) fn step_clock(&mut self) -> Command {
+        let now_ms = self.view.time_at(self.now_ms);
+        let soon_ms = now_ms.saturating_add(self.milliseconds());
+        Command::Clock(ClockCommand::Step {
+            until_ms: self.one_of(&[now_ms / 2, soon_ms, soon_ms, now_ms + 86_400_000]),
+            waits_for_tasks: self.rng.chance(300),
+        })
     }
 }
 

@@ -136,7 +136,7 @@ impl Draft<'_> {
         }
     }
 
-    fn roles(&mut self) -> Option<Vec<String>> {
+    pub(super) fn roles(&mut self) -> Option<Vec<String>> {
         self.one_of(&[None, Some(vec![ROLE.to_owned()]), Some(Vec::new())])
     }
 
@@ -171,7 +171,7 @@ impl Draft<'_> {
         }
     }
 
-    fn original_time_ms(&mut self) -> u64 {
+    pub(super) fn original_time_ms(&mut self) -> u64 {
         self.one_of(&[0, self.now_ms / 2, self.now_ms, self.now_ms * 2, u64::MAX])
     }
 
@@ -181,6 +181,7 @@ impl Draft<'_> {
             id: self.subject.id.clone(),
             context: self.maybe(700, Self::data),
             state: self.maybe(700, Self::state),
+            streams: self.maybe(400, Self::extents).unwrap_or_default(),
             original_time_ms: self.maybe(500, Self::original_time_ms),
         })
     }
@@ -212,7 +213,7 @@ impl Draft<'_> {
         let likely = if self.subject.instance.is_none() {
             Kind::Create
         } else if self.subject.tasks().any(|task| task.lease.is_some()) {
-            Kind::Complete
+            self.one_of(&[Kind::Complete, Kind::Complete, Kind::AppendWithLease])
         } else {
             Kind::ProposeEvent
         };
@@ -222,6 +223,9 @@ impl Draft<'_> {
             Kind::Force,
             Kind::ImportInstance,
             Kind::ImportEvent,
+            Kind::ImportRecords,
+            Kind::Append,
+            Kind::Append,
             Kind::Complete,
         ]);
         let kind = self.one_of(&[likely, likely, Kind::ProposeEvent, any]);

@@ -2,7 +2,7 @@
 
 use quorate_machine::task::{Action, Operation};
 use quorate_machine::{
-    AccessChange, BulkAction, Command, ImportCommand, Remedy, Trigger, WebhookChange,
+    AccessChange, BulkAction, ClockCommand, Command, ImportCommand, Remedy, Trigger, WebhookChange,
 };
 use strum::VariantArray;
 
@@ -20,6 +20,9 @@ pub enum Kind {
     Signed,
     ImportInstance,
     ImportEvent,
+    ImportRecords,
+    Append,
+    AppendWithLease,
     Transact,
     Delete,
     Purge,
@@ -60,6 +63,8 @@ pub enum Kind {
     Watermark,
     Resume,
     SetBackupLocation,
+    StartClock,
+    StepClock,
 }
 
 impl Kind {
@@ -79,6 +84,9 @@ impl Kind {
             Command::Signed(_) => Kind::Signed,
             Command::Import(ImportCommand::Instance { .. }) => Kind::ImportInstance,
             Command::Import(ImportCommand::Event { .. }) => Kind::ImportEvent,
+            Command::Import(ImportCommand::Records { .. }) => Kind::ImportRecords,
+            Command::Append(append) if append.lease.is_some() => Kind::AppendWithLease,
+            Command::Append(_) => Kind::Append,
             Command::Transact(_) => Kind::Transact,
             Command::Delete { .. } => Kind::Delete,
             Command::Purge { .. } => Kind::Purge,
@@ -115,6 +123,8 @@ impl Kind {
             Command::Compact => Kind::Compact,
             Command::Watermark { .. } => Kind::Watermark,
             Command::SetBackupLocation { .. } => Kind::SetBackupLocation,
+            Command::Clock(ClockCommand::Start { .. }) => Kind::StartClock,
+            Command::Clock(ClockCommand::Step { .. }) => Kind::StepClock,
             Command::PauseCluster => Kind::PauseCluster,
             Command::Resume { .. } | Command::ResumeCluster => Kind::Resume,
         }
@@ -155,6 +165,7 @@ impl Kind {
             | Kind::Rerun
             | Kind::RetryTasks => &[Kind::Poll],
             Kind::Define if has_team => &[Kind::Migrate],
+            Kind::ImportInstance | Kind::ImportRecords => &[Kind::ImportRecords],
             Kind::Migrate => &[Kind::Poll, Kind::Retry],
             Kind::AddPrincipal | Kind::SetKey => &[Kind::Signed],
             Kind::WebhookSet => &[Kind::WebhookFailed],

@@ -8,6 +8,7 @@
 mod admin;
 mod instances;
 mod kind;
+mod streams;
 mod tasks;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use quorate_sim::rng::Rng;
 
 pub(crate) use self::admin::PRINCIPALS;
 pub use self::kind::Kind;
+pub(crate) use self::streams::imported_item;
 use crate::definitions::MACHINES;
 use crate::edits::{Edit, Editor};
 use crate::pick;
@@ -80,7 +82,7 @@ impl Intent {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other commands cause little work")]
     fn aim_at_work(&mut self, view: &View, rng: &mut Rng) {
         match self.kind {
-            Kind::Poll | Kind::ReportComplete | Kind::ReportFail => {
+            Kind::Poll | Kind::ReportComplete | Kind::ReportFail | Kind::AppendWithLease => {
                 let tasks = |status| {
                     view.list_tasks(self.machine, None, Some(status), 3, None)
                         .map(|page| page.tasks)
@@ -88,7 +90,9 @@ impl Intent {
                 };
                 if let Some(task) = rng.pick(&tasks(TaskStatus::Running)) {
                     self.id.clone_from(&task.instance);
-                    self.kind = pick(rng, &[self.kind, Kind::ReportComplete, Kind::ReportFail]);
+                    if self.kind != Kind::AppendWithLease {
+                        self.kind = pick(rng, &[self.kind, Kind::ReportComplete, Kind::ReportFail]);
+                    }
                 } else if let Some(task) = rng.pick(&tasks(TaskStatus::Ready)) {
                     self.id.clone_from(&task.instance);
                     self.kind = Kind::Poll;
@@ -188,7 +192,9 @@ impl Clients {
         {
             intent.aim_at_release(view, rng);
         }
-        if view.definition(intent.machine, None).is_err() && rng.chance(500) {
+        if setup.has_test_clock && view.test_time_ms().is_none() {
+            intent.kind = Kind::StartClock;
+        } else if view.definition(intent.machine, None).is_err() && rng.chance(500) {
             intent.kind = Kind::Define;
         } else if (rng.chance(20) && !view.suspended_machines().is_empty())
             || (view.is_paused() && rng.chance(300))
@@ -274,6 +280,9 @@ impl Draft<'_> {
             Kind::Signed => self.signed(),
             Kind::ImportInstance => self.import_instance(),
             Kind::ImportEvent => self.import_event(),
+            Kind::ImportRecords => self.import_records(),
+            Kind::Append => self.append(|_| None),
+            Kind::AppendWithLease => self.append(|it| Some(it.lease())),
             Kind::Transact => self.transaction(),
             Kind::Delete => Command::Delete { machine, id, force, etag: self.etag() },
             Kind::Purge => Command::Purge { machine, id, force, etag: self.etag() },
@@ -310,6 +319,8 @@ impl Draft<'_> {
             Kind::WebhookRedelivered => self.webhook(Self::redelivered),
             Kind::Configure => self.configure(),
             Kind::UpdateTimeZones => self.time_zones(),
+            Kind::StartClock => self.start_clock(),
+            Kind::StepClock => self.step_clock(),
             Kind::Compact => Command::Compact,
             Kind::Resume if self.view.is_paused() || self.rng.chance(100) => Command::ResumeCluster,
             Kind::Resume => Command::Resume {

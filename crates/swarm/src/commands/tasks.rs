@@ -18,7 +18,7 @@ impl Draft<'_> {
     }
 
     /// Mostly a lease of the subject. Otherwise a recent one, whose instance may be gone by now.
-    fn lease(&mut self) -> Lease {
+    pub(super) fn lease(&mut self) -> Lease {
         let mut leases: Vec<Lease> = self.subject.tasks().filter_map(|task| task.lease).collect();
         if self.rng.chance(200) || leases.is_empty() {
             leases.extend(self.clients.leases.get(self.subject.machine).into_iter().flatten());

@@ -124,12 +124,18 @@ impl Author<'_> {
     }
 
     pub(super) fn guard(&mut self) -> Value {
-        json!(format!("{} {} ctx.n % 3", self.number(), pick(self.rng, &[">", "==", "!="])))
+        json!(format!(
+            "{} {} ctx.n % 3",
+            self.number_or_length(),
+            pick(self.rng, &[">", "==", "!="])
+        ))
     }
 
     /// Expressions for the [shared fields](shared_fields).
     pub(super) fn shared_values(&mut self) -> Value {
-        json!({ "n": self.number(), "text": "ctx.text" })
+        let has_length = self.has(Feature::Streams) && self.rng.chance(100);
+        let text = if has_length { "string(streams.notes.length)" } else { "ctx.text" };
+        json!({ "n": self.number(), "text": text })
     }
 
     pub(super) fn assignments(&mut self, per_mille: u64) -> Value {
@@ -144,6 +150,13 @@ impl Author<'_> {
             1 => {
                 let lists = ["ctx.list + [ctx.n]", "[ctx.n]", "ctx.list.map(x, x % 3)"];
                 json!({ "list": self.one_of(&lists) })
+            }
+            // The zone is unknown until a command has brought its rules.
+            2 if self.has(Feature::FailingExpressions) && self.rng.chance(500) => {
+                let call =
+                    pick(self.rng, &["time.addMonths(", "time.addDays(", "nextMonthly(created, "]);
+                let zone = pick(self.rng, &["'UTC'", "'Europe/Berlin'", "ctx.peer"]);
+                json!({ "due": format!("{call}{}, {zone})", self.number()) })
             }
             2 => json!({ "due": self.one_of(&["null", "time", "time + duration('2s')"]) }),
             3 => json!({ "text": "ctx.text + 'x'" }),

@@ -1,4 +1,4 @@
-//! Makes a definition note in its context which states it enters and which messages it sends.
+//! Makes a definition note in its context which states it enters, and what it sends and appends.
 //!
 //! The feed has the context of each revision. So the ledger learns what work a transition has caused
 //! without an interpreter of its own, and without asking the code that must do that work.
@@ -8,15 +8,22 @@
 //! | note | meaning |
 //! |---|---|
 //! | `A.B` | The state was entered. |
-//! | `middle 1 go,middle 2 set` | One transition has sent these messages. |
+//! | `middle 1 go,middle 2 set,+` | One transition, entry or exit has sent these messages, and appended an item. |
 
 use serde_json::{Map, Value, json};
+
+use super::streams::NOTES;
+
+/// The keys of an `entry` or an `exit` that are not assignments.
+const EFFECTS: [&str; 2] = ["append", "send"];
 
 /// What one revision has added to the journal.
 #[derive(Debug, Default)]
 pub(crate) struct Notes<'a> {
     pub(crate) entered: Vec<&'a str>,
     pub(crate) sent: Vec<Sent<'a>>,
+    /// The `text` of each item, which is like the tag of a message.
+    pub(crate) appended: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -46,9 +53,11 @@ impl Cursor {
         for note in field("journal")[self.offset..].split_terminator(';') {
             self.offset += note.len() + 1;
             for (position, part) in note.split(',').enumerate() {
+                let tag = || format!("{}{}/{position}", self.stamp, self.offset);
                 if let [machine, id, event] = part.split(' ').collect::<Vec<_>>()[..] {
-                    let tag = format!("{}{}/{position}", self.stamp, self.offset);
-                    notes.sent.push(Sent { machine, id, event, tag });
+                    notes.sent.push(Sent { machine, id, event, tag: tag() });
+                } else if part == "+" {
+                    notes.appended.push(tag());
                 } else {
                     notes.entered.push(part);
                 }
@@ -62,8 +71,48 @@ pub(super) fn add_to(definition: &mut Value) {
     for name in ["journal", "stamp"] {
         definition["context"][name] = json!({ "type": "string", "default": "" });
     }
+    convert_state_actions(definition, to_transition);
     note_entries(definition, "");
-    for_each_table(definition, &mut note_messages);
+    for_each_table(definition, &mut note_effects);
+    convert_state_actions(definition, from_transition);
+}
+
+fn convert_state_actions(definition: &mut Value, convert: fn(Value) -> Value) {
+    for_each_table(definition, &mut |state| {
+        for key in ["entry", "exit"] {
+            if let Some(actions) = state.get_mut(key) {
+                *actions = convert(actions.take());
+            }
+        }
+    });
+}
+
+/// Writes an `entry` or an `exit` like a transition, so that one function can add notes to both.
+fn to_transition(mut actions: Value) -> Value {
+    let mut transition = json!({});
+    let tables = as_list(&mut actions);
+    if let Some(last) = tables.last_mut() {
+        move_effects(last, &mut transition);
+    }
+    tables.retain(|table| *table != json!({}));
+    transition["assign"] = actions;
+    transition
+}
+
+fn from_transition(mut transition: Value) -> Value {
+    let mut actions = transition["assign"].take();
+    if let Some(last) = as_list(&mut actions).last_mut() {
+        move_effects(&mut transition, last);
+    }
+    actions
+}
+
+fn move_effects(from: &mut Value, to: &mut Value) {
+    for key in EFFECTS {
+        if let Some(effect) = from.as_object_mut().and_then(|table| table.remove(key)) {
+            to[key] = effect;
+        }
+    }
 }
 
 /// Visits all JSON objects within `value`, the inner ones first.
@@ -80,24 +129,30 @@ fn note_entries(parent: &mut Value, prefix: &str) {
     for (name, state) in
         parent.get_mut("states").and_then(Value::as_object_mut).into_iter().flatten()
     {
-        append(&mut state["entry"], &format!("{prefix}{name}"));
+        add_note(&mut state["entry"]["assign"], &format!("{prefix}{name}"));
         note_entries(state, &format!("{prefix}{name}."));
     }
 }
 
-fn note_messages(transition: &mut Value) {
-    let Some(send) = transition.get_mut("send") else { return };
+fn note_effects(transition: &mut Value) {
+    let tag = |position: usize| format!("ctx.stamp + string(size(ctx.journal)) + '/{position}'");
     let mut parts = Vec::new();
-    for (position, message) in as_list(send).iter_mut().enumerate() {
-        message["data"]["text"] =
-            json!(format!("ctx.stamp + string(size(ctx.journal)) + '/{position}'"));
+    for message in transition.get_mut("send").into_iter().flat_map(as_list) {
+        message["data"]["text"] = json!(tag(parts.len()));
         let key = |name: &str| message[name].as_str().unwrap_or_default();
         parts.push(format!("{} ' + string({}) + ' {}", key("machine"), key("id"), key("event")));
     }
-    append(&mut transition["assign"], &parts.join(","));
+    let items = transition.get_mut("append").and_then(|streams| streams.get_mut(NOTES));
+    for item in items.into_iter().flat_map(as_list) {
+        *item = json!(item.as_str().unwrap_or_default().replace("ctx.text", &tag(parts.len())));
+        parts.push("+".to_owned());
+    }
+    if !parts.is_empty() {
+        add_note(&mut transition["assign"], &parts.join(","));
+    }
 }
 
-fn append(assignments: &mut Value, note: &str) {
+fn add_note(assignments: &mut Value, note: &str) {
     let journal = format!("(ctx.stamp == string(time) ? ctx.journal : '') + '{note};'");
     as_list(assignments).push(json!({ "journal": journal, "stamp": "string(time)" }));
 }

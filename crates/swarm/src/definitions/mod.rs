@@ -8,6 +8,7 @@
 mod data;
 pub(crate) mod journal;
 mod states;
+pub(crate) mod streams;
 mod work;
 
 use std::collections::BTreeSet;
@@ -162,6 +163,7 @@ impl Author<'_> {
             // A message with this field arrives without it at an instance of the first version.
             root["events"]["set"]["payload"]["extra"] = json!({ "type": "int", "optional": true });
         }
+        root["streams"] = self.with(Feature::Streams, 1_000, Self::streams);
         root["history"] = self.with(Feature::HistoryLimit, 700, |it| it.one_of(&[1, 2, 5]));
         root["indexes"] = self.with(Feature::Indexes, 800, |it| {
             it.one_of(&[vec!["ctx.n"], vec!["ctx.peer", "ctx.text"], vec!["ctx.due"]])

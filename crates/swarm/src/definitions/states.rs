@@ -61,9 +61,10 @@ impl Author<'_> {
             state["timeout"] = self.delay();
             state["onTimeout"] =
                 json!({ "target": self.target(), "assign": self.assignments(300) });
-            // A timeout whose assignments fail still sends its messages, which no journal then has.
+            // A timeout whose assignments fail still sends and appends, which no journal then has.
             if !self.has_journal {
                 state["onTimeout"]["send"] = self.send();
+                state["onTimeout"]["append"] = self.append();
             }
         }
         state
@@ -83,18 +84,40 @@ impl Author<'_> {
             "tags": self.with(Feature::Annotations, 100, |_| json!(["busy"])),
             "initial": states.is_some().then_some("A"),
             "states": states,
-            "entry": self.assignments(200),
-            "exit": self.assignments(200),
+            "entry": self.state_actions(),
+            "exit": self.state_actions(),
             "on": self.handlers(path, per_mille),
             "after": self.with(Feature::Timers, per_mille / 2, |it| it.timer(depth(path))),
             "always": self.with(Feature::EventlessTransitions, per_mille / 4, |it| {
-                json!({ "target": it.target(), "guard": it.guard(), "assign": it.assignments(700), "send": it.send() })
+                json!({
+                    "target": it.target(),
+                    "guard": it.guard(),
+                    "assign": it.assignments(700),
+                    "append": it.append(),
+                    "send": it.send(),
+                })
             }),
         })
     }
 
+    /// Draws an `entry` or an `exit`.
+    fn state_actions(&mut self) -> Value {
+        let mut actions = self.assignments(200);
+        for (key, value) in
+            [("append", self.maybe(400, Self::append)), ("send", self.maybe(200, Self::send))]
+        {
+            if !value.is_null() {
+                match actions.as_array_mut().and_then(|tables| tables.last_mut()) {
+                    Some(last) => last[key] = value,
+                    None => actions[key] = value,
+                }
+            }
+        }
+        actions
+    }
+
     fn final_state(&mut self, path: &str) -> Value {
-        let mut state = json!({ "type": "final", "entry": self.assignments(200) });
+        let mut state = json!({ "type": "final", "entry": self.state_actions() });
         match path {
             "Done" => state["output"] = self.maybe(700, Self::shared_values),
             "Failed" => {
@@ -149,6 +172,9 @@ impl Author<'_> {
         let mut transitions = self.transitions((event == "set").then_some("event.n"));
         if transitions.is_object() {
             transitions["roles"] = self.with(Feature::Roles, 200, |_| json!([ROLE]));
+            if transitions["guard"].is_string() && self.rng.chance(400) {
+                return json!([transitions, "ignore"]);
+            }
         }
         transitions
     }
@@ -170,6 +196,7 @@ impl Author<'_> {
             "meta": self.meta(),
             "guard": self.with(Feature::Guards, 200, Self::guard),
             "assign": self.assignments(400),
+            "append": self.append(),
             "send": self.send(),
         });
         if let Some(number) = event_number.filter(|_| self.rng.chance(500)) {
@@ -200,7 +227,11 @@ impl Author<'_> {
         let mut timer = if self.rng.chance(300) {
             json!({ "transitions": self.transitions(None) })
         } else {
-            self.transition(None)
+            let mut transition = self.transition(None);
+            if self.has(Feature::Assignments) && self.rng.chance(200) {
+                transition["assign"] = json!({ "due": "event.scheduled + duration('5s')" });
+            }
+            transition
         };
         match self.rng.below(5) {
             0 => timer["at"] = json!("ctx.due"),

@@ -7,6 +7,7 @@
 mod chart;
 mod fields;
 mod invocations;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,6 +61,10 @@ pub(crate) enum Edit {
     RenameField,
     TightenField,
     ExtendPayloads,
+    /// Adds a stream, or gives its items another type.
+    DeclareStream,
+    RemoveStream,
+    Retention,
     GoBack,
 }
 
@@ -98,9 +103,13 @@ pub(crate) fn prepare(version: &Version) -> Version {
     Version::compile(source, true).expect("these changes keep a definition valid")
 }
 
-/// Whether a plan warns of more than the workers of a task, which no message or child depends on.
+/// Whether a plan warns of more than tasks and streams, which no message or child depends on.
 pub(crate) fn warns_of_machines(plan: &Deployment) -> bool {
-    plan.warnings.iter().any(|it| !it.path.as_ref().is_some_and(|path| path.starts_with("tasks.")))
+    plan.warnings.iter().any(|it| {
+        !it.path
+            .as_ref()
+            .is_some_and(|path| path.starts_with("tasks.") || path.starts_with("streams."))
+    })
 }
 
 /// Draws the releases of a run.
@@ -265,6 +274,9 @@ impl Release<'_> {
             Edit::RenameField => self.rename_field(),
             Edit::TightenField => self.tighten_field(),
             Edit::ExtendPayloads => self.extend_payloads(),
+            Edit::DeclareStream => self.declare_stream(),
+            Edit::RemoveStream => self.remove_stream(),
+            Edit::Retention => self.change_retention(),
             Edit::GoBack => self.go_back(),
         }
     }

@@ -31,6 +31,7 @@ pub(crate) enum Case {
     RefusedState,
     RefusedContext,
     RefusedDataLoss,
+    RefusedStreamType,
     RefusedCancel,
     RefusedMissing,
     RefusedOtherWork,
@@ -52,6 +53,7 @@ impl Case {
             Reason::StateNotMapped { .. } => Some(Case::RefusedState),
             Reason::InvalidField { .. } => Some(Case::RefusedContext),
             Reason::DataLoss { .. } => Some(Case::RefusedDataLoss),
+            Reason::StreamTypeChanged { .. } => Some(Case::RefusedStreamType),
             Reason::Hazard(hazard) => Case::of_hazard(hazard),
             _ => None,
         }

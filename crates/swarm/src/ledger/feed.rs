@@ -16,6 +16,7 @@ use quorate_machine::{
 
 use super::{Account, Address, Check, Counter, Ledger, address};
 use crate::checked;
+use crate::definitions::streams::NOTES;
 
 pub(super) type Record = HistoryRecord<String>;
 
@@ -76,7 +77,20 @@ impl Ledger {
 
                 match &record.kind {
                     HistoryKind::Created { to } => {
-                        self.follow_creation(view, address, record, to, event.position.log)?
+                        self.follow_creation(view, address, record, to, event.position.log)?;
+                        for step in steps {
+                            if let Command::Import(ImportCommand::Instance {
+                                machine,
+                                id,
+                                streams,
+                                ..
+                            }) = step
+                                && machine == address.0
+                                && *id == address.1
+                            {
+                                self.account(address).streams.reserve(streams);
+                            }
+                        }
                     }
                     HistoryKind::Committed { event, .. } => {
                         self.follow_event(view, address, record, event, command)?
@@ -106,6 +120,11 @@ impl Ledger {
                         && checked::address(step) == Some((address.0, &address.1))
                 });
                 self.follow_revision(view, address, record, target, is_imported)?;
+                if matches!(record.kind, HistoryKind::Migrated { .. })
+                    && matches!(command, Some(Command::Migrate(it)) if it.allow_data_loss)
+                {
+                    self.account(address).streams.allow_misfits();
+                }
             }
         }
         self.position = Some(position);
@@ -140,6 +159,7 @@ impl Ledger {
             invoked: Default::default(),
             n: None,
             steps: Default::default(),
+            streams: Default::default(),
         };
         self.instances.insert(address.clone(), account);
         Ok(())
@@ -214,6 +234,7 @@ impl Ledger {
         let definition = view.definition(address.0, Some(record.version)).expect("it is in use");
         let leaf = definition.state(to).expect("the state exists");
         let notes = account.journal.read(record.context.as_ref().expect("it has the journal"));
+        account.streams.note_revision(&definition, &notes.appended);
         let domain = account.forced_domain(record, forced);
         let is_new = record.revision == 1 || account.definition.is_final(account.leaf);
         let is_entered = |state: &StateId| {
@@ -279,6 +300,9 @@ impl Ledger {
     fn follow_deletion(&mut self, address: &Address, record: &Record, is_purged: bool) {
         self.note_child(address, |child| child.is_detached = true);
         self.deferred.note_deletion(address);
+        if let Some(cursor) = self.instances.get(address).and_then(|it| it.streams.cursor(NOTES)) {
+            self.orphaned_cursors.insert(address.clone(), cursor);
+        }
         // A purge hides even the revisions that its own entry has found overdue.
         if is_purged && self.instances.get(address).is_some_and(|it| it.revision != record.revision)
         {

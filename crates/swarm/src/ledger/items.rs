@@ -56,9 +56,9 @@ pub(super) struct Task {
     /// The field `n` of the output that was reported last.
     output: Option<i64>,
     /// The latest lease, until its worker has reported.
-    lease: Option<Lease>,
+    pub(super) lease: Option<Lease>,
     /// The greatest effect of the other attempts.
-    effect: OutcomeKind,
+    pub(super) effect: OutcomeKind,
     /// Whether the latest attempt has done the work.
     is_done: bool,
 }

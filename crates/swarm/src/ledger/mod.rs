@@ -10,6 +10,7 @@
 //! | `runs`, `items` | invocations, and their tasks and children |
 //! | `steps` | timers and `invoke.stopped` |
 //! | `messages`, `deferred` | messages, and the deferred events of callers |
+//! | `streams` | the records of streams, as a reader gets them |
 //! | `rest` | the reasons for waiting |
 //! | `migration`, `arguments` | what a migration does to runs, and to the inputs of their tasks |
 //! | `types` | the promise of a deployment without a warning |
@@ -28,6 +29,7 @@ mod migration;
 mod rest;
 mod runs;
 mod steps;
+mod streams;
 mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +37,7 @@ use std::sync::Arc;
 
 use quorate_api::incident::{Incident, IncidentFilter, WaitingWork, WorkKind};
 use quorate_api::instance::Instance;
+use quorate_api::stream::StreamCursor;
 use quorate_definition::Handler;
 use quorate_machine::{Command, Definition, LogPosition, Registry, Remedy, Reply, StateId, View};
 use quorate_replica::state_machine::Context;
@@ -66,6 +69,9 @@ pub(crate) enum Counter {
     ParentStopped,
     IncidentRepaired,
     WaitExplained,
+    ItemRead,
+    AttemptEnded,
+    RecordExpired,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -73,6 +79,8 @@ pub(crate) struct Ledger {
     /// How far the feed has been read.
     position: Option<LogPosition>,
     now_ms: u64,
+    /// The latest time so far, which a restore does not set back.
+    latest_ms: u64,
     /// The number of commands and timer entries so far.
     step: u64,
     instances: BTreeMap<Address, Account>,
@@ -86,6 +94,8 @@ pub(crate) struct Ledger {
     messages: messages::Messages,
     deferred: deferred::DeferredEvents,
     migration: migration::Migration,
+    /// Where the reader of each deleted instance has stopped.
+    orphaned_cursors: BTreeMap<Address, StreamCursor>,
     /// The previews of the current command, if it is a retry.
     previews: Vec<arguments::Preview>,
     /// Whether an operator has overridden a refusal or a warning, so that work may fail on its types.
@@ -121,12 +131,16 @@ struct Account {
     /// The names of its runs since an operator has last forced or migrated it.
     invoked: BTreeSet<Arc<str>>,
     steps: steps::Steps,
+    streams: streams::Streams,
 }
 
 impl Account {
     /// Whether the event can get to `handler`, which is `ignore` or `defer`, in the present state.
     fn may(&self, handler: &Handler, event: &str) -> bool {
         for (_, found) in self.definition.matching(self.leaf, event) {
+            if found.ignores_rest() {
+                return *handler == Handler::Ignore;
+            }
             let Handler::Transitions(transitions) = found else { return found == handler };
             if transitions.iter().any(|it| it.guard.is_none()) {
                 break;
@@ -252,6 +266,7 @@ impl Ledger {
         reply: &Reply,
     ) -> Check {
         self.begin(entry);
+        self.check_leases_of_appends(command, reply)?;
         self.note_reports(command, reply)?;
         self.deferred.note_reply(command, reply);
         if let (Command::Abandon { machine, id }, Reply::Abandoned) = (command, reply) {
@@ -260,6 +275,8 @@ impl Ledger {
         self.may_misfit |= matches!(command, Command::Drop { force: true, .. })
             && !matches!(reply, Reply::Rejected(_));
         self.follow_feed(view, Some(command))?;
+        self.note_appends(command, reply);
+        self.follow_streams(view)?;
 
         self.check_previews(view)?;
         self.check_leases(view, command, reply)?;
@@ -273,6 +290,7 @@ impl Ledger {
     pub(crate) fn after_wake(&mut self, view: &View, entry: &Context) -> Check {
         self.begin(entry);
         self.follow_feed(view, None)?;
+        self.follow_streams(view)?;
 
         self.check_touched(view)
     }
@@ -291,6 +309,7 @@ impl Ledger {
             self.instances.values_mut().for_each(|it| it.steps.excuse_stopped());
         }
         self.now_ms = entry.timestamp_ms;
+        self.latest_ms = self.latest_ms.max(self.now_ms);
         self.step += 1;
     }
 
@@ -332,6 +351,7 @@ impl Ledger {
             backlog.incidents.iter().try_for_each(|it| self.check_incident_fits(it))?;
             self.check_cancellations_fit(backlog)?;
         }
+        self.reread_streams(view)?;
         self.messages.balance(&described, backlog)?;
         self.deferred.balance(&self.instances, &described, backlog)?;
         if backlog.busy.is_empty() {

@@ -24,6 +24,9 @@ impl Ledger {
             return Ok(());
         }
         ensure!(backlog.busy.is_empty(), TRUE_REASON, "jobs are left: {:?}", backlog.busy);
+        if registry.suspended_machines().is_empty() {
+            self.check_nothing_outstays()?;
+        }
         for work in &backlog.waiting {
             self.count(Counter::WaitExplained);
             let owner = address(&work.machine, &work.instance);

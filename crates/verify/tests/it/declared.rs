@@ -14,6 +14,7 @@ fn declared_machines_match_their_models_under_faults() {
         ", created",
         ", moved to S",
         ", leased [l-",
+        ", appended at ",
         "lease_lost",
         " committed, ",
         ", no_transition",

@@ -22,6 +22,8 @@ pub(super) const CANCEL: &str = "cancel";
 pub(super) const STOPPED: &str = "invoke.stopped";
 /// The event that reports a rejected message to its sender.
 pub(super) const REJECTED: &str = "send.rejected";
+/// The name of the one stream. Its items are integers.
+pub(super) const STREAM: &str = "notes";
 /// The names of the tasks. Input and output of each are the integer `value`.
 pub(super) const TASKS: [&str; 2] = ["charge", "ship"];
 
@@ -38,6 +40,8 @@ pub(super) struct Chart {
     /// The settings of all [`TASKS`], even of those that no state invokes.
     pub(super) tasks: BTreeMap<&'static str, TaskSettings>,
     pub(super) history: Option<u64>,
+    /// The retention of [`STREAM`], if the machine has it. It is the same in all versions.
+    pub(super) max_stream_items: Option<usize>,
     /// Whether the context also has the field `label`, which is always set and never read.
     pub(super) has_label: bool,
     pub(super) migration: Migration,
@@ -48,8 +52,8 @@ pub(super) struct State {
     /// `None` for a leaf.
     pub(super) initial: Option<String>,
     pub(super) is_final: bool,
-    pub(super) entry: Vec<Assignment>,
-    pub(super) exit: Vec<Assignment>,
+    pub(super) entry: Actions,
+    pub(super) exit: Actions,
     /// The handler of each event or wildcard.
     pub(super) on: BTreeMap<&'static str, Handler>,
     pub(super) always: Vec<Transition>,
@@ -63,13 +67,18 @@ pub(super) struct State {
 #[derive(Clone, Debug)]
 pub(super) enum Handler {
     Take(Vec<Transition>),
+    /// A list of transitions that ends with `"ignore"`.
+    TakeOrIgnore(Vec<Transition>),
     Ignore,
     Defer,
 }
 
 impl Handler {
     pub(super) fn transitions(&self) -> Option<&[Transition]> {
-        if let Handler::Take(transitions) = self { Some(transitions) } else { None }
+        match self {
+            Handler::Take(transitions) | Handler::TakeOrIgnore(transitions) => Some(transitions),
+            Handler::Ignore | Handler::Defer => None,
+        }
     }
 }
 
@@ -109,8 +118,34 @@ pub(super) struct Transition {
     pub(super) target: Option<String>,
     pub(super) reenter: bool,
     pub(super) guard: Option<Guard>,
+    pub(super) actions: Actions,
+}
+
+/// What a transition, an entry or an exit does, in this order.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Actions {
     pub(super) assign: Vec<Assignment>,
+    /// The number of items.
+    pub(super) append: u64,
     pub(super) send: Vec<SendAction>,
+}
+
+impl Actions {
+    fn assignment_tables(&self) -> Vec<Value> {
+        self.assign.iter().map(|it| it.to_json()).collect()
+    }
+
+    /// A table with `append` and `send`, or null if there are neither.
+    fn effects_table(&self) -> Value {
+        let mut json = Value::Null;
+        if self.append > 0 {
+            json["append"][STREAM] = (0..self.append).map(Context::item_text).collect();
+        }
+        if !self.send.is_empty() {
+            json["send"] = self.send.iter().map(|it| it.to_json()).collect();
+        }
+        json
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -445,6 +480,9 @@ impl Chart {
         for (name, settings) in self.invoked_tasks() {
             json["tasks"][name] = settings.to_json();
         }
+        if let Some(max) = self.max_stream_items {
+            json["streams"][STREAM] = json!({ "items": "int", "retention": { "maxItems": max } });
+        }
         if let Some(history) = self.history {
             json["history"] = json!(history);
         }
@@ -476,14 +514,19 @@ impl Chart {
         for child in self.children(path) {
             json["states"][last_name(child)] = self.state_json(child);
         }
-        for (key, assignments) in [("entry", &state.entry), ("exit", &state.exit)] {
-            if !assignments.is_empty() {
-                json[key] = assignments.iter().map(|it| it.to_json()).collect();
+        for (key, actions) in [("entry", &state.entry), ("exit", &state.exit)] {
+            let mut tables = actions.assignment_tables();
+            tables.extend(Some(actions.effects_table()).filter(Value::is_object));
+            if !tables.is_empty() {
+                json[key] = tables.into();
             }
         }
         for (key, handler) in &state.on {
             json["on"][key] = match handler {
                 Handler::Take(transitions) => list(transitions),
+                Handler::TakeOrIgnore(transitions) => {
+                    transitions.iter().map(|it| it.to_json(path)).chain([json!("ignore")]).collect()
+                }
                 Handler::Ignore => json!("ignore"),
                 Handler::Defer => json!("defer"),
             };
@@ -548,7 +591,7 @@ impl State {
     /// The paths of the initial child and of all targets.
     pub(super) fn references(&mut self) -> impl Iterator<Item = &mut String> {
         let of_events = self.on.values_mut().flat_map(|handler| match handler {
-            Handler::Take(transitions) => &mut transitions[..],
+            Handler::Take(transitions) | Handler::TakeOrIgnore(transitions) => &mut transitions[..],
             Handler::Ignore | Handler::Defer => &mut [],
         });
         let of_timers = self.timers.iter_mut().flat_map(|timer| &mut timer.transitions);
@@ -564,7 +607,7 @@ impl State {
 impl Transition {
     /// Writes the target in the shortest form that `source` can use.
     fn to_json(&self, source: &str) -> Value {
-        let mut json = Value::Object(Map::new());
+        let mut json = self.actions.effects_table();
         if let Some(target) = &self.target {
             json["target"] = json!(if parent(target) == parent(source) {
                 last_name(target).to_owned()
@@ -578,11 +621,8 @@ impl Transition {
         if let Some(guard) = self.guard {
             json["guard"] = json!(guard.text());
         }
-        if !self.send.is_empty() {
-            json["send"] = self.send.iter().map(|it| it.to_json()).collect();
-        }
-        if !self.assign.is_empty() {
-            json["assign"] = self.assign.iter().map(|it| it.to_json()).collect();
+        if !self.actions.assign.is_empty() {
+            json["assign"] = self.actions.assignment_tables().into();
         }
         json
     }

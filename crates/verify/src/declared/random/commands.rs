@@ -9,12 +9,12 @@ use quorate_machine::task::{
     Action, HandlerError, LeaseRequest, Operation, Output, Renewal, Report, TaskCommand, TaskReply,
 };
 use quorate_machine::{
-    BulkAction, BulkCommand, Command, DefineCommand, Expect, MigrateCommand, ProposeCommand,
-    Remedy, RepairCommand, Reply, Trigger,
+    AppendCommand, BulkAction, BulkCommand, Command, DefineCommand, Expect, MigrateCommand,
+    ProposeCommand, Remedy, RepairCommand, Reply, Trigger,
 };
 use quorate_sim::rng::Rng;
 
-use super::chart::{CANCEL, Chart, FINISH, TASKS, lineage};
+use super::chart::{CANCEL, Chart, FINISH, STREAM, TASKS, lineage};
 use super::data::{CONDITIONS, Context, DECLINED, Field, Guard, MAX_TRIES};
 use super::generate::{DONE, FAILED, Version, flow_limits};
 use super::model::Model;
@@ -99,6 +99,9 @@ impl Client {
         if let Some(command) = self.force_child(model) {
             return command;
         }
+        if let Some(command) = self.append_as_worker(machine, model) {
+            return command;
+        }
         let has_tasks = model.task_summaries().iter().any(|it| it.instance.machine == machine);
         if self.rng.chance(if has_tasks { 450 } else { 20 }) {
             return self.task_command(machine, model);
@@ -181,7 +184,7 @@ impl Client {
         pick(&mut self.rng, &keys)
     }
 
-    /// A creation or a proposal.
+    /// A creation, an append or a proposal.
     fn step(&mut self, model: &Model) -> Command {
         let machine = self.machine();
         let key = self.key(machine, model);
@@ -192,6 +195,12 @@ impl Client {
             let state = self.rng.chance(200).then(|| self.state(key, model));
             let id = key.id.to_owned();
             return Command::creation(machine.to_owned(), id, context, state, original_time_ms);
+        }
+        if self.rng.chance(80) {
+            // Such a lease has mostly ended, or is that of another instance.
+            let lease = self.rng.pick(self.leases.make_contiguous()).copied();
+            let lease = lease.filter(|_| self.rng.chance(300));
+            return self.append(key, lease);
         }
         let expect = Expect {
             state: self.rng.chance(80).then(|| self.state(key, model)),
@@ -211,6 +220,21 @@ impl Client {
             ..plain_proposal(key, trigger)
         };
         Command::proposal(proposal, original_time_ms)
+    }
+
+    fn append(&mut self, key: Key, lease: Option<Lease>) -> Command {
+        let rng = &mut self.rng;
+        let mut items: Vec<_> =
+            (0..rng.between(1, 3)).map(|_| rng.below(1_000).to_string()).collect();
+        items.extend(rng.chance(50).then(|| "true".to_owned()));
+        Command::Append(AppendCommand {
+            machine: key.machine.to_owned(),
+            id: key.id.to_owned(),
+            stream: if rng.chance(20) { "unknown" } else { STREAM }.to_owned(),
+            items,
+            lease,
+            roles: None,
+        })
     }
 
     fn context(&mut self, model: &Model) -> String {
@@ -299,6 +323,15 @@ impl Client {
 
 /// # Workers and operators
 impl Client {
+    /// Sometimes appends with the lease of an open attempt, which may be cancelled or overdue.
+    fn append_as_worker(&mut self, machine: &str, model: &Model) -> Option<Command> {
+        model.versions(machine).last()?.max_stream_items?;
+        let mut tasks = model.task_summaries();
+        tasks.retain(|it| it.instance.machine == machine && it.lease.is_some());
+        let task = self.rng.pick(&tasks)?;
+        self.rng.chance(300).then(|| self.append(task.instance, task.lease))
+    }
+
     fn task_command(&mut self, machine: &'static str, model: &Model) -> Command {
         let command =
             |operation| Command::Task(TaskCommand { machine: machine.to_owned(), operation });

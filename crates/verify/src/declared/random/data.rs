@@ -7,6 +7,7 @@ use quorate_machine::RejectionCode;
 use serde_json::{Map, Value, json};
 
 use super::IDS;
+use super::chart::STREAM;
 
 /// A field of the context.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -27,9 +28,11 @@ pub(super) enum Field {
     Stops,
     /// An assignment fails if it exceeds [`MAX_SPENT`], which ends loops of messages and invocations.
     Spent,
+    /// The length of the stream. It is not in the real context, but expressions read it in the same way.
+    Length,
 }
 
-pub(super) const FIELDS: [Field; 8] = [
+pub(super) const FIELDS: [Field; 9] = [
     Field::Owner,
     Field::Priority,
     Field::Account,
@@ -38,6 +41,7 @@ pub(super) const FIELDS: [Field; 8] = [
     Field::Trail,
     Field::Stops,
     Field::Spent,
+    Field::Length,
 ];
 pub(super) const INHERITED: [Field; 4] =
     [Field::Owner, Field::Priority, Field::Trail, Field::Spent];
@@ -101,11 +105,15 @@ impl Field {
             Field::Trail => "trail",
             Field::Stops => "stops",
             Field::Spent => "spent",
+            Field::Length => "length",
         }
     }
 
     /// The field in an expression.
     pub(super) fn reference(self) -> String {
+        if self == Field::Length {
+            return format!("streams.{STREAM}.length");
+        }
         format!("ctx.{}", self.name())
     }
 
@@ -156,6 +164,17 @@ impl Context {
         }))
     }
 
+    /// The item at `position` in an `append`. It shows which context and which length it has read.
+    pub(super) fn item(&self, position: u64) -> u64 {
+        let value = |field| self[field].unwrap_or(0);
+        value(Field::Trail) * 1_000 + value(Field::Length) * 10 + position
+    }
+
+    /// [`item`](Self::item) as an expression.
+    pub(super) fn item_text(position: u64) -> String {
+        format!("ctx.trail * 1000 + {} * 10 + {position}", Field::Length.reference())
+    }
+
     /// What an instance passes on to one that it creates.
     pub(super) fn inherited(&self) -> Context {
         Context(FIELDS.map(|field| self[field].filter(|_| INHERITED.contains(&field))))
@@ -173,6 +192,7 @@ impl Context {
         context[Field::Trail].get_or_insert(0);
         context[Field::Stops].get_or_insert(0);
         context[Field::Spent].get_or_insert(0);
+        context[Field::Length] = Some(0);
         context
     }
 }
@@ -277,6 +297,8 @@ pub(super) enum Assignment {
     },
     /// Sets the priority to the number of completed items of a `forEach`.
     CopyCompleted,
+    /// Sets the trail to the milliseconds of a timer's deadline, which is the model's payload.
+    CopyScheduled,
     /// Adds one to [`Field::Spent`].
     Spend,
 }
@@ -295,6 +317,7 @@ impl Assignment {
             Assignment::CopyPayload => json!({ "priority": "event.value" }),
             Assignment::CopyOutput => json!({ "priority": "event.output.value" }),
             Assignment::CopyCompleted => json!({ "priority": "event.completed" }),
+            Assignment::CopyScheduled => json!({ "trail": "event.scheduled.getMilliseconds()" }),
             Assignment::Spend => json!({ "spent": "ctx.spent + 1" }),
             Assignment::CountStop { has_children } => {
                 let mut trail = Field::Trail.reference();
@@ -331,6 +354,7 @@ impl Assignment {
             Assignment::CopyPayload | Assignment::CopyOutput | Assignment::CopyCompleted => {
                 context[Field::Priority] = payload
             }
+            Assignment::CopyScheduled => context[Field::Trail] = payload.map(|it| it % 1_000),
             Assignment::Spend => context[Field::Spent] = old[Field::Spent].map(|it| it + 1),
             Assignment::CountStop { .. } => {
                 context[Field::Stops] = old[Field::Stops].map(|it| it + 1);

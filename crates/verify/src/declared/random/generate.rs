@@ -9,9 +9,9 @@ use quorate_machine::{Definition, Format, parse};
 use quorate_sim::rng::Rng;
 
 use super::chart::{
-    Chart, FINISH, FinalResult, ForEach, Handler, Invoke, Invoked, Limit, Migration, REJECTED,
-    RETAIN, ROOT, STOPPED, Schedule, SendAction, State, TASKS, TIMEOUT, TaskSettings, Timer,
-    Transition, is_within, lineage, parent,
+    Actions, Chart, FINISH, FinalResult, ForEach, Handler, Invoke, Invoked, Limit, Migration,
+    REJECTED, RETAIN, ROOT, STOPPED, Schedule, SendAction, State, TASKS, TIMEOUT, TaskSettings,
+    Timer, Transition, is_within, lineage, parent,
 };
 use super::data::{Assignment, DECLINED, Effect, Field, Guard, MAX_TRIES};
 use super::{IDS, MACHINES, pick};
@@ -66,6 +66,7 @@ pub(super) fn versions(machine: &'static str, len: usize, rng: &mut Rng) -> Vec<
         },
         fan_outs_per_mille: pick(rng, &[0, 300, 600]),
         sends_per_mille: pick(rng, &[0, 150, 400]),
+        appends_per_mille: pick(rng, &[0, 200, 600]),
         defers_per_mille: pick(rng, &[0, 200, 400]),
         limits_per_mille: pick(rng, &[300, 300, 800]),
         rng,
@@ -108,7 +109,7 @@ pub(super) fn flow_limits(rng: &mut Rng, has_keys: bool) -> FlowLimits {
 /// Bounds how often one instance can take these transitions.
 fn spending(mut transitions: Vec<Transition>) -> Vec<Transition> {
     for transition in &mut transitions {
-        transition.assign.push(Assignment::Spend);
+        transition.actions.assign.push(Assignment::Spend);
     }
     transitions
 }
@@ -125,6 +126,8 @@ struct Generator<'a> {
     fan_outs_per_mille: u64,
     /// The chance that a transition sends messages.
     sends_per_mille: u64,
+    /// The chance that a transition appends items. With 0, the machine has no stream.
+    appends_per_mille: u64,
     /// The chance that a handler defers its event.
     defers_per_mille: u64,
     /// The chance that a state has a limit.
@@ -139,6 +142,7 @@ impl Generator<'_> {
         let history = self.rng.chance(300).then(|| self.rng.between(1, 5));
         let mut chart = Chart { machine, version: 1, history, ..Chart::default() };
         chart.has_label = self.rng.chance(250);
+        chart.max_stream_items = (self.appends_per_mille > 0).then(|| pick(self.rng, &[2, 12]));
         chart.states.insert(ROOT.to_owned(), State::default());
         chart.states.insert(DONE.to_owned(), State { is_final: true, ..State::default() });
         if machine == MACHINES[1].0 {
@@ -266,7 +270,7 @@ impl Generator<'_> {
         let has_children = chart.invokes_children();
         for state in chart.states.values_mut() {
             if let Some(Handler::Take(transitions)) = state.on.get_mut(STOPPED) {
-                let assign = &mut transitions[0].assign;
+                let assign = &mut transitions[0].actions.assign;
                 assign.retain(|it| !matches!(it, Assignment::CountStop { .. }));
                 assign.push(Assignment::CountStop { has_children });
             }
@@ -310,10 +314,10 @@ impl Generator<'_> {
             if self.rng.chance(900) { self.transitions(chart, None) } else { Vec::new() };
         if let Some(first) = on_done.first_mut().filter(|_| self.rng.chance(500)) {
             if for_each.is_some() {
-                first.assign.push(Assignment::CopyCompleted);
+                first.actions.assign.push(Assignment::CopyCompleted);
             } else {
                 first.guard = first.guard.map(|_| Guard::OutputAbove(1));
-                first.assign.push(Assignment::CopyOutput);
+                first.actions.assign.push(Assignment::CopyOutput);
             }
         }
         let mut on_error = if fail_fast && self.rng.chance(600) {
@@ -341,7 +345,13 @@ impl Generator<'_> {
             max_concurrency: for_each.and(pick(self.rng, &[None, None, Some(1), Some(1), Some(2)])),
             fail_fast,
             abandon: has_children && self.rng.chance(200),
-            input: if self.rng.chance(100) { Field::Account } else { Field::Trail },
+            input: if self.rng.chance(100) {
+                Field::Account
+            } else if self.reads_length() {
+                Field::Length
+            } else {
+                Field::Trail
+            },
             on_done,
             on_error,
         }
@@ -416,7 +426,12 @@ impl Generator<'_> {
         } else if !key.ends_with('*') && self.rng.chance(self.defers_per_mille) {
             Handler::Defer
         } else {
-            Handler::Take(self.transitions(chart, Some(key)))
+            let transitions = self.transitions(chart, Some(key));
+            if transitions.iter().all(|it| it.guard.is_some()) && self.rng.chance(400) {
+                Handler::TakeOrIgnore(transitions)
+            } else {
+                Handler::Take(transitions)
+            }
         }
     }
 
@@ -439,8 +454,8 @@ impl Generator<'_> {
     fn state(&mut self, chart: &Chart, path: &str) -> State {
         let mut state = State {
             is_final: chart.states[path].is_final,
-            entry: self.assignments(300),
-            exit: self.assignments(300),
+            entry: self.state_actions(),
+            exit: self.state_actions(),
             ..State::default()
         };
         if chart.ends(path) && self.rng.chance(800) {
@@ -517,7 +532,7 @@ impl Generator<'_> {
             let mut transitions = self.transitions(chart, None);
             // Otherwise the timer could start again, overdue, without end.
             for transition in &mut transitions {
-                transition.assign.push(Assignment::Set(Field::Due, None));
+                transition.actions.assign.push(Assignment::Set(Field::Due, None));
             }
             timers.push(Timer { name: "overdue", schedule: Schedule::Due, transitions });
         }
@@ -546,6 +561,12 @@ impl Generator<'_> {
             }
             transitions.last_mut().expect("a list is never empty").guard = None;
             timers.push(Timer { name: TIMEOUT, schedule: self.schedule(), transitions });
+        }
+        for transition in timers.iter_mut().flat_map(|timer| &mut timer.transitions) {
+            transition
+                .actions
+                .assign
+                .extend(self.rng.chance(200).then_some(Assignment::CopyScheduled));
         }
         timers
     }
@@ -582,12 +603,32 @@ impl Generator<'_> {
         }
         let reenter = self.rng.chance(300);
         let guard = self.rng.chance(300).then(|| self.guard(key));
+        Transition { target, reenter, guard, actions: self.actions(assign) }
+    }
+
+    /// An entry or an exit. One transition has several of them, so few send or append.
+    fn state_actions(&mut self) -> Actions {
+        let assign = self.assignments(300);
+        if self.rng.chance(250) {
+            self.actions(assign)
+        } else {
+            Actions { assign, ..Actions::default() }
+        }
+    }
+
+    fn actions(&mut self, mut assign: Vec<Assignment>) -> Actions {
+        let append =
+            if self.rng.chance(self.appends_per_mille) { self.rng.between(1, 2) } else { 0 };
         let mut send = Vec::new();
         if self.rng.chance(self.sends_per_mille) {
             send = self.sends();
             assign.push(Assignment::Spend);
         }
-        Transition { target, reenter, guard, assign, send }
+        Actions { assign, append, send }
+    }
+
+    fn reads_length(&mut self) -> bool {
+        self.rng.chance(self.appends_per_mille / 2)
     }
 
     fn guard(&mut self, key: Option<&str>) -> Guard {
@@ -597,6 +638,7 @@ impl Generator<'_> {
             1 => Guard::Below(Field::Account, 1),
             2 => Guard::Below(Field::Tries, self.rng.between(1, MAX_TRIES)),
             3 => Guard::Below(Field::Priority, 2),
+            _ if self.reads_length() => Guard::Below(Field::Length, self.rng.between(1, 8)),
             _ => Guard::TrailDivides(self.rng.between(2, 3)),
         }
     }

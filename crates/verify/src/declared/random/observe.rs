@@ -6,17 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 
 use quorate_api::incident::{IncidentFilter, WaitReason, WorkKind};
+use quorate_api::stream::StreamRecord;
 use quorate_api::task::{Lease, TaskId, TaskStatus};
 use quorate_machine::task::LeaseRequest;
 use quorate_machine::{
     Choice, Command, EventFilter, Filter, HistoryKind, InstanceChoice, InstanceName, LogPosition,
-    MessageName, QueryError, Registry, Reply, RunChoice, StateObserver, View,
+    MessageName, QueryError, Registry, Reply, RunChoice, StateObserver, StreamStart, View,
 };
 use quorate_replica::state_machine::{self, StateMachine};
 use quorate_sim::check::Violation;
 
-use super::chart::TASKS;
-use super::data::{CONDITIONS, Context, parse_payload};
+use super::chart::{STREAM, TASKS};
+use super::data::{CONDITIONS, Context, Field, parse_payload};
 use super::model::QueueName;
 use super::{Catalog, IDS, Key, MACHINES};
 
@@ -39,6 +40,15 @@ pub(super) struct Summary {
     pub(super) deferred: Vec<String>,
     /// The parent that waits for it.
     pub(super) awaited_by: Option<Key>,
+    pub(super) stream: Option<StreamSummary>,
+}
+
+/// What a reader gets from a stream.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct StreamSummary {
+    pub(super) records: Vec<StreamRecord>,
+    /// The state that the end of the stream names.
+    pub(super) ended_in: Option<String>,
 }
 
 /// What the model and a node must agree on about an incident, or about work that waits.
@@ -385,13 +395,29 @@ fn read_instances(registry: &Registry) -> Result<Vec<Summary>, QueryError> {
             Err(QueryError::InstanceNotFound { .. }) => continue,
             found => found?,
         };
+        let page = match registry.read_stream(
+            key.machine,
+            key.id,
+            STREAM,
+            StreamStart::Oldest,
+            usize::MAX,
+        ) {
+            Err(QueryError::StreamNotFound { .. }) => None,
+            found => Some(found?),
+        };
+        let mut context = Context::from_json(&instance.context);
+        context[Field::Length] = Some(page.as_ref().map_or(0, |it| it.length));
         let timers = instance.timers.into_iter();
         summaries.push(Summary {
             key,
             version: instance.version,
             leaf: instance.state,
             revision: instance.revision,
-            context: Context::from_json(&instance.context),
+            context,
+            stream: page.map(|it| StreamSummary {
+                records: it.records,
+                ended_in: it.end.map(|end| end.state),
+            }),
             since_ms: instance.since_ms,
             timers: timers
                 .map(|it| (it.state.unwrap_or_default(), it.name, it.deadline_ms))

@@ -2,12 +2,14 @@
 //! rare cases.
 
 use quorate_api::incident::WorkKind;
+use quorate_api::stream::AttemptEnd;
 
 use super::migration::Hazard;
 
 /// The names of the coverage counters of the declared machines.
-pub const COUNTERS: [&str; 101] = [
+pub const COUNTERS: [&str; 110] = [
     ALREADY_PAST,
+    APPEND_FENCED,
     ARGUMENTS_KEPT,
     ARGUMENTS_MIGRATED,
     ASSIGNMENT_FAILED,
@@ -29,6 +31,7 @@ pub const COUNTERS: [&str; 101] = [
     DEFERRED_RELEASED,
     DEFERRED_WAITED,
     DISCARDED,
+    END_WITHHELD,
     FAILED_AGAIN,
     FAILURE_WAS_OUTCOME,
     HELD_AS_SUSPECT,
@@ -38,6 +41,7 @@ pub const COUNTERS: [&str; 101] = [
     HELD_BY_RATE,
     IMPORTED,
     INPUT_INVALID,
+    ITEM_EXPIRED,
     ITEM_NEVER_STARTED,
     KEYS_TOOK_TURNS,
     LATE_OUTCOME,
@@ -108,9 +112,16 @@ pub const COUNTERS: [&str; 101] = [
     WOULD_LOSE_VALUE,
     WOULD_REPEAT,
     WOULD_REPLACE,
+    WRITER_CANCELLED,
+    WRITER_COMPLETED,
+    WRITER_FAILED,
+    WRITER_LOST,
+    WRITER_RELEASED,
+    WRITER_TIMED_OUT,
 ];
 
 pub(super) const ALREADY_PAST: &str = "machine: `at` already past on entry";
+pub(super) const APPEND_FENCED: &str = "machine: append without a valid lease";
 pub(super) const ARGUMENTS_KEPT: &str = "machine: attempted task kept its arguments";
 pub(super) const ARGUMENTS_MIGRATED: &str = "machine: task got new arguments in a migration";
 pub(super) const ASSIGNMENT_FAILED: &str = "machine: assignment failed";
@@ -132,6 +143,7 @@ pub(super) const DEFERRED_INCIDENT: &str = "machine: deferred event became an in
 pub(super) const DEFERRED_RELEASED: &str = "machine: deferred event taken";
 pub(super) const DEFERRED_WAITED: &str = "machine: deferred event waited";
 pub(super) const DISCARDED: &str = "machine: incident discarded";
+pub(super) const END_WITHHELD: &str = "machine: end of a stream waited for an attempt";
 pub(super) const FAILED_AGAIN: &str = "machine: retried item failed again";
 pub(super) const FAILURE_WAS_OUTCOME: &str = "machine: item failed without `failFast`";
 pub(super) const HELD_AS_SUSPECT: &str = "machine: suspect held by another one";
@@ -141,6 +153,7 @@ pub(super) const HELD_BY_PAUSE: &str = "machine: task held by a pause";
 pub(super) const HELD_BY_RATE: &str = "machine: task held by a rate";
 pub(super) const IMPORTED: &str = "machine: imported into a state";
 pub(super) const INPUT_INVALID: &str = "machine: input of a task failed";
+pub(super) const ITEM_EXPIRED: &str = "machine: item of a stream expired";
 pub(super) const ITEM_NEVER_STARTED: &str = "machine: item cancelled before its start";
 pub(super) const KEYS_TOOK_TURNS: &str = "machine: poll chose among keys";
 pub(super) const LATE_OUTCOME: &str = "machine: outcome of a cancelled task";
@@ -211,6 +224,12 @@ pub(super) const WOULD_LOSE_VALUE: &str = "machine: migration would lose a value
 pub(super) const WOULD_DROP_OUTCOMES: &str = "machine: migration would forget outcomes";
 pub(super) const WOULD_REPEAT: &str = "machine: migration would repeat an invocation";
 pub(super) const WOULD_REPLACE: &str = "machine: migration would replace a run";
+pub(super) const WRITER_CANCELLED: &str = "machine: attempt with items cancelled";
+pub(super) const WRITER_COMPLETED: &str = "machine: attempt with items completed";
+pub(super) const WRITER_FAILED: &str = "machine: attempt with items failed";
+pub(super) const WRITER_LOST: &str = "machine: attempt with items lost its lease";
+pub(super) const WRITER_RELEASED: &str = "machine: attempt with items released";
+pub(super) const WRITER_TIMED_OUT: &str = "machine: attempt with items timed out";
 
 pub(super) fn of_hazard(hazard: Hazard) -> &'static str {
     match hazard {
@@ -237,5 +256,16 @@ pub(super) fn of_blocked(kind: WorkKind, is_waiting: bool) -> &'static str {
         WorkKind::DeferredEvent => DEFERRED_INCIDENT,
         WorkKind::Transition if is_waiting => TRANSITION_WAITED,
         WorkKind::Transition => TRANSITION_INCIDENT,
+    }
+}
+
+pub(super) fn of_attempt_end(end: AttemptEnd) -> &'static str {
+    match end {
+        AttemptEnd::Completed => WRITER_COMPLETED,
+        AttemptEnd::Failed | AttemptEnd::Other => WRITER_FAILED,
+        AttemptEnd::TimedOut => WRITER_TIMED_OUT,
+        AttemptEnd::LeaseExpired => WRITER_LOST,
+        AttemptEnd::Released => WRITER_RELEASED,
+        AttemptEnd::Cancelled => WRITER_CANCELLED,
     }
 }

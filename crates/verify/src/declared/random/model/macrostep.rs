@@ -9,9 +9,9 @@ use super::message::Outgoing;
 use super::{Instance, RunningTimer};
 use crate::declared::random::Key;
 use crate::declared::random::chart::{
-    FINISH, ROOT, SendAction, Transition, is_within, lineage, parent,
+    Actions, FINISH, ROOT, SendAction, Transition, is_within, lineage, parent,
 };
-use crate::declared::random::data::{Assignment, Field};
+use crate::declared::random::data::Field;
 
 /// The most `always` and `onDone` transitions in a row.
 const MAX_MICROSTEPS: usize = 100;
@@ -42,12 +42,13 @@ pub(super) struct Macrostep {
     /// All states that were entered, even if they were exited again.
     pub(super) entered: BTreeSet<String>,
     pub(super) messages: Vec<Outgoing>,
+    pub(super) items: Vec<u64>,
     now_ms: u64,
     /// Whether only the states and their timers change.
     is_forced: bool,
     /// The parents whose final child was entered.
     done: VecDeque<String>,
-    /// The number of tables of assignments so far.
+    /// The number of tables of assignments and appends so far.
     tables: usize,
 }
 
@@ -58,6 +59,7 @@ impl Macrostep {
             has_exited: false,
             entered: BTreeSet::new(),
             messages: Vec::new(),
+            items: Vec::new(),
             now_ms,
             is_forced: false,
             done: VecDeque::new(),
@@ -65,7 +67,7 @@ impl Macrostep {
         }
     }
 
-    /// Leaves out all assignments, `always` and `onDone`, so that the macrostep cannot fail.
+    /// Leaves out all actions, `always` and `onDone`, so that the macrostep cannot fail.
     pub(super) fn forced(self) -> Macrostep {
         Macrostep { is_forced: true, ..self }
     }
@@ -158,7 +160,7 @@ impl Macrostep {
         payload: Option<u64>,
     ) -> Result<(), RejectionCode> {
         let Some(target) = &transition.target else {
-            return self.act(transition, payload);
+            return self.act(&transition.actions, payload);
         };
         let kept = kept_state(source, target, transition.reenter);
         let leaf = self.instance.leaf.clone();
@@ -166,7 +168,7 @@ impl Macrostep {
             self.exit(path)?;
             self.has_exited = true;
         }
-        self.act(transition, payload)?;
+        self.act(&transition.actions, payload)?;
         self.enter_below(kept, target)
     }
 
@@ -182,7 +184,7 @@ impl Macrostep {
     fn enter(&mut self, path: &str) -> Result<(), RejectionCode> {
         let chart = Arc::clone(&self.instance.chart);
         self.entered.insert(path.to_owned());
-        self.assign(&chart.states[path].entry, None)?;
+        self.act(&chart.states[path].entry, None)?;
         if chart.ends(path) {
             self.exit(path)?;
             self.exit(ROOT)?;
@@ -196,7 +198,7 @@ impl Macrostep {
     fn exit(&mut self, path: &str) -> Result<(), RejectionCode> {
         let chart = Arc::clone(&self.instance.chart);
         self.instance.timers.retain(|timer| timer.state != path);
-        self.assign(&chart.states[path].exit, None)
+        self.act(&chart.states[path].exit, None)
     }
 
     fn start_timers(&mut self, path: &str) {
@@ -206,13 +208,17 @@ impl Macrostep {
         }
     }
 
-    /// Messages see the context after the assignments.
-    fn act(&mut self, transition: &Transition, payload: Option<u64>) -> Result<(), RejectionCode> {
-        self.assign(&transition.assign, payload)?;
-        let context = self.instance.context;
-        for &SendAction { machine, id, event, creates } in
-            transition.send.iter().filter(|_| !self.is_forced)
-        {
+    /// Each kind of action sees what those before it have done.
+    fn act(&mut self, actions: &Actions, payload: Option<u64>) -> Result<(), RejectionCode> {
+        if self.is_forced {
+            return Ok(());
+        }
+        let context = &mut self.instance.context;
+        self.tables += actions.assign.len() + usize::from(actions.append > 0);
+        actions.assign.iter().try_for_each(|table| table.apply(context, payload))?;
+        self.items.extend((0..actions.append).map(|position| context.item(position)));
+        context[Field::Length] = context[Field::Length].map(|it| it + actions.append);
+        for &SendAction { machine, id, event, creates } in &actions.send {
             self.messages.push(Outgoing {
                 receiver: Key { machine, id },
                 event,
@@ -221,13 +227,5 @@ impl Macrostep {
             });
         }
         Ok(())
-    }
-
-    fn assign(&mut self, tables: &[Assignment], payload: Option<u64>) -> Result<(), RejectionCode> {
-        if self.is_forced {
-            return Ok(());
-        }
-        self.tables += tables.len();
-        tables.iter().try_for_each(|table| table.apply(&mut self.instance.context, payload))
     }
 }

@@ -16,6 +16,7 @@ mod purge;
 mod repair;
 mod scheduler;
 mod select;
+mod stream;
 mod task;
 pub(in crate::declared) mod text;
 mod timers;
@@ -42,6 +43,7 @@ use self::message::Message;
 use self::migration::MigrationCursor;
 use self::scheduler::Chore;
 use self::select::Selected;
+use self::stream::Stream;
 pub(super) use self::task::QueueName;
 use self::task::Tasks;
 use self::timers::RunningTimer;
@@ -63,6 +65,7 @@ pub(super) struct Model {
     /// The versions that have been defined, oldest first.
     versions: BTreeMap<&'static str, Vec<Arc<Chart>>>,
     instances: BTreeMap<Key, Instance>,
+    streams: BTreeMap<Address, Stream>,
     /// The number of changes to instances so far. It orders them.
     changes: u64,
     /// The events that the current entry must add to the feed.
@@ -241,6 +244,7 @@ impl Model {
             timers: it.scheduled().into_iter().filter_map(timer).collect(),
             deferred: it.deferred.names(),
             awaited_by: it.awaited_by(),
+            stream: self.stream_summary(it),
         };
         self.instances.values().map(summary).collect()
     }
@@ -281,9 +285,10 @@ impl Model {
     pub(super) fn apply(&mut self, catalog: &Catalog, command: &Command, reply: &Reply) -> String {
         let outcome = match command {
             Command::Define(command) => Ok(self.define(catalog, command)),
-            Command::Create { .. } | Command::Propose(_) | Command::Import(_) => {
-                self.step(command, Source::Caller)
-            }
+            Command::Create { .. }
+            | Command::Propose(_)
+            | Command::Import(_)
+            | Command::Append(_) => self.step(command, Source::Caller),
             Command::Repair(repair) => self.repair(repair, reply),
             Command::Abandon { machine, id } => self.abandon(Key::new(machine, id)),
             Command::Transact(steps) => Ok(self.transact(steps)),
@@ -303,6 +308,7 @@ impl Model {
             | Command::UpdateTimeZones { .. }
             | Command::Watermark { .. }
             | Command::SetBackupLocation { .. }
+            | Command::Clock(_)
             | Command::PauseCluster
             | Command::ResumeCluster
             | Command::Resume { .. }
@@ -332,7 +338,7 @@ impl Model {
         text::DEFINED.to_owned()
     }
 
-    /// Applies a creation, a proposal or the completion of a task.
+    /// Applies a creation, a proposal, an append or the completion of a task.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a transaction has no other steps")]
     fn step(&mut self, command: &Command, source: Source<'_>) -> Outcome {
         match command {
@@ -345,6 +351,7 @@ impl Model {
                     context.as_deref(),
                     Origin::Import(state.as_deref()),
                 ),
+            Command::Append(append) => self.append(append),
             Command::Propose(proposal) => self.create_and_propose(proposal, source),
             Command::Import(ImportCommand::Event { proposal, .. }) => {
                 self.create_and_propose(proposal, Source::Import)
@@ -375,6 +382,7 @@ impl Model {
         change: impl FnOnce(&mut Model) -> Result<T, RejectionCode>,
     ) -> Result<T, RejectionCode> {
         let instances = self.instances.clone();
+        let streams = self.streams.clone();
         let tasks = self.tasks.clone();
         let runs = self.runs.clone();
         let messages = self.messages.clone();
@@ -387,6 +395,7 @@ impl Model {
         let result = change(self);
         if result.is_err() {
             self.instances = instances;
+            self.streams = streams;
             self.tasks = tasks;
             self.runs = runs;
             self.messages = messages;
@@ -546,6 +555,8 @@ impl Model {
         self.release_deferred(&mut new, has_moved);
         let messages = if new.is_imported { Vec::new() } else { step.messages };
         self.update_runs(old.as_ref(), &mut new, &step.entered);
+        // The ends of the attempts that it has cancelled come first.
+        self.store_items(&new, &step.items, None);
         for message in &messages {
             self.send(&new, message);
         }
@@ -562,6 +573,7 @@ impl Model {
         let mut instance = self.instances.remove(&key).expect("the instance exists");
         self.progress += 1;
         self.cancel_blocked_timers(instance.address(), |_| true);
+        self.streams.remove(&instance.address());
         self.drop_deferred(&instance);
         self.detach(&mut instance, text::DELETED);
         self.close_all_runs(&mut instance);

@@ -30,12 +30,19 @@ impl Model {
                     return Err(RejectionCode::PayloadInvalid);
                 }
                 Handler::Defer => return Ok(Selected::Defer),
-                Handler::Take(transitions) => transitions,
+                Handler::Take(transitions) | Handler::TakeOrIgnore(transitions) => transitions,
             };
             if let Some(step) =
                 self.first_permitted(instance, source, transitions, payload, false)?
             {
                 return Ok(Selected::Take(step.into()));
+            }
+            if matches!(handler, Handler::TakeOrIgnore(_)) {
+                let mut guards = transitions.iter().filter_map(|it| it.guard);
+                if guards.any(|guard| guard.fails(&instance.context)) {
+                    return Err(RejectionCode::GuardFailed);
+                }
+                return Ok(Selected::Ignore);
             }
         }
         Err(if !handlers.is_empty() {

@@ -32,6 +32,7 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
             repaired(step.repaired, step.new_inputs, step.failed.iter().map(|(id, _)| *id))
         }
         Reply::Deferred(it) => proposed(it.created, DEFERRED),
+        Reply::Appended(it) => appended(it.offset, it.length),
         Reply::Abandoned => ABANDONED.to_owned(),
         Reply::Task(TaskReply::Retried(step)) => format!("{step:?}"),
         Reply::Task(TaskReply::Done) => UPDATED.to_owned(),
@@ -69,6 +70,10 @@ pub(super) fn created(leaf: &str, version: u64) -> String {
 
 pub(super) fn moved(leaf: &str, revision: u64) -> String {
     format!("moved to {leaf}, revision {revision}")
+}
+
+pub(super) fn appended(offset: u64, length: u64) -> String {
+    format!("appended at {offset}, length {length}")
 }
 
 pub(super) fn proposed(is_created: bool, result: &str) -> String {

@@ -27,6 +27,8 @@ pub(super) struct RunningTimer {
     pub(super) start_ms: u64,
     /// `None` if it never expires, because its time was not set.
     pub(super) deadline_ms: Option<u64>,
+    /// The deadline before anything has put it off, which is what `event.scheduled` shows.
+    pub(super) original_deadline_ms: Option<u64>,
     /// Its deadline if it had started at time 0, which tells repeating schedules apart.
     pub(super) schedule_ms: Option<u64>,
 }
@@ -40,6 +42,7 @@ impl RunningTimer {
             name: timer.name,
             start_ms,
             deadline_ms,
+            original_deadline_ms: deadline_ms,
             schedule_ms,
         }
     }
@@ -212,7 +215,11 @@ impl Model {
         let now_ms = self.now_ms;
         let take = |step: Macrostep, transition: &Transition| {
             let reenter = transition.reenter || is_timeout;
-            step.take(&running.state, &Transition { reenter, ..transition.clone() }, None)
+            step.take(
+                &running.state,
+                &Transition { reenter, ..transition.clone() },
+                running.original_deadline_ms,
+            )
         };
         let attempt = |model: &Model, transition: &Transition| {
             let step = take(Macrostep::new(instance, now_ms), transition)?;
@@ -236,8 +243,12 @@ impl Model {
         }
         self.count(TIMEOUT_FELL_BACK, is_timeout);
         let fallback = timer.transitions.last().filter(|_| is_timeout).and_then(|last| {
-            let last = Transition { assign: Vec::new(), ..last.clone() };
+            let mut last = last.clone();
+            last.actions.assign.clear();
+            let mut bare = last.clone();
+            bare.actions.append = 0;
             attempt(self, &last)
+                .or_else(|_| attempt(self, &bare))
                 .or_else(|_| take(Macrostep::new(instance, now_ms).forced(), &last))
                 .ok()
         });

@@ -183,7 +183,7 @@ impl Model {
         if self.misreads_items(number, declaration.invoke(), &fields) {
             return refusal;
         }
-        Correction::Migrated(Template { declaration, context }, assigned)
+        Correction::Migrated(Box::new(Template { declaration, context }), assigned)
     }
 
     /// The hazard of a finished run that no invocation of `new` continues.

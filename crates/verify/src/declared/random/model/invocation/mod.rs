@@ -97,7 +97,7 @@ enum Correction {
     /// The expressions have changed, but the context or the items of the run do not fit them.
     Refused,
     /// With what that migration adds to [`Run::assigned`].
-    Migrated(Template, Vec<(Field, u64)>),
+    Migrated(Box<Template>, Vec<(Field, u64)>),
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

@@ -85,7 +85,7 @@ impl Model {
                 Correction::Migrated(template, assigned) => {
                     let own = run.assigned.len();
                     self.run_mut(id.run).assigned.extend(assigned);
-                    templates.push(template);
+                    templates.push(*template);
                     self.retry_child(id, templates, *rerun);
                     self.run_mut(id.run).assigned.truncate(own);
                 }
@@ -130,7 +130,7 @@ impl Model {
                             return;
                         }
                         run.current = template.declaration.clone();
-                        templates = vec![template];
+                        templates = vec![*template];
                     }
                 }
                 run.for_each = templates[0].declaration.invoke().for_each;

@@ -1,5 +1,6 @@
 //! How attempts end: by a report, or with their lease.
 
+use quorate_api::stream::{AttemptEnd, StreamAttempt};
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus, error_code};
 use quorate_machine::RejectionCode;
 use quorate_machine::task::{Action, Output, Renewal, Report};
@@ -11,7 +12,7 @@ use crate::declared::random::model::coverage::{
     TASK_COMPLETED, TASK_IN_TRANSACTION, TASK_RETRIED,
 };
 use crate::declared::random::model::invocation::Ending;
-use crate::declared::random::model::{Model, Outcome, text};
+use crate::declared::random::model::{Address, Model, Outcome, text};
 use crate::declared::random::observe::Timing;
 
 /// Why an attempt has failed, and what its handler wants to happen next.
@@ -86,6 +87,27 @@ impl Model {
         self.current_task(lease.number)
     }
 
+    /// The attempt of `lease`, if it may append to the stream of `owner`.
+    pub(in crate::declared::random::model) fn running_attempt(
+        &mut self,
+        owner: Address,
+        lease: Lease,
+        first_offset: u64,
+    ) -> Option<StreamAttempt> {
+        let terms = self.grant_of(owner.key.machine, lease)?;
+        let task = &self.tasks.open[&lease.number];
+        let is_running = task.instance == owner
+            && self.now_ms < terms.timeout_at_ms
+            && !task.is_cancelled
+            && !self.is_cancelled(task.item);
+        is_running.then(|| StreamAttempt {
+            task: task.queue.task.to_owned(),
+            task_id: task.id,
+            number: task.attempt,
+            first_offset,
+        })
+    }
+
     pub(super) fn report(&mut self, machine: &str, report: &Report) -> ReportStatus {
         if self.tasks.receipts.contains(&report.lease) {
             return ReportStatus::AlreadyCompleted;
@@ -109,6 +131,13 @@ impl Model {
             self.confirm_cancellation(&task);
             return ReportStatus::Cancelled;
         }
+        let end = match &report.action {
+            _ if is_timeout => AttemptEnd::TimedOut,
+            Action::Complete(output) if value_of(output).is_some() => AttemptEnd::Completed,
+            Action::Complete(_) | Action::Fail { .. } => AttemptEnd::Failed,
+            Action::Release { .. } => AttemptEnd::Released,
+        };
+        self.end_attempt(task.instance, task.id.number, end);
         match &report.action {
             Action::Complete(output) => {
                 let has_ended = self.finish(task, Ending::completion(value_of(output)));
@@ -144,6 +173,7 @@ impl Model {
         let task = self.held_task(machine, lease).filter(|task| !task.is_cancelled);
         let task = task.ok_or(RejectionCode::LeaseLost)?;
         let output = value_of(output).ok_or(RejectionCode::PayloadInvalid)?;
+        self.end_attempt(task.instance, task.id.number, AttemptEnd::Completed);
         self.end_item(task.item, Effect::Completed, Some(output));
         if let Some(code) = self.conclude(task.item.run) {
             return Err(code);
@@ -207,6 +237,8 @@ impl Model {
         }
         let is_timeout = terms.expires_ms >= terms.timeout_at_ms;
         self.count(if is_timeout { ATTEMPT_TIMED_OUT } else { LEASE_EXPIRED }, true);
+        let end = if is_timeout { AttemptEnd::TimedOut } else { AttemptEnd::LeaseExpired };
+        self.end_attempt(task.instance, number, end);
         let code = if is_timeout { error_code::TIMEOUT } else { error_code::LEASE_EXPIRED };
         self.fail(
             task,

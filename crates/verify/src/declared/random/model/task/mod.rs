@@ -8,6 +8,7 @@ mod flow;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_api::stream::AttemptEnd;
 use quorate_api::task::{Lease, ReportStatus, TaskId, TaskStatus};
 use quorate_machine::task::{LeaseRequest, Operation, Report, RetryStep, TaskCommand, TaskReply};
 use quorate_machine::{RejectionCode, Reply};
@@ -410,6 +411,7 @@ impl Model {
     /// A task that a worker holds ends with that attempt, unless its instance is purged.
     pub(super) fn cancel_task(&mut self, number: u64) {
         let task = self.tasks.open[&number].clone();
+        self.end_attempt(task.instance, number, AttemptEnd::Cancelled);
         if task.terms().is_some() && !self.is_purged(task.instance) {
             self.tasks.store(Task { is_cancelled: true, ..task });
         } else {

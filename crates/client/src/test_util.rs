@@ -46,6 +46,7 @@ pub struct TestCluster {
 pub struct TestClusterBuilder {
     binary: PathBuf,
     nodes: u8,
+    test_clock: Option<String>,
 }
 
 #[derive(Debug)]
@@ -67,7 +68,11 @@ impl TestCluster {
     /// Returns the default settings.
     pub fn builder() -> TestClusterBuilder {
         let binary = std::env::var_os("QUORATE_BIN").filter(|path| !path.is_empty());
-        TestClusterBuilder { binary: binary.unwrap_or_else(|| "quorate".into()).into(), nodes: 1 }
+        TestClusterBuilder {
+            binary: binary.unwrap_or_else(|| "quorate".into()).into(),
+            nodes: 1,
+            test_clock: None,
+        }
     }
 
     /// A client for the cluster.
@@ -85,6 +90,13 @@ impl TestClusterBuilder {
     /// Sets the number of nodes, from 1 (the default) to 9.
     pub fn nodes(mut self, nodes: u8) -> Self {
         self.nodes = nodes;
+        self
+    }
+
+    /// Gives the cluster a clock that stands still until [`Client::test_clock`] advances it. `start`
+    /// is a time in RFC 3339, such as `2030-01-31T09:00:00Z`, or `now`.
+    pub fn test_clock(mut self, start: impl Into<String>) -> Self {
+        self.test_clock = Some(start.into());
         self
     }
 
@@ -110,6 +122,7 @@ impl TestClusterBuilder {
             .args(["-c", SUPERVISOR, "sh"])
             .args([directory.path(), &self.binary])
             .args(["dev", "--api-port", "0", "--quiet", "--nodes", &self.nodes.to_string()])
+            .args(self.test_clock.iter().map(|start| format!("--test-clock={start}")))
             .arg("--data-dir")
             .arg(directory.path().join("data"))
             .stdin(Stdio::piped())

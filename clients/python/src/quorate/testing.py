@@ -7,13 +7,18 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
+from time import monotonic
 
 from typing_extensions import Self
 
 from . import AsyncClient, Client
 
-__all__ = ["Server", "find_binary"]
+__all__ = ["Clock", "Server", "find_binary"]
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_MILLISECOND = timedelta(milliseconds=1)
 
 # Runs the server until a byte or the end arrives on stdin, so that it ends even if the tests are
 # killed. It closes its copy of stdout, so that the tests notice a server that fails to start.
@@ -48,6 +53,75 @@ def find_binary() -> str:
     )
 
 
+def _in_utc(time: datetime) -> datetime:
+    if time.utcoffset() is None:
+        raise ValueError(f"{time} has no time zone")
+    return time.astimezone(timezone.utc)
+
+
+class Clock:
+    """The clock of `Server(test_clock=...)`, or of `quorate dev --test-clock`.
+
+    It stands still until it is advanced. Leases and the `timeout` of tasks stay on real time.
+
+        with Server(test_clock=True) as server, server.client() as client:
+            Clock(client).advance(timedelta(days=30))
+
+    The methods block. If handlers run on the test's event loop, use `asyncio.to_thread`. On a
+    server without a test clock, they raise a `QuorateError` with the code `refused`.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+
+    def now(self) -> datetime:
+        """The time that machines see, in UTC."""
+        status = self._client._call("GET", "/v1/test-clock")
+        return _EPOCH + timedelta(milliseconds=status["time_ms"])
+
+    def advance(
+        self, duration: timedelta | float, *, wait_for_tasks: bool = True, timeout: float = 60
+    ) -> None:
+        """Moves the clock forward by a `timedelta` or a number of seconds, as `advance_to` does."""
+        if not isinstance(duration, timedelta):
+            duration = timedelta(seconds=duration)
+        self.advance_to(self.now() + duration, wait_for_tasks=wait_for_tasks, timeout=timeout)
+
+    def advance_to(
+        self, time: datetime, *, wait_for_tasks: bool = True, timeout: float = 60
+    ) -> None:
+        """Moves the clock forward to `time`, rounded down to milliseconds.
+
+        Each timer on the way fires at its own time, and workers finish what is due before the
+        clock moves on and the call returns.
+
+        Args:
+            time: The time to reach, with a time zone.
+            wait_for_tasks: Whether the clock stands still while a task is running or could start.
+                Turn that off to test a handler that is slow, or a worker that is missing.
+            timeout: How many real seconds the work at any one moment may take.
+
+        Raises:
+            TimeoutError: Some work holds up the clock. The message names it.
+            ValueError: `time` has no time zone.
+            QuorateError: Fails with `invalid_argument` if `time` has passed.
+        """
+        to_ms = (_in_utc(time) - _EPOCH) // _MILLISECOND
+        body = {"to_ms": to_ms, "wait_for_tasks": wait_for_tasks}
+        last_ms = None
+        moved = monotonic()
+        while True:
+            status = self._client._call("POST", "/v1/test-clock/advance", body=body)
+            work = status.get("waiting_for")
+            if not work and status["time_ms"] >= to_ms:
+                return
+            if status["time_ms"] != last_ms:
+                last_ms = status["time_ms"]
+                moved = monotonic()
+            elif work and monotonic() - moved >= timeout:
+                raise TimeoutError(f"at {self.now()}, the test clock is still waiting for {work}")
+
+
 class Server:
     """Starts a cluster on free ports, and returns once it has a leader.
 
@@ -59,14 +133,20 @@ class Server:
     Args:
         nodes: The number of nodes.
         tls: Whether to use TLS with client certificates.
+        test_clock: Gives it a `Clock` that starts at this time, or with `True` at the present.
 
     Raises:
         FileNotFoundError: `find_binary` finds no server.
         RuntimeError: The server does not start.
     """
 
-    def __init__(self, nodes: int = 1, *, tls: bool = False) -> None:
+    def __init__(
+        self, nodes: int = 1, *, tls: bool = False, test_clock: datetime | bool = False
+    ) -> None:
         command = [find_binary(), "dev", "--api-port=0", "--quiet", f"--nodes={nodes}"]
+        if test_clock:
+            start = "now" if test_clock is True else _in_utc(test_clock).isoformat()
+            command.append(f"--test-clock={start}")
         directory = Path(tempfile.mkdtemp(prefix="quorate-"))
         command += [f"--data-dir={directory / 'data'}", *(["--tls"] if tls else [])]
         log = directory / "log"

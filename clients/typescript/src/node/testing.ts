@@ -13,6 +13,9 @@ import { fileURLToPath } from "node:url";
 import type { Client as AnyClient } from "../client.js";
 import { refuseUnknown } from "../util.js";
 import { Client } from "./index.js";
+import { TestClock } from "./test-clock.js";
+
+export { type AdvanceOptions, TestClock } from "./test-clock.js";
 
 /** The options of `startServer`. */
 export interface ServerOptions {
@@ -20,6 +23,8 @@ export interface ServerOptions {
   nodes?: number | undefined;
   /** Issues certificates, and uses TLS. */
   tls?: boolean | undefined;
+  /** Gives it a `clock` that starts at this time, or with `true` at the present. */
+  testClock?: Date | boolean | undefined;
   /** Defaults to `QUORATE_BIN`, the package `quorate-server`, or the one on `PATH`. */
   binary?: string | undefined;
 }
@@ -28,6 +33,8 @@ export interface ServerOptions {
 export interface TestServer extends AsyncDisposable {
   /** A client for this cluster, which ignores the environment. */
   readonly client: AnyClient;
+  /** With `testClock`, the clock that machines see. */
+  readonly clock: TestClock;
   /** The value for `QUORATE_ENDPOINTS`. */
   readonly endpoints: string;
   /** With `tls`, the value for `QUORATE_CERTS`. */
@@ -46,11 +53,13 @@ export interface TestServer extends AsyncDisposable {
  * await server.client.create("lifecycle");
  */
 export async function startServer(options: ServerOptions = {}): Promise<TestServer> {
-  const { nodes = 1, tls = false, binary = findBinary(), ...rest } = options;
+  const { nodes = 1, tls = false, testClock = false, binary = findBinary(), ...rest } = options;
   refuseUnknown(rest);
+  const start = typeof testClock === "boolean" ? "now" : testClock.toISOString();
   const directory = await mkdtemp(join(tmpdir(), "quorate-"));
   const command = [binary, "dev", "--api-port=0", "--quiet", `--nodes=${nodes}`];
   command.push(`--data-dir=${directory}`, ...(tls ? ["--tls"] : []));
+  if (testClock) command.push(`--test-clock=${start}`);
   const script = fileURLToPath(new URL("supervisor.js", import.meta.url));
   const supervisor = spawn(process.execPath, [script, directory, ...command], {
     env: { ...process.env, NODE_OPTIONS: "" },
@@ -78,7 +87,8 @@ export async function startServer(options: ServerOptions = {}): Promise<TestServ
     for (const handle of handles) handle.unref();
     const certs = tls ? join(directory, "certs", "client-dev") : undefined;
     const client = new Client({ endpoints, certs: certs ?? "", token: "", timeoutMs: 30_000 });
-    return { client, endpoints, certs, stop, [Symbol.asyncDispose]: stop };
+    const clock = new TestClock(client);
+    return { client, clock, endpoints, certs, stop, [Symbol.asyncDispose]: stop };
   }
   await stop();
   throw new Error(`\`${binary} dev\` did not start: ${log.trim()}`);

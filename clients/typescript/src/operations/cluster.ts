@@ -2,7 +2,7 @@ import { messageOf, noResponse } from "../errors.js";
 import { split } from "../transport/api.js";
 import { IDLE_TIMEOUT_MS } from "../transport/attempt.js";
 import type { CallOptions, Schemas } from "../types.js";
-import { onAbort, refuseUnknown } from "../util.js";
+import { onAbort, refuseUnknown, toJson } from "../util.js";
 import { GeneratedCluster } from "./generated.js";
 
 /** A node may have to write a snapshot before it sends the first byte of a backup. */
@@ -15,6 +15,24 @@ export class Cluster extends GeneratedCluster {
     // The node waits a second for members that do not respond.
     const request = { method: "GET", path: "/v1/cluster", waitMs: 1000 } as const;
     return this.api.send<Schemas["ClusterStatus"]>(request, options);
+  }
+
+  /** Reads the clock of `quorate dev --test-clock`. Any other cluster fails with `refused`. */
+  async testClock(options: CallOptions = {}): Promise<Schemas["TestClockStatus"]> {
+    return this.api.get<Schemas["TestClockStatus"]>("/v1/test-clock", options);
+  }
+
+  /**
+   * Moves that clock towards `to_ms` for about half a second, and returns how far it has got.
+   * `TestClock` in `quorate/testing` repeats this until it is there.
+   */
+  async advanceTestClock(
+    options: CallOptions & Schemas["AdvanceTestClock"],
+  ): Promise<Schemas["TestClockStatus"]> {
+    const { call, fields } = split(options);
+    const body = toJson(fields);
+    const request = { method: "POST", path: "/v1/test-clock/advance", body, waitMs: 500 } as const;
+    return this.api.send<Schemas["TestClockStatus"]>(request, call);
   }
 
   /**

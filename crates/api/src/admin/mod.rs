@@ -6,5 +6,6 @@ pub mod diagnosis;
 pub mod log;
 pub mod monitoring;
 pub mod storage;
+pub mod test_clock;
 pub mod time_zones;
 pub mod webhooks;

@@ -5,6 +5,7 @@
 mod console;
 mod demo;
 mod process;
+mod test_clock;
 mod watch;
 
 use std::fmt::Write as _;
@@ -55,6 +56,11 @@ pub(crate) struct DevArgs {
     /// and the instances are migrated to it
     #[arg(long, num_args = 1.., value_name = "FILE")]
     watch: Vec<PathBuf>,
+    /// For tests: let the time of machines stand still until a request advances it. A new cluster
+    /// starts at TIME, such as 2030-01-31T09:00:00Z, or else now
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "now")]
+    #[arg(value_parser = test_clock::parse_start, conflicts_with = "demo")]
+    test_clock: Option<u64>,
     /// Issue certificates and use TLS
     #[arg(long)]
     tls: bool,
@@ -118,6 +124,7 @@ struct NodeJson {
 
 pub(crate) async fn run(output: &mut Output, args: &DevArgs) -> Result<Exit, CliError> {
     check_data(args)?;
+    test_clock::check_data(args)?;
     // A mistyped name should not start a cluster. An invalid definition may be fixed later.
     args.watch.iter().try_for_each(|path| DefinitionFile::read(path).map(drop))?;
     // Validate the settings from the environment here, so that an error is reported once (not by
@@ -158,7 +165,11 @@ async fn serve(
 ) -> Result<(), CliError> {
     let ready = async {
         initialize_once(args, cluster).await?;
-        first_leader(cluster).await
+        let leader = first_leader(cluster).await?;
+        if args.test_clock.is_some() {
+            test_clock::started(cluster).await?;
+        }
+        Ok::<_, CliError>(leader)
     };
     let leader = tokio::time::timeout(ELECTION_TIMEOUT, ready).await.map_err(|_| {
         CliError::new(
@@ -273,6 +284,9 @@ async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
     let mut client = ClientConfig::new(Endpoint::parse_list(&endpoints.join(","))?);
     client.tls =
         certs.as_ref().map(|certs| ClientTls::open(&certs.join("client-dev"))).transpose()?;
+    if args.test_clock.is_some() {
+        test_clock::mark_data(args)?;
+    }
     let mut nodes = Vec::new();
     for (id, addresses) in &members {
         let settings = write_settings(args, *id, &members, certs.as_deref())?;
@@ -282,6 +296,7 @@ async fn start(args: &DevArgs) -> Result<Cluster, CliError> {
             addresses.clone(),
             data_dir,
             settings,
+            args.test_clock,
             restart_hint.clone(),
         )?);
     }

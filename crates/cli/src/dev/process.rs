@@ -62,12 +62,19 @@ impl DevNode {
         [api, peer]: [String; 2],
         data_dir: PathBuf,
         settings: PathBuf,
+        test_clock_start_ms: Option<u64>,
         restart_hint: String,
     ) -> Result<DevNode, CliError> {
         let (sender, state) = watch::channel(ProcessState::Ended);
         let (actions, requests) = mpsc::channel(1);
-        let mut supervisor =
-            Supervisor { id, settings, restart_hint, running: None, state: sender };
+        let mut supervisor = Supervisor {
+            id,
+            settings,
+            test_clock_start_ms,
+            restart_hint,
+            running: None,
+            state: sender,
+        };
         supervisor.start().map_err(|what| CliError::new(Exit::Error, what))?;
         tokio::spawn(supervisor.supervise(requests));
         Ok(DevNode { id, api, peer, data_dir, state, actions })
@@ -111,6 +118,7 @@ impl DevNode {
 struct Supervisor {
     id: u64,
     settings: PathBuf,
+    test_clock_start_ms: Option<u64>,
     restart_hint: String,
     running: Option<Running>,
     state: watch::Sender<ProcessState>,
@@ -212,6 +220,7 @@ impl Supervisor {
         command
             .args(["server", "--attached", "--config"])
             .arg(&self.settings)
+            .args(self.test_clock_start_ms.map(|ms| format!("--test-clock-start-ms={ms}")))
             .stdin(Stdio::piped());
         // Remove Quorate's variables from the environment of the node, except those that it
         // inherits.

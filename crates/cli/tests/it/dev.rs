@@ -312,3 +312,15 @@ fn a_node_that_has_lost_its_data_forms_no_second_cluster() {
     assert!(dev.wait_for_line("have lost their data").unwrap().contains("to start afresh"));
     assert!(!dev.output().unwrap().contains("bootstrapped"));
 }
+
+#[test]
+fn a_data_directory_keeps_its_kind_of_clock() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().to_str().expect("a plain path");
+    let restart = |flag| quorate(&["dev", "--nodes=1", "--api-port=0", "--data-dir", path, flag]);
+    restart("--test-clock=2019-12-31").check(2, &["err:2020 to 2199"]);
+    Dev::start_with(1, dir.path(), &["--test-clock"]).end("TERM");
+    restart("--quiet").check(1, &["err:start it with --test-clock"]);
+    std::fs::remove_file(dir.path().join("TEST_CLOCK")).expect("the directory is marked");
+    restart("--test-clock").check(1, &["err:start it without --test-clock"]);
+}

@@ -50,7 +50,7 @@ impl Access {
         let statement =
             signed.parse().map_err(|error| Rejected::new(entry, "", Reason::invalid(&error)))?;
         let verify = || {
-            let public_key = signed.verify(&statement, &self.principals, db.now_ms())?;
+            let public_key = signed.verify(&statement, &self.principals, db.log_ms())?;
             if entry.request_id.as_ref() != Some(&statement.request_id()) {
                 return Err(SignatureError::OtherRequest);
             }

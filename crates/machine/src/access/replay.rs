@@ -52,7 +52,7 @@ impl UsedSignatures {
         if db.storage.get(&signature_key(text, statement.until_ms)).is_some() {
             return Err(SignatureError::Repeated);
         }
-        if db.now_ms() > statement.until_ms {
+        if db.log_ms() > statement.until_ms {
             return Err(SignatureError::Expired);
         }
         if self.forgotten_ms.get(&statement.cluster) >= Some(&statement.until_ms) {
@@ -70,7 +70,7 @@ impl UsedSignatures {
     }
 
     pub(super) fn expire(&mut self, db: &mut Database, meter: &Meter) {
-        let now_ms = db.now_ms();
+        let now_ms = db.log_ms();
         let Some(from_ms) = self.next_expiry_ms.filter(|at_ms| *at_ms < now_ms) else { return };
         let all = Key::new(kind::SIGNATURE);
         let mut entries = db.storage.scan_from(&all, &all.clone().number(from_ms)).peekable();

@@ -6,11 +6,13 @@
 //! | `command`, `reply`, `codec` | what enters and leaves the log, and its encoding |
 //! | `dispatch` | passes each command to its feature |
 //! | `transaction` | applies several steps, wholly or not at all |
+//! | `clock` | applies entries at the time of the test clock, and moves that |
 //! | `checkpoint` | saves and loads the metadata of all features |
 //! | `view` | the queries |
 //! | `registry` | the state machine, and its observers |
 
 mod checkpoint;
+mod clock;
 mod codec;
 mod command;
 mod dispatch;

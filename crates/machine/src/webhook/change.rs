@@ -47,7 +47,7 @@ impl Webhooks {
             WebhookChange::Rotate { secret, overlap_ms } => {
                 let secret = secret.or_else(|| self.derive_secret(index));
                 self.update(name, |webhook| match secret {
-                    Some(secret) => rotate(webhook, secret, db.now_ms(), overlap_ms),
+                    Some(secret) => rotate(webhook, secret, db.log_ms(), overlap_ms),
                     None => TableOutcome::Invalid,
                 })
             }
@@ -82,7 +82,7 @@ impl Webhooks {
                     if generation != webhook.generation || event <= webhook.position {
                         return TableOutcome::Unknown;
                     }
-                    webhook.next_attempt_ms = db.now_ms().saturating_add(delay_ms);
+                    webhook.next_attempt_ms = db.log_ms().saturating_add(delay_ms);
                     webhook.record_failure(db, event, failure);
                     TableOutcome::Done
                 })

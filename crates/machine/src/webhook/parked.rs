@@ -182,7 +182,7 @@ impl Webhook {
         let copy = db.feed().with_event(position, |event| {
             let base = event.read_base(&db.storage);
             let bytes = event.payload_bytes() as u64;
-            let failed_ms = db.now_ms();
+            let failed_ms = db.log_ms();
             let instance = instance_hash(event.machine, event.id);
             let record = Record { attempts, error, failed_ms, base: base.as_deref(), event };
             (to_slice(&record), bytes, instance)
@@ -201,7 +201,7 @@ impl Webhook {
         let mut record: Record<'_> = decode(&stored);
         record.attempts = record.attempts.saturating_add(1);
         record.error = error;
-        record.failed_ms = db.now_ms();
+        record.failed_ms = db.log_ms();
         db.storage.put(self.parked_key(position), to_slice(&record));
     }
 

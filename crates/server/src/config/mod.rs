@@ -83,6 +83,12 @@ pub struct ServerConfig {
     pub log: LogSettings,
     /// Trace export.
     pub traces: TraceSettings,
+    /// For tests only: gives a new cluster a clock that stands still at this Unix time, in
+    /// milliseconds, until a request advances it. Such a cluster needs this at every start.
+    ///
+    /// It is not a setting, so that no file or environment variable can turn it on.
+    #[serde(skip)]
+    pub test_clock_start_ms: Option<u64>,
     /// The node id and cluster id, if the node joined an existing cluster.
     #[serde(skip)]
     joined: Option<(u64, ClusterId)>,

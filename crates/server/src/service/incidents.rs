@@ -113,7 +113,7 @@ impl Service {
         let view = query::local_view(&self.node).await?;
         let mut counts = view.blocked_counts();
         counts.retain(|it| context.may_monitor(&it.machine));
-        query::run(permit, move || work_problems(&view, counts, now_ms)).await
+        query::run(permit, move || work_problems(&view, counts, view.time_at(now_ms))).await
     }
 }
 

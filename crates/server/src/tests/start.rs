@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::tests::support::{Cluster, settings, until};
+use crate::tests::support::{Cluster, bounded, settings, until};
 use crate::{MemberSettings, Server, ServerConfig, StartError};
 
 /// The error of a server that does not start, and its message.
@@ -129,4 +129,18 @@ async fn the_server_stops_when_its_node_stops() {
     // After its node has stopped, the server must close its listening socket. Wait until
     // connections are refused.
     until(async || tokio::net::TcpStream::connect(server.api_address()).await.is_err()).await;
+}
+
+#[tokio::test]
+async fn a_node_stops_if_its_data_has_the_other_kind_of_clock() {
+    for (first_ms, second_ms) in [(Some(1_000), None), (None, Some(1_000))] {
+        let mut cluster = Cluster::one_with(|config| config.test_clock_start_ms = first_ms).await;
+        let started =
+            cluster.node().wait_for(move |it| (it.test_time_ms() == first_ms).then_some(()));
+        bounded(started).await.unwrap();
+        assert_eq!(cluster.post("/v1/machines/lifecycle/instances", "{}").await.0, 201);
+        cluster.configs[0].test_clock_start_ms = second_ms;
+        cluster.restart().await;
+        bounded(cluster.node().stopped()).await.unwrap();
+    }
 }

@@ -60,6 +60,9 @@ pub(crate) struct ServerArgs {
     /// closing stdin ends it at once
     #[arg(long, hide = true)]
     attached: bool,
+    /// The start of the clock of `quorate dev --test-clock`, as Unix time in milliseconds
+    #[arg(long, hide = true, requires = "attached", conflicts_with = "join", value_name = "MS")]
+    test_clock_start_ms: Option<u64>,
     /// Override any setting, including those without a flag of their own
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     overrides: Vec<String>,
@@ -70,6 +73,7 @@ const DEFAULT_FILE: &str = "quorate.toml";
 
 pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, CliError> {
     let mut config = load(global, args)?;
+    config.test_clock_start_ms = args.test_clock_start_ms;
     warn_if_writable(&config.node.data_dir);
     let mut signals = Signals::new()?;
     let (stop_all, mut all_stop) = oneshot::channel();

@@ -3,3 +3,4 @@
 mod access;
 pub(crate) mod backup;
 mod cluster;
+pub(crate) mod test_clock;

@@ -97,6 +97,7 @@ impl Service {
 
         let own = self.node.status();
         let suspended = suspended.and_then(Result::ok).unwrap_or_default();
+        let machine_time_ms = suspended.test_time_ms.unwrap_or(log_time_ms);
         let mut cluster = ClusterStatus {
             cluster: self.cluster_id().ok(),
             node: Some(api_id(own.node)),
@@ -107,7 +108,7 @@ impl Service {
             failing_webhooks: failing_webhooks(webhooks.unwrap_or_default(), |machine| {
                 context.may_monitor(machine)
             }),
-            task_problems: queues.iter().filter_map(|it| it.problems(log_time_ms)).collect(),
+            task_problems: queues.iter().filter_map(|it| it.problems(machine_time_ms)).collect(),
             work_problems: blocked.and_then(Result::ok).unwrap_or_default(),
             suspended_machines: suspended.machines,
             paused: suspended.is_cluster_paused,

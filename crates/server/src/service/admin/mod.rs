@@ -8,6 +8,7 @@
 //! - `storage`: the storage quota, the retention of the feed, verification and compaction
 //! - `suspensions`: the machines that are suspended after a panic
 //! - `watermark`: refuses new work before the disks are full
+//! - `test_clock`: the clock that tests advance
 //! - `time_zones`: the rules of time zones
 
 pub(super) mod cluster;
@@ -17,6 +18,7 @@ pub(super) mod monitoring;
 pub(super) mod principals;
 pub(super) mod storage;
 pub(super) mod suspensions;
+pub(super) mod test_clock;
 pub(super) mod time_zones;
 pub(super) mod watermark;
 

@@ -15,6 +15,8 @@ pub(super) struct Suspensions {
     pub(super) is_cluster_paused: bool,
     /// Those that the caller may monitor.
     pub(super) machines: Vec<String>,
+    /// The time of the test clock, if there is one.
+    pub(super) test_time_ms: Option<u64>,
 }
 
 impl Service {
@@ -57,10 +59,13 @@ impl Service {
     }
 
     pub(super) async fn local_suspensions(&self, context: &RequestContext) -> Result<Suspensions> {
-        let read = self.node.peek(|it| (it.is_paused(), it.suspended_machines())).await?;
-        let (is_cluster_paused, mut machines) = read.value;
+        let read = self
+            .node
+            .peek(|it| (it.is_paused(), it.suspended_machines(), it.test_time_ms()))
+            .await?;
+        let (is_cluster_paused, mut machines, test_time_ms) = read.value;
         machines.retain(|machine| context.may_monitor(machine));
-        Ok(Suspensions { is_cluster_paused, machines })
+        Ok(Suspensions { is_cluster_paused, machines, test_time_ms })
     }
 
     /// The progress of this node's recovery, or `None` if it is over. Only a sole voter counts as

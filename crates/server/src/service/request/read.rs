@@ -160,7 +160,7 @@ impl Service {
     }
 
     /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that
-    /// they cannot starve writes and small reads.
+    /// they cannot starve writes and small reads. It gets the time of the test clock, if there is one.
     pub(in crate::service) async fn scan<T: Send + 'static>(
         &self,
         context: &RequestContext,
@@ -168,8 +168,9 @@ impl Service {
     ) -> Result<Read<T>> {
         // The permit comes first, because a view keeps old data alive while it waits.
         let permit = self.acquire(context, &self.scans).await?;
-        let Read { value: (view, now_ms), headers } =
-            self.read(context, |registry, now_ms| Ok((registry.view(), now_ms))).await?;
+        let Read { value: (view, now_ms), headers } = self
+            .read(context, |registry, now_ms| Ok((registry.view(), registry.time_at(now_ms))))
+            .await?;
         Ok(Read { value: query::run(permit, move || query(&view, now_ms)).await?, headers })
     }
 

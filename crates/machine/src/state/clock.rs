@@ -1,0 +1,75 @@
+//! Translates between log time and the [test clock](crate::test_clock), and moves that clock.
+
+use std::borrow::Cow;
+
+use quorate_replica::state_machine::{Context, StateMachine};
+
+use super::registry::Registry;
+use super::view::View;
+use crate::error::TableOutcome;
+use crate::test_clock::{ClockCommand, PendingWork, TestClock};
+
+impl View {
+    /// The time of the test clock in milliseconds since the Unix epoch, if there is such a clock.
+    pub fn test_time_ms(&self) -> Option<u64> {
+        self.db.test_clock.map(|clock| clock.now_ms)
+    }
+
+    /// The time that machines see at the log time `log_ms`. Only a test clock makes them differ.
+    pub fn time_at(&self, log_ms: u64) -> u64 {
+        self.test_time_ms().unwrap_or(log_ms)
+    }
+}
+
+impl Registry {
+    /// Returns some work that keeps a [`ClockCommand::Step`] from moving the test clock.
+    pub fn pending_work(&self, waits_for_tasks: bool) -> Option<PendingWork> {
+        if self.next_work_ms().is_some_and(|at_ms| at_ms <= self.db.now_ms()) {
+            return Some(PendingWork::Background);
+        }
+        waits_for_tasks.then(|| self.db.tasks.pending_work(&self.db.suspensions))?
+    }
+
+    /// Returns the entry as machines see it.
+    pub(super) fn with_machine_time<'a>(&mut self, log_entry: &'a Context) -> Cow<'a, Context> {
+        let mut entry = Cow::Borrowed(log_entry);
+        if let Some(clock) = &mut self.view.db.test_clock {
+            clock.log_ms = log_entry.timestamp_ms;
+            entry.to_mut().timestamp_ms = clock.now_ms;
+        }
+        entry
+    }
+
+    /// The log time of the next timer entry. Waiting brings no work closer, except the end of a lease.
+    pub(super) fn wake_with_test_clock_ms(&self, clock: TestClock) -> Option<u64> {
+        if self.pending_work(false).is_some() {
+            return Some(clock.log_ms);
+        }
+        self.db.tasks.wake_for_leases_ms(self.db.limits())
+    }
+
+    pub(super) fn move_clock(&mut self, entry: &Context, command: ClockCommand) -> TableOutcome {
+        let now_ms = match (command, self.test_time_ms()) {
+            (ClockCommand::Start { time_ms }, None) if self.is_unused() => time_ms,
+            (_, None) => return TableOutcome::Unknown,
+            (ClockCommand::Step { until_ms, waits_for_tasks }, Some(now_ms))
+                if self.pending_work(waits_for_tasks).is_none() =>
+            {
+                self.next_work_ms().unwrap_or(until_ms).min(until_ms).max(now_ms)
+            }
+            (_, Some(now_ms)) => now_ms,
+        };
+        let log_ms = self.db.log_ms();
+        self.view.db.test_clock = Some(TestClock { now_ms, log_ms });
+        // A separate timer entry would make each step wait for a tick and a second write.
+        let mut timer_entry = entry.clone().with_actor(None).with_request_id(None);
+        timer_entry.timestamp_ms = log_ms;
+        self.wake(&timer_entry);
+        TableOutcome::Done
+    }
+
+    /// Whether there is nothing but the built-in machine.
+    fn is_unused(&self) -> bool {
+        self.db.instance_count() == 0 && self.db.catalog.machines().count() == 1
+    }
+}

@@ -1,0 +1,81 @@
+//! A clock for tests, which stands still until a command moves it (ADR 118).
+//!
+//! The registry applies each entry as if the time of this clock were its timestamp, so most features
+//! know nothing about it. Only what is agreed with another process stays on log time: leases,
+//! signatures and webhooks.
+
+use std::fmt;
+
+use quorate_api::history::MAX_ORIGINAL_TIME_MS;
+use serde::{Deserialize, Serialize};
+
+use crate::error::CheckError;
+
+/// Starts or moves the test clock. Times are in milliseconds since the Unix epoch.
+///
+/// The command then does the work of a timer entry. Its outcome is
+/// [`Unknown`](crate::TableOutcome::Unknown) if the registry is left without a test clock.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ClockCommand {
+    /// Gives the registry a test clock for good, unless it has one, or has machines or instances.
+    Start {
+        /// What the clock shows at first.
+        time_ms: u64,
+    },
+    /// Moves the clock to the next time at which background work is due. It never moves back.
+    Step {
+        /// The clock does not move beyond this time.
+        until_ms: u64,
+        /// Whether the clock stands still if a task is running or could start.
+        waits_for_tasks: bool,
+    },
+}
+
+impl ClockCommand {
+    pub(crate) fn check(self) -> Result<(), CheckError> {
+        let (ClockCommand::Start { time_ms } | ClockCommand::Step { until_ms: time_ms, .. }) = self;
+        // In the index of deadlines, 0 is not a time.
+        if (1..=MAX_ORIGINAL_TIME_MS).contains(&time_ms) {
+            return Ok(());
+        }
+        let detail = "the test clock must be after the start of 1970, and before the year 10000";
+        Err(CheckError::Malformed { detail: detail.to_owned() })
+    }
+}
+
+/// The metadata of the test clock.
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct TestClock {
+    pub(crate) now_ms: u64,
+    /// The real timestamp of the last entry.
+    pub(crate) log_ms: u64,
+}
+
+/// Work that must be done before the test clock moves on.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PendingWork {
+    /// Timers, messages or other background work, which the next [`ClockCommand::Step`] goes on with.
+    Background,
+    /// A task that needs a worker.
+    Task {
+        /// The machine's name.
+        machine: String,
+        /// The task's name.
+        task: String,
+        /// Whether a worker has taken it.
+        is_leased: bool,
+    },
+}
+
+/// Completes the sentence "The clock is waiting for …".
+impl fmt::Display for PendingWork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PendingWork::Background => f.write_str("timers and messages that are due"),
+            PendingWork::Task { machine, task, is_leased } => {
+                let verb = if *is_leased { "finish" } else { "take" };
+                write!(f, "a worker to {verb} the task `{task}` of `{machine}`")
+            }
+        }
+    }
+}

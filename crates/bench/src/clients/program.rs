@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::ClientsArgs;
-use super::rows::{Language, Operation, Row, SAGA_STEPS};
+use super::rows::{Language, Operation, Row, SAGA_STEPS, TOKENS_PER_ANSWER};
 use super::servers::statement;
 use crate::harness::process::Process;
 
@@ -75,9 +75,13 @@ impl Program {
             "statement": statement(row.operation),
             "pool_size": args.pool_size,
             "steps": SAGA_STEPS,
+            "tokens": TOKENS_PER_ANSWER,
         });
         let (interpreter, script) = match (row.language, row.operation) {
             (Language::Python, Operation::Saga) => (args.python.as_path(), "python/bench/sagas.py"),
+            (Language::Python, Operation::Stream) => {
+                (args.python.as_path(), "python/bench/tokens.py")
+            }
             (Language::Python, _) => (args.python.as_path(), "python/bench/calls.py"),
             (Language::Node, _) => (Path::new("node"), "typescript/bench/calls.js"),
         };

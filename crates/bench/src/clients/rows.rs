@@ -3,13 +3,14 @@
 use serde::Serialize;
 
 use self::Language::{Node, Python};
-use self::Operation::{Get, Propose, Saga};
-use self::Setup::{Orders, OrdersWithLeases, Sagas};
+use self::Operation::{Get, Propose, Saga, Stream};
+use self::Setup::{Orders, OrdersWithLeases, Sagas, Streams};
 
 pub(super) const SAGA_STEPS: u64 = 5;
+pub(super) const TOKENS_PER_ANSWER: u64 = 50;
 
 /// Neighbors with the same setup share their servers.
-pub(super) const ROWS: [Row; 12] = [
+pub(super) const ROWS: [Row; 13] = [
     Row::new("python-64-propose", Python, 64, Propose, Orders),
     Row::new("node-64-propose", Node, 64, Propose, Orders),
     Row::new("python-64-get", Python, 64, Get, Orders),
@@ -22,6 +23,7 @@ pub(super) const ROWS: [Row; 12] = [
     Row::new("node-1-get-lease", Node, 1, Get, OrdersWithLeases),
     Row::new("python-64-saga", Python, 64, Saga, Sagas),
     Row::new("python-1-saga", Python, 1, Saga, Sagas),
+    Row::new("python-100-tokens", Python, 100, Stream, Streams),
 ];
 
 #[derive(Clone, Copy)]
@@ -45,6 +47,8 @@ pub(super) enum Operation {
     Propose,
     Get,
     Saga,
+    /// One step that writes an answer to a stream, token by token.
+    Stream,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -55,6 +59,8 @@ pub(super) enum Setup {
     OrdersWithLeases,
     /// One empty server on each side.
     Sagas,
+    /// The same, with a machine that has a stream.
+    Streams,
 }
 
 impl Row {
@@ -71,7 +77,7 @@ impl Row {
     /// The library with which an application would do the same on PostgreSQL.
     pub(super) fn other_library(self) -> &'static str {
         match self.language {
-            Python if self.operation == Saga => "DBOS",
+            Python if matches!(self.operation, Saga | Stream) => "DBOS",
             Python if self.callers == 1 => "psycopg",
             Python => "asyncpg",
             Node => "pg",
@@ -84,6 +90,7 @@ impl Row {
             Get if self.setup == OrdersWithLeases => "Lease reads",
             Get => "Reads",
             Saga => "Sagas",
+            Stream => "Streams",
         };
         let callers = if self.callers == 1 { "caller" } else { "callers" };
         let language = match self.language {
@@ -95,12 +102,13 @@ impl Row {
 }
 
 impl Operation {
-    /// The transitions or finished steps that one call must leave in the database.
+    /// The transitions, finished steps or tokens that one call must leave in the database.
     pub(super) fn changes_per_call(self) -> u64 {
         match self {
             Propose => 1,
             Get => 0,
             Saga => SAGA_STEPS,
+            Stream => TOKENS_PER_ANSWER,
         }
     }
 }

@@ -47,6 +47,18 @@ Step5.invoke = { task = "step_5", onDone = "Done" }
 Done.type = "final"
 "#;
 
+const ANSWER: &str = r#"
+format = 1
+machine = "answer"
+version = 1
+initial = "Generating"
+streams.tokens.items = "string"
+
+[states]
+Generating.invoke = { task = "generate", onDone = "Done" }
+Done.type = "final"
+"#;
+
 /// Like Quorate, it has an index by state and a history. It is spared the idempotency keys.
 const SCHEMA: &str = "
 CREATE TABLE orders (
@@ -78,7 +90,7 @@ pub(super) fn statement(operation: Operation) -> Option<&'static str> {
     match operation {
         Operation::Propose => Some(TRANSITION),
         Operation::Get => Some("SELECT * FROM orders WHERE id = $1"),
-        Operation::Saga => None,
+        Operation::Saga | Operation::Stream => None,
     }
 }
 
@@ -98,11 +110,12 @@ impl Servers {
             Setup::OrdersWithLeases => {
                 options.env.push(("QUORATE_READS__MODE".to_owned(), "lease".to_owned()));
             }
-            Setup::Sagas => options.size = 1,
+            Setup::Sagas | Setup::Streams => options.size = 1,
         }
         let quorate = Cluster::start_with(options)?;
-        let postgres = if setup == Setup::Sagas {
+        let postgres = if matches!(setup, Setup::Sagas | Setup::Streams) {
             runtime.block_on(quorate.define("saga", SAGA))?;
+            runtime.block_on(quorate.define("answer", ANSWER))?;
             postgres::Cluster::start_without_standbys(dir)?
         } else {
             runtime.block_on(create_orders(&quorate, args.orders))?;
@@ -124,21 +137,42 @@ impl Servers {
         addresses.collect::<Vec<_>>().join(",")
     }
 
-    /// Counts the transitions of orders, or the finished steps of sagas, that a side has stored.
+    /// Counts the transitions of orders, the finished steps of sagas, or the tokens that a side has
+    /// stored.
     pub(super) fn count_changes(&self, side: Side) -> Result<u64> {
         let (machine, query) = match self.setup {
             Setup::Orders | Setup::OrdersWithLeases => ("order", "SELECT count(*) FROM history"),
             Setup::Sagas => ("saga", COUNT_FINISHED_STEPS),
+            Setup::Streams => ("answer", "SELECT count(*) FROM dbos.streams"),
         };
         if side == Side::Postgres {
             return Ok(self.postgres.query(query)?.parse()?);
         }
         let address = &self.quorate.servers[0].address;
+        if self.setup == Setup::Streams {
+            return self.runtime.block_on(count_tokens(address));
+        }
         let path = format!("/v1/machines/{machine}/statistics");
         let statistics = self.runtime.block_on(http::get(address, &path))?;
         let edges = statistics["edges"].as_array().context("the statistics have no edges")?;
         let transitions = edges.iter().filter(|edge| edge["from"].is_string());
         transitions.map(|edge| edge["count"].as_u64().context("an edge has no count")).sum()
+    }
+}
+
+async fn count_tokens(address: &str) -> Result<u64> {
+    const LIST: &str = "/v1/machines/answer/instances?limit=1000";
+
+    let mut tokens = 0;
+    let mut path = LIST.to_owned();
+    loop {
+        let page = http::get(address, &path).await?;
+        for instance in page["instances"].as_array().context("the list has no instances")? {
+            let length = instance["streams"]["tokens"]["length"].as_u64();
+            tokens += length.context("an instance has no stream")?;
+        }
+        let Some(cursor) = page["cursor"].as_str() else { return Ok(tokens) };
+        path = format!("{LIST}&cursor={cursor}");
     }
 }
 

@@ -20,13 +20,24 @@ OPENAPI = ROOT / "../../crates/server/openapi.json"
 #: The schemas whose states and context get the types of a `Machine`.
 GENERIC = "Instance|InstanceSummary|WaitOutcome_(reached|ended|incident)|Event_(?!defined).*"
 #: The modules of `_blocking` that are derived from `_asyncio`.
-BLOCKING = ("base", "batch", "client", "generated", "operations", "pager", "waits", "watch")
+BLOCKING = (
+    "base",
+    "batch",
+    "client",
+    "generated",
+    "operations",
+    "pager",
+    "stream",
+    "waits",
+    "watch",
+)
 #: The names that differ there, besides those that unasync knows.
 BLOCKING_NAMES = {
     "AsyncBase": "Base",
     "AsyncClient": "Client",
     "AsyncGenerated": "Generated",
     "AsyncOperations": "Operations",
+    "AsyncStreamReader": "StreamReader",
     "AsyncWatch": "Watch",
     "AsyncWorker": "Worker",
     "aclose": "close",
@@ -92,6 +103,10 @@ def wire_types() -> str:
             # A `TypedDict` is a `Mapping`, but not a `dict`.
             block = block.replace("dict[str, Any]", "Mapping[str, Any]")
             block = block.replace("    machine: str", "    machine: AnyMachine")
+        elif isinstance(node, ast.ClassDef) and node.name in ("StreamRecord", "StreamPage"):
+            block = block.replace("(TypedDict)", "(TypedDict, Generic[ItemT])", 1)
+            block = block.replace("item: NotRequired[Any]", "item: NotRequired[ItemT]")
+            block = block.replace("list[StreamRecord]", "list[StreamRecord[ItemT]]")
         elif isinstance(node, ast.AnnAssign):
             block = re.sub(rf"\b({'|'.join(bases)})\b", r"\1[StateT, ContextT]", block)
         if not isinstance(node, ast.Import | ast.ImportFrom):
@@ -105,6 +120,7 @@ from collections.abc import Mapping
 from typing import Any, Generic, Literal, TypeAlias
 from typing_extensions import NotRequired, TypedDict
 from ._machine import AnyMachine, ContextT, StateT
+from ._stream import ItemT
 
 _From = TypedDict("_From", {"from": str})
 _MaybeFrom = TypedDict("_MaybeFrom", {"from": NotRequired[str]})

@@ -24,6 +24,7 @@ machine = "NAME"
 version = 1
 initial = "Queued"
 context.text = { type = "string", default = "" }
+streams.log.items = "int"
 events.finish.payload.text = { type = "string", default = "" }
 [states.Queued]
 on.start = "Running"

@@ -67,6 +67,13 @@ async def main(client: quorate.Client, other: quorate.AsyncClient) -> None:
         if result["outcome"] == "error":
             assert_type(result["applied"], quorate.types.WasApplied)
 
+    notes = quorate.StreamType[JobsContext]("notes")
+    client.append(JOBS, "1", notes, [{"payload": "a"}])
+    client.append(JOBS, "1", notes, [{"paylod": "a"}])  # wrong
+    quorate.Task(input=None).append(notes, [{"payload": "a"}])
+    quorate.Task(input=None).append(notes, [1])  # wrong
+    assert_type(next(client.read_stream(JOBS, "1", notes))["item"], JobsContext)
+
     client.propose("untyped", "1", "anything", {"any": 1})
     client.worker("untyped").task("any", handle)
     assert_type(client.get("untyped", "1")["context"], dict[str, Any])

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
+from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +23,7 @@ from quorate import Client
 from quorate._blocking.transport import Transport
 from quorate._transport.request import Request
 from quorate._transport.retry import Call
-from quorate.testing import Server, find_binary
+from quorate.testing import Clock, Server, find_binary
 
 #: The web console is for browsers.
 CONSOLE = {"redirect_to_console", "get_console", "get_console_file", "get_console_asset"}
@@ -55,8 +56,8 @@ def test_every_operation_has_a_method_that_the_server_understands(
         if "x-method" not in operation
         and not any(re.fullmatch(f"{method} {re.sub('{.*?}', '[^/]+', path)}", s) for s in sent)
     }
-    # Even a single wait uses the operation for many.
-    assert unused == CONSOLE | {"wait"}
+    # Even a single wait uses the operation for many, and readers of streams use long polls.
+    assert unused == CONSOLE | {"wait", "follow_stream"}
 
 
 def use_instances(client: Client) -> None:
@@ -64,6 +65,8 @@ def use_instances(client: Client) -> None:
     with client.watch("q", state="Done") as watch:
         client.with_options(actor="bob").create("q", "a", {"text": "x"})
         client.propose("q", "a", "start")
+        client.append("q", "a", "log", [7])
+        assert next(client.read_stream("q", "a", "log"))["item"] == 7
         assert client.wait("q", "a", wait=0)["outcome"] == "timed_out"
         assert client.propose("q", "a", "finish", explain=True)["explain"]
         assert next(watch)["id"] == "a"
@@ -220,6 +223,10 @@ def use_access(client: Client) -> None:
 
 
 def use_cluster(client: Client) -> None:
+    with pytest.raises(quorate.QuorateError, match="no test clock"):
+        Clock(client).now()
+    with pytest.raises(quorate.QuorateError, match="no test clock"):
+        Clock(client).advance_to(datetime(2100, 1, 1, tzinfo=timezone.utc))
     assert client.livez()["ok"]
     assert client.readyz(exclude=["disk"])["ok"]
     assert client.get_config()["node"] == client.list_routes()["node"] == 1

@@ -75,3 +75,5 @@ def test_a_handler_holds_up_the_clock_or_keeps_its_lease_while_a_year_passes(
     assert quorate_clock.now() == start + timedelta(days=365)
     with pytest.raises(ValueError, match="no time zone"):
         quorate_clock.advance_to(datetime(2100, 1, 1))
+    with pytest.raises(TypeError, match="expected a datetime"):
+        quorate_clock.advance_to(start.date())  # type: ignore[arg-type]

@@ -11,8 +11,10 @@ Results are dictionaries with the fields of the HTTP API; `quorate.types` descri
 
 from . import types
 from ._asyncio.client import AsyncClient
+from ._asyncio.stream import AsyncStreamReader
 from ._asyncio.watch import AsyncWatch
 from ._blocking.client import Client
+from ._blocking.stream import StreamReader
 from ._blocking.watch import Watch
 from ._errors import (
     AlreadyExistsError,
@@ -31,12 +33,14 @@ from ._errors import (
 )
 from ._machine import Machine
 from ._results import WriteAndWaitOutcome
+from ._stream import StreamType
 from ._task import PermanentError, Release, Task, TaskError, TaskInput, TaskType
 from ._worker.worker import AsyncWorker, Worker
 
 __all__ = [
     "AlreadyExistsError",
     "AsyncClient",
+    "AsyncStreamReader",
     "AsyncWatch",
     "AsyncWorker",
     "BatchError",
@@ -52,6 +56,8 @@ __all__ = [
     "QuorateError",
     "RejectedError",
     "Release",
+    "StreamReader",
+    "StreamType",
     "Task",
     "TaskError",
     "TaskInput",

@@ -69,7 +69,7 @@ class AlreadyExistsError(ConflictError, RejectedError):
 
 
 class NotFoundError(QuorateError):
-    """The machine, the instance or the task does not exist."""
+    """The machine, the instance, the stream or the task does not exist."""
 
 
 class UnauthenticatedError(QuorateError):
@@ -81,7 +81,7 @@ class ForbiddenError(QuorateError):
 
 
 class CompactedError(QuorateError):
-    """That part of the history or the feed is no longer retained."""
+    """That part of the history, the feed or the stream is no longer retained."""
 
 
 class UnavailableError(QuorateError):
@@ -152,6 +152,7 @@ _REJECTIONS: dict[str, type[QuorateError]] = {
     "instance_not_found": _RejectedNotFoundError,
     "lease_lost": LeaseLostError,
     "machine_not_found": _RejectedNotFoundError,
+    "stream_not_found": _RejectedNotFoundError,
     "task_not_found": _RejectedNotFoundError,
 }
 _PROBLEMS: dict[str, type[QuorateError]] = {
@@ -161,6 +162,7 @@ _PROBLEMS: dict[str, type[QuorateError]] = {
     "instance_not_found": NotFoundError,
     "invalid_definition": InvalidDefinitionError,
     "machine_not_found": NotFoundError,
+    "stream_not_found": NotFoundError,
     "task_not_found": NotFoundError,
     "unauthenticated": UnauthenticatedError,
     "version_conflict": ConflictError,

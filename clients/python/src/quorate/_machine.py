@@ -1,8 +1,8 @@
 """Typed machines."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, TypeAlias, final
+from typing import Any, Generic, TypeAlias
 
 from typing_extensions import TypeVar
 
@@ -14,7 +14,6 @@ EventT = TypeVar("EventT", bound=str, default=str)
 PayloadT = TypeVar("PayloadT", bound=Mapping[str, Any], default=Mapping[str, Any])
 InputT = TypeVar("InputT", bound=Mapping[str, Any], default=Mapping[str, Any])
 ContextT = TypeVar("ContextT", bound=Mapping[str, Any], default=dict[str, Any])
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True)
@@ -28,16 +27,6 @@ class Machine(Generic[StateT, EventT, PayloadT, InputT, ContextT]):
     name: str
     tasks: tuple[TaskType, ...] = ()
 
-
-@final
-class _Unused(Generic[_T]):
-    """A type without values."""
-
-
-# Like TypeScript's `NoInfer`: the argument is checked against the machine's type. mypy infers type
-# variables from the arguments whose type mentions a callable only after all others. Without that,
-# it infers `dict[str, str]` from a literal, which then contradicts the machine's `TypedDict`.
-NoInfer: TypeAlias = _T | _Unused[Callable[[], _T]]
 
 AnyMachine: TypeAlias = str | Machine[Any, Any, Any, Any, Any]
 

@@ -1,14 +1,19 @@
 """What a handler gets, and what it can raise."""
 
 import asyncio
+import json
 import math
 import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any, Generic
 
 from typing_extensions import TypeVar
 
+from ._stream import ItemInputT, StreamType, item_list, stream_name
 from ._transport.request import encode
+from ._typing import NoInfer
 
 _MAX_PROGRESS_BYTES = 4 << 10
 #: The seconds between two looks of a coroutine at an event that another thread sets.
@@ -66,6 +71,10 @@ class Task(Generic[TaskInputT]):
 
     >>> task = Task(input=TaskInput(pages=10))
     >>> task.progress({"page": 3})
+    >>> task.append("log", ["started"])
+    0
+    >>> task.appended
+    {'log': ['started']}
     >>> task.cancellation.set()
     >>> task.cancelled
     True
@@ -93,6 +102,11 @@ class Task(Generic[TaskInputT]):
     last_progress: Any = None
     #: Set when the task is `cancelled`. `task.cancellation.wait(5)` is a sleep that ends early.
     cancellation: threading.Event = field(default_factory=lambda: threading.Event(), repr=False)
+    #: In a task of your own, the items that the handler has appended to each stream.
+    appended: dict[str, list[Any]] = field(default_factory=dict, init=False, repr=False)
+    _send: Callable[[str, object], Future[int | None]] | None = field(
+        default=None, init=False, repr=False
+    )
     _progress: bytes | None = field(default=None, init=False, repr=False)
 
     @property
@@ -123,6 +137,50 @@ class Task(Generic[TaskInputT]):
         if len(text) > _MAX_PROGRESS_BYTES:
             raise ValueError(f"the progress has {len(text)} bytes (limit {_MAX_PROGRESS_BYTES})")
         self._progress = text
+
+    def append(
+        self, stream: str | StreamType[Any, ItemInputT], items: NoInfer[Sequence[ItemInputT]]
+    ) -> int | None:
+        """Appends items to a stream of the instance, and returns the offset of the first.
+
+        The items name this attempt, and readers learn how it ends. The call blocks until a quorum
+        has them on disk, also through an outage or while the quota is used up. In a coroutine, use
+        `append_async`.
+
+        A call stores all its items or none: up to 1,000, of at most 256 KiB of JSON each, and
+        512 KiB together. With an empty list, it does nothing and returns `None`.
+
+        After an error, all later appends raise it too, and the attempt fails even if the
+        handler returns, unless the task was cancelled. So the items of a completed attempt never
+        have a gap.
+
+        Raises:
+            LeaseLostError: The attempt has ended, has timed out or was cancelled.
+            RejectedError: An item does not fit the stream.
+            TypeError: `items` is not a list, or cannot be written as JSON.
+        """
+        return self._append(stream_name(stream), items).result()
+
+    def append_async(
+        self, stream: str | StreamType[Any, ItemInputT], items: NoInfer[Sequence[ItemInputT]]
+    ) -> asyncio.Future[int | None]:
+        """Like `append`, for coroutines.
+
+        The appends of an attempt are stored in the order of the calls, and before its outcome, even
+        if the handler does not await them.
+        """
+        loop = asyncio.get_running_loop()
+        return asyncio.wrap_future(self._append(stream_name(stream), items), loop=loop)
+
+    def _append(self, stream: str, items: object) -> Future[int | None]:
+        if self._send:
+            return self._send(stream, items)
+        stored = self.appended.setdefault(stream, [])
+        added = json.loads(encode(item_list(items)))
+        offset: Future[int | None] = Future()
+        offset.set_result(len(stored) if added else None)
+        stored.extend(added)
+        return offset
 
 
 class TaskError(Exception):

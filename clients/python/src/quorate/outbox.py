@@ -11,8 +11,9 @@ These classes insert a row into the outbox, through your connection. Once you co
 from collections.abc import Mapping
 from typing import Any
 
-from ._machine import AnyMachine, EventT, InputT, Machine, NoInfer, PayloadT, name_of
+from ._machine import AnyMachine, EventT, InputT, Machine, PayloadT, name_of
 from ._transport.request import encode
+from ._typing import NoInfer
 
 __all__ = ["AsyncOutbox", "Outbox"]
 

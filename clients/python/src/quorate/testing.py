@@ -54,6 +54,8 @@ def find_binary() -> str:
 
 
 def _in_utc(time: datetime) -> datetime:
+    if not isinstance(time, datetime):
+        raise TypeError(f"expected a datetime with a time zone, not {time!r}")
     if time.utcoffset() is None:
         raise ValueError(f"{time} has no time zone")
     return time.astimezone(timezone.utc)

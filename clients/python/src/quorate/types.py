@@ -11,6 +11,7 @@ from typing import Any, Generic, Literal, TypeAlias
 from typing_extensions import NotRequired, TypedDict
 
 from ._machine import AnyMachine, ContextT, StateT
+from ._stream import ItemT
 
 _From = TypedDict("_From", {"from": str})
 _MaybeFrom = TypedDict("_MaybeFrom", {"from": NotRequired[str]})
@@ -103,6 +104,44 @@ class AddPrincipal(TypedDict):
     """
 
 
+class AdvanceTestClock(TypedDict):
+    """
+    The body of `POST /v1/test-clock/advance`.
+    """
+
+    to_ms: int
+    """
+    The time to reach, in milliseconds since the Unix epoch.
+    """
+    wait_for_tasks: NotRequired[bool | None]
+    """
+    Whether the clock stands still while a task is running or could start. The default is true.
+    """
+
+
+class Appended(TypedDict):
+    """
+    Items that were appended to a stream.
+    """
+
+    index: int
+    """
+    The log index of the append.
+    """
+    length: int
+    """
+    The number of items that were ever appended to the stream, including these.
+    """
+    offset: int
+    """
+    The offset of the first of the items. The others follow it directly.
+    """
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+
+
 class ApplyDefinitions(TypedDict):
     """
     The body of `POST /v1/deployments`.
@@ -149,10 +188,40 @@ class Arrival(TypedDict):
     """
 
 
+AttemptEnd: TypeAlias = Literal[
+    "completed", "failed", "timed_out", "lease_expired", "released", "cancelled"
+]
+"""
+How an attempt has ended. Only with `completed` are its items all that it meant to append.
+"""
 AttemptOutcome: TypeAlias = Literal["completed", "failed", "released"]
 """
 How an attempt ended.
 """
+
+
+class BatchResponseLineAppended(TypedDict):
+    index: int
+    """
+    The log index of the append.
+    """
+    length: int
+    """
+    The number of items that were ever appended to the stream, including these.
+    """
+    line: int
+    """
+    The number of the request line, from 1. Blank lines are counted, but get no response.
+    """
+    offset: int
+    """
+    The offset of the first of the items. The others follow it directly.
+    """
+    outcome: Literal["appended"]
+    term: int
+    """
+    The term of the entry at `index`.
+    """
 
 
 class Bulk(TypedDict):
@@ -897,50 +966,6 @@ class InputChange(TypedDict):
     """
 
 
-class InstanceSummary(TypedDict, Generic[StateT, ContextT]):
-    """
-    One instance in a list.
-    """
-
-    changed_ms: int
-    """
-    The time of the last transition, in milliseconds since the Unix epoch.
-    """
-    context: NotRequired[ContextT]
-    """
-    The data of the instance. Present only if the request asked for it with `context=true`.
-    """
-    created_ms: int
-    """
-    The creation time, in milliseconds since the Unix epoch.
-    """
-    etag: Etag
-    """
-    Identifies the instance's last change, for `expect.etag`.
-    """
-    id: str
-    """
-    The instance id.
-    """
-    revision: int
-    """
-    The instance's revision: 1 at the creation, one more for each transition.
-    """
-    since_ms: NotRequired[int]
-    """
-    The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
-    if unknown.
-    """
-    state: StateT
-    """
-    The instance's current state.
-    """
-    version: int
-    """
-    The definition version that the instance uses.
-    """
-
-
 InvocationStatus: TypeAlias = Literal["running", "stopping", "ended"]
 """
 Where an invocation is in its life.
@@ -990,6 +1015,32 @@ LeaseStatus: TypeAlias = Literal["held", "cancelled", "lost", "completed"]
 """
 Whether a worker still has a task.
 """
+
+
+class LineResponseAppended(TypedDict):
+    index: int
+    """
+    The log index of the append.
+    """
+    length: int
+    """
+    The number of items that were ever appended to the stream, including these.
+    """
+    line: int
+    """
+    The number of the request line, from 1. Blank lines are counted, but get no response.
+    """
+    offset: int
+    """
+    The offset of the first of the items. The others follow it directly.
+    """
+    outcome: Literal["appended"]
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+
+
 LineResponseCommitted = TypedDict(
     "LineResponseCommitted",
     {
@@ -1126,6 +1177,26 @@ class LineResponseIgnored(TypedDict):
     version: int
     """
     The definition version that was used.
+    """
+
+
+class LineResultAppended(TypedDict):
+    index: int
+    """
+    The log index of the append.
+    """
+    length: int
+    """
+    The number of items that were ever appended to the stream, including these.
+    """
+    offset: int
+    """
+    The offset of the first of the items. The others follow it directly.
+    """
+    outcome: Literal["appended"]
+    term: int
+    """
+    The term of the entry at `index`.
     """
 
 
@@ -1543,6 +1614,26 @@ class OpenWork(TypedDict):
     """
 
 
+class OutcomeAppended(TypedDict):
+    index: int
+    """
+    The log index of the append.
+    """
+    length: int
+    """
+    The number of items that were ever appended to the stream, including these.
+    """
+    offset: int
+    """
+    The offset of the first of the items. The others follow it directly.
+    """
+    outcome: Literal["appended"]
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+
+
 OutcomeCommitted = TypedDict(
     "OutcomeCommitted",
     {
@@ -1780,6 +1871,7 @@ ProblemCode: TypeAlias = Literal[
     "machine_not_found",
     "instance_not_found",
     "task_not_found",
+    "stream_not_found",
     "version_conflict",
     "idempotency_conflict",
     "limit_reached",
@@ -1945,6 +2037,7 @@ RejectionCode: TypeAlias = Literal[
     "machine_suspended",
     "would_defer",
     "instance_busy",
+    "stream_not_found",
     "other",
 ]
 """
@@ -2129,17 +2222,18 @@ class SignInTokens(TypedDict):
 
 class SimulationStep(TypedDict):
     """
-    One step of a simulation. It needs exactly one of `event`, `advance_ms`, `start`, `complete` and
-    `fail`.
+    One step of a simulation, of a scenario file or of `quorate check --run`. It has at most one
+    action: `create`, `event`, `to`, `append`, `start`, `complete`, `fail`, `retry`, `resolve`,
+    `discard`, `skip` or `until`.
     """
 
     actor: NotRequired[str | None]
     """
-    The value of `actor` in the expressions that the event runs.
+    The value of `actor` in the expressions that a creation or a proposal runs.
     """
-    advance_ms: NotRequired[int | None]
+    append: NotRequired[str | None]
     """
-    Advances the clock by this many milliseconds, and fires the timers that expire.
+    The name of a stream to append `items` to.
     """
     code: NotRequired[str | None]
     """
@@ -2149,13 +2243,21 @@ class SimulationStep(TypedDict):
     """
     The name of a task to complete. Unless it is running, it is started first.
     """
+    create: NotRequired[dict[str, Any]]
+    """
+    Creates the instance with these values of the context.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the event.
     """
+    discard: NotRequired[str | None]
+    """
+    Discards the oldest incident of this name.
+    """
     event: NotRequired[str | None]
     """
-    The event to propose, as a caller with every role.
+    The event to propose.
     """
     fail: NotRequired[str | None]
     """
@@ -2163,7 +2265,11 @@ class SimulationStep(TypedDict):
     """
     id: NotRequired[str | None]
     """
-    The id of that instance; by default, `simulated`.
+    The id of that instance; by default, `1`.
+    """
+    items: NotRequired[list[Any] | None]
+    """
+    The items for `append`.
     """
     machine: NotRequired[str | None]
     """
@@ -2175,16 +2281,53 @@ class SimulationStep(TypedDict):
     """
     output: NotRequired[dict[str, Any]]
     """
-    The output of the task in `complete`.
+    The output for `complete` or `resolve`.
     """
     permanent: NotRequired[bool | None]
     """
     Whether the error in `fail` rules out further attempts.
     """
+    rerun: NotRequired[bool | None]
+    """
+    With `retry`: repeats the work even if it has been done.
+    """
+    resolve: NotRequired[str | None]
+    """
+    Resolves the oldest incident of this name, optionally with an `output`.
+    """
+    retry: NotRequired[str | None]
+    """
+    Retries the oldest incident of the invocation, timer or event with this name.
+    """
+    roles: NotRequired[list[str] | None]
+    """
+    The roles of the caller who proposes or appends; by default, every role.
+    """
+    skip: NotRequired[str | None]
+    """
+    Advances the clock by a duration such as `30m` or `14d`, and fires the timers that expire.
+    """
     start: NotRequired[str | None]
     """
     The name of a task that a worker starts. If the task waits for a retry, the clock first
     advances to that time. The worker does not renew the lease.
+    """
+    startIn: NotRequired[str | None]
+    """
+    With `create`: imports the instance in this state.
+    """
+    task: NotRequired[str | None]
+    """
+    With `append`: the name of the task whose handler appends. Unless it is running, it is
+    started first.
+    """
+    to: NotRequired[str | None]
+    """
+    The target state to propose.
+    """
+    until: NotRequired[str | None]
+    """
+    Advances the clock to a time such as `2030-01-31T09:00:00Z`. Without an offset, it is in UTC.
     """
 
 
@@ -2336,9 +2479,9 @@ class StepRejection(TypedDict):
     A step of a simulation that was rejected.
     """
 
-    code: RejectionCode
+    code: str
     """
-    The machine-readable reason.
+    The code of the rejection, or of the error with which a repair has failed.
     """
     detail: str
     """
@@ -2346,7 +2489,7 @@ class StepRejection(TypedDict):
     """
     step: NotRequired[int | None]
     """
-    The index of the step, counted from 0; absent for the creation.
+    The index of the step, counted from 0; absent for a creation that no step asked for.
     """
 
 
@@ -2423,6 +2566,32 @@ class StorageUsage(TypedDict):
     watermark_reached: bool
     """
     Whether so many disks are almost full that the cluster refuses new instances and definitions.
+    """
+
+
+StreamCursor: TypeAlias = str
+StreamEndReason: TypeAlias = Literal["final", "removed"]
+"""
+What has ended a stream. The deletion of its instance is an error instead.
+"""
+
+
+class StreamExtent(TypedDict):
+    """
+    Which records a stream has.
+    """
+
+    first_offset: int
+    """
+    The offset of the oldest record that has not expired, or `next_offset` if there is none.
+    """
+    length: int
+    """
+    The number of items that were ever appended. The ends of attempts do not count.
+    """
+    next_offset: int
+    """
+    The offset that the next record will get.
     """
 
 
@@ -2862,6 +3031,21 @@ TaskStatus: TypeAlias = Literal["scheduled", "ready", "running", "failed", "canc
 """
 The status of an open task.
 """
+
+
+class TestClockStatus(TypedDict):
+    """
+    The response to `GET /v1/test-clock` and `POST /v1/test-clock/advance`.
+    """
+
+    time_ms: int
+    """
+    The time that machines see, in milliseconds since the Unix epoch.
+    """
+    waiting_for: NotRequired[str | None]
+    """
+    Describes work that is left to do at this time; absent if there is none.
+    """
 
 
 class TimeConfirmed(TypedDict):
@@ -5546,6 +5730,54 @@ class InstanceRead(TypedDict):
     trace: NotRequired[TraceContext | None]
 
 
+class InstanceSummary(TypedDict, Generic[StateT, ContextT]):
+    """
+    One instance in a list.
+    """
+
+    changed_ms: int
+    """
+    The time of the last transition, in milliseconds since the Unix epoch.
+    """
+    context: NotRequired[ContextT]
+    """
+    The data of the instance. Present only if the request asked for it with `context=true`.
+    """
+    created_ms: int
+    """
+    The creation time, in milliseconds since the Unix epoch.
+    """
+    etag: Etag
+    """
+    Identifies the instance's last change, for `expect.etag`.
+    """
+    id: str
+    """
+    The instance id.
+    """
+    revision: int
+    """
+    The instance's revision: 1 at the creation, one more for each transition.
+    """
+    since_ms: NotRequired[int]
+    """
+    The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
+    if unknown.
+    """
+    state: StateT
+    """
+    The instance's current state.
+    """
+    streams: NotRequired[dict[str, StreamExtent]]
+    """
+    The streams by name; only together with `context`, and absent if there are none.
+    """
+    version: int
+    """
+    The definition version that the instance uses.
+    """
+
+
 InstanceWait = TypedDict(
     "InstanceWait",
     {
@@ -6108,81 +6340,6 @@ class MigrationStep(TypedDict):
     """
 
 
-class Mutation(TypedDict):
-    """
-    A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal, and with
-    `complete` it completes a task; otherwise it creates an instance.
-    """
-
-    actor: NotRequired[str | None]
-    """
-    Batches only: the user behind this line. It replaces the `Quorate-Actor` header.
-    """
-    age_ms: NotRequired[int | None]
-    """
-    Batches only: on a retry, the milliseconds since the first attempt of this line. It replaces
-    the `Quorate-Age-Ms` header.
-    """
-    complete: NotRequired[CompleteTask | None]
-    context: NotRequired[Mapping[str, Any]]
-    """
-    Only for creating an instance: initial values for the fields of the instance (its context).
-    Omitted fields get their defaults.
-    """
-    create: NotRequired[bool]
-    """
-    For a proposal: creates the instance first, with `context`, if it does not exist.
-    """
-    data: NotRequired[Mapping[str, Any]]
-    """
-    For a proposal: the data of the event.
-    """
-    event: NotRequired[str | None]
-    """
-    The name of the proposed event.
-    """
-    expect: NotRequired[Expect | None]
-    generate_id: NotRequired[bool]
-    """
-    Batches only: for a creation without `id`, has the server choose one, as for a single creation.
-    """
-    id: NotRequired[str]
-    """
-    The instance id. Required, except with `complete` or `generate_id`.
-    """
-    imported: NotRequired[bool]
-    """
-    Operators only: this repeats what has happened in another system, so it sends no messages.
-    `state` and `original_time_ms` imply it.
-    """
-    key: NotRequired[str | None]
-    """
-    Batches only: the idempotency key of this line, as in the `Idempotency-Key` header.
-    """
-    machine: AnyMachine
-    """
-    The machine name.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    Operators only: when this happened in the system from which it is imported, in milliseconds
-    since the Unix epoch. The history records it beside the log time.
-    """
-    request: NotRequired[str | None]
-    """
-    Batches only: the request id of this line, as in the `Quorate-Request` header.
-    """
-    state: NotRequired[str | None]
-    """
-    For a creation, and operators only: imports the instance in this state.
-    """
-    to: NotRequired[str | None]
-    """
-    The requested target state.
-    """
-    trace: NotRequired[TraceContext | None]
-
-
 class NodeConfig(TypedDict):
     """
     The response to `GET /v1/config`.
@@ -6318,6 +6475,31 @@ class Problem(TypedDict):
     """
     hint_code: NotRequired[HintCode | None]
     location: NotRequired[Location | None]
+
+
+class ProposalResponseAppended(TypedDict):
+    explain: NotRequired[list[ExplainStep] | None]
+    """
+    A trace of the proposal through the cluster (accepted, appended, committed and so on); only
+    with `?explain=true`.
+    """
+    index: int
+    """
+    The log index of the append.
+    """
+    length: int
+    """
+    The number of items that were ever appended to the stream, including these.
+    """
+    offset: int
+    """
+    The offset of the first of the items. The others follow it directly.
+    """
+    outcome: Literal["appended"]
+    term: int
+    """
+    The term of the entry at `index`.
+    """
 
 
 ProposalResponseCommitted = TypedDict(
@@ -6784,17 +6966,13 @@ SetWebhook = TypedDict(
 
 class Simulate(TypedDict):
     """
-    A simulation of one instance, which is created now. The machines that it invokes or sends
+    A simulation of the instance `1`, which starts now. The machines that it invokes or sends
     messages to take part with their latest versions, and start without instances.
     """
 
-    context: NotRequired[dict[str, Any]]
-    """
-    Values of the context that differ from the definition's defaults.
-    """
     steps: NotRequired[list[SimulationStep]]
     """
-    What happens after the creation: at most 1,000 steps.
+    At most 1,000 steps. If none has `create`, the instance is first created with its defaults.
     """
 
 
@@ -6821,6 +6999,71 @@ StepKind: TypeAlias = (
 """
 The stages that a proposal passes on its way through the cluster, as `explain` reports them.
 """
+
+
+class StreamAttempt(TypedDict):
+    """
+    An attempt at a task that has appended to a stream.
+    """
+
+    first_offset: int
+    """
+    The offset of the attempt's first item, which identifies the attempt within the stream. A
+    reader that has started after this offset has only a part of the attempt's items.
+    """
+    number: int
+    """
+    The number of the attempt, from 1. It repeats after a release or an operator's retry.
+    """
+    task: str
+    """
+    The name of the task.
+    """
+    task_id: TaskId
+    """
+    Identifies the task through all its attempts.
+    """
+
+
+class StreamEnd(TypedDict):
+    """
+    Why a stream gets no further records.
+    """
+
+    error: NotRequired[str | None]
+    """
+    The `error` code of that state, if it is a final state that declares one.
+    """
+    reason: StreamEndReason
+    """
+    What has ended the stream.
+    """
+    state: str
+    """
+    The state of the instance. Which final state it is tells success from failure or
+    cancellation.
+    """
+
+
+class StreamRecord(TypedDict, Generic[ItemT]):
+    """
+    A record of a stream. It has either `item` or `ended`.
+    """
+
+    attempt: NotRequired[StreamAttempt | None]
+    ended: NotRequired[AttemptEnd | None]
+    item: NotRequired[ItemT]
+    """
+    The item. It can be `null` if the stream's type allows that.
+    """
+    offset: int
+    """
+    The number of records before this one, including those that have expired.
+    """
+    time_ms: int
+    """
+    When the record was appended, in milliseconds since the Unix epoch.
+    """
 
 
 class Task(TypedDict):
@@ -7025,19 +7268,6 @@ class TasksRetried(TypedDict):
     """
 
 
-class Transaction(TypedDict):
-    """
-    The body of `POST /v1/transactions`: steps that are applied atomically.
-    """
-
-    steps: list[Mutation]
-    """
-    The steps of the transaction. They are applied in order, and each step sees the effects of
-    the earlier steps. A step cannot have a `key` or a `request`: the transaction has a single
-    request id.
-    """
-
-
 class WaitOutcomeIncident(TypedDict, Generic[StateT, ContextT]):
     """
     The instance or one of its descendants has an incident, so it may not go on without an
@@ -7128,6 +7358,24 @@ Abandonment: TypeAlias = AbandonmentAbandoned | AbandonmentRejected
 """
 The response to `POST /v1/machines/{machine}/instances/{id}/abandon`.
 """
+
+
+class Append(TypedDict):
+    """
+    Appends items to a stream, all or none.
+    """
+
+    items: NotRequired[list[Any]]
+    """
+    1 to 1,000 values of the stream's type. Each has at most 256 KiB of JSON, and all together
+    at most 512 KiB.
+    """
+    lease: NotRequired[Lease | None]
+    records: NotRequired[list[StreamRecord]]
+    """
+    Operators only, instead of `items` and `lease`: exported records with consecutive offsets,
+    which the import of the instance has reserved. Those that are stored already are skipped.
+    """
 
 
 class BatchEnd(TypedDict):
@@ -7391,6 +7639,11 @@ class Instance(TypedDict, Generic[StateT, ContextT]):
     """
     The instance's current state: the dotted path of a state without children.
     """
+    streams: NotRequired[dict[str, StreamExtent]]
+    """
+    The streams by name, including those that only an earlier version has declared; absent if
+    there are none. An append changes them without changing `revision` or `etag`.
+    """
     tasks: NotRequired[list[Task]]
     """
     The open tasks, without their inputs; absent if there are none.
@@ -7414,6 +7667,7 @@ LineResponse: TypeAlias = (
     | LineResponseCommitted
     | LineResponseIgnored
     | LineResponseDeferred
+    | LineResponseAppended
     | LineResponseRejected
     | LineResponseError
 )
@@ -7425,6 +7679,7 @@ LineResult: TypeAlias = (
     | LineResultCommitted
     | LineResultIgnored
     | LineResultDeferred
+    | LineResultAppended
     | LineResultRejected
     | LineResultError
 )
@@ -7578,15 +7833,113 @@ class Member(TypedDict):
     """
 
 
+class Mutation(TypedDict):
+    """
+    A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal, with
+    `stream` it appends, and with `complete` it completes a task; otherwise it creates an instance.
+    """
+
+    actor: NotRequired[str | None]
+    """
+    Batches only: the user behind this line. It replaces the `Quorate-Actor` header.
+    """
+    age_ms: NotRequired[int | None]
+    """
+    Batches only: on a retry, the milliseconds since the first attempt of this line. It replaces
+    the `Quorate-Age-Ms` header.
+    """
+    complete: NotRequired[CompleteTask | None]
+    context: NotRequired[Mapping[str, Any]]
+    """
+    Only for creating an instance: initial values for the fields of the instance (its context).
+    Omitted fields get their defaults.
+    """
+    create: NotRequired[bool]
+    """
+    For a proposal: creates the instance first, with `context`, if it does not exist.
+    """
+    data: NotRequired[Mapping[str, Any]]
+    """
+    For a proposal: the data of the event.
+    """
+    event: NotRequired[str | None]
+    """
+    The name of the proposed event.
+    """
+    expect: NotRequired[Expect | None]
+    generate_id: NotRequired[bool]
+    """
+    Batches only: for a creation without `id`, has the server choose one, as for a single creation.
+    """
+    id: NotRequired[str]
+    """
+    The instance id. Required, except with `complete` or `generate_id`.
+    """
+    imported: NotRequired[bool]
+    """
+    Operators only: this repeats what has happened in another system, so it sends no messages.
+    `state` and `original_time_ms` imply it.
+    """
+    items: NotRequired[list[Any] | None]
+    """
+    With `stream`: the items to append, all or none.
+    """
+    key: NotRequired[str | None]
+    """
+    Batches only: the idempotency key of this line, as in the `Idempotency-Key` header.
+    """
+    lease: NotRequired[Lease | None]
+    machine: AnyMachine
+    """
+    The machine name.
+    """
+    original_time_ms: NotRequired[int | None]
+    """
+    Operators only: when this happened in the system from which it is imported, in milliseconds
+    since the Unix epoch. The history records it beside the log time.
+    """
+    records: NotRequired[list[StreamRecord]]
+    """
+    With `stream`, and operators only: exported records to import, instead of `items`.
+    """
+    request: NotRequired[str | None]
+    """
+    Batches only: the request id of this line, as in the `Quorate-Request` header.
+    """
+    state: NotRequired[str | None]
+    """
+    For a creation, and operators only: imports the instance in this state.
+    """
+    stream: NotRequired[str | None]
+    """
+    The name of the stream to append to.
+    """
+    streams: NotRequired[dict[str, StreamExtent]]
+    """
+    For a creation with `state`: the `streams` of the exported instance. This reserves their
+    offsets, which later lines fill with `records`.
+    """
+    to: NotRequired[str | None]
+    """
+    The requested target state.
+    """
+    trace: NotRequired[TraceContext | None]
+
+
 Outcome: TypeAlias = (
-    OutcomeCreated | OutcomeCommitted | OutcomeIgnored | OutcomeDeferred | OutcomeRejected
+    OutcomeCreated
+    | OutcomeCommitted
+    | OutcomeIgnored
+    | OutcomeDeferred
+    | OutcomeAppended
+    | OutcomeRejected
 )
 """
-The outcome of a creation or a proposal, whether it was sent alone, in a batch or in a
-transaction.
+The outcome of a creation, a proposal or an append, whether it was sent alone, in a batch or in
+a transaction.
 
 A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored`, `Deferred` or
-`Rejected`.
+`Rejected`. An append is `Appended` or `Rejected`.
 """
 
 
@@ -7665,6 +8018,7 @@ ProposalResponse: TypeAlias = (
     | ProposalResponseCommitted
     | ProposalResponseIgnored
     | ProposalResponseDeferred
+    | ProposalResponseAppended
     | ProposalResponseRejected
 )
 """
@@ -7747,11 +8101,47 @@ class Simulated(TypedDict):
     """
     rejections: list[StepRejection]
     """
-    The rejected steps. The simulation goes on after them, but not after a rejected creation.
+    The rejected steps. The simulation goes on after them.
+    """
+    streams: NotRequired[dict[str, list[StreamRecord]]]
+    """
+    The records that its streams retain after the last step, by the name of the stream.
     """
     time_ms: int
     """
     The simulated time after the last step, in milliseconds since the Unix epoch.
+    """
+
+
+class StreamPage(TypedDict, Generic[ItemT]):
+    """
+    Consecutive records of a stream.
+    """
+
+    cursor: StreamCursor
+    """
+    Pass this as `after` to continue without a gap or a repeat.
+    """
+    end: NotRequired[StreamEnd | None]
+    first_offset: int
+    """
+    The offset of the stream's oldest record that has not expired.
+    """
+    length: int
+    """
+    The number of items that were ever appended. The ends of attempts do not count.
+    """
+    more: bool
+    """
+    Whether further records can be read at once.
+    """
+    next_offset: int
+    """
+    The offset that the next record of the stream will get.
+    """
+    records: list[StreamRecord[ItemT]]
+    """
+    Oldest first. There may be fewer than the limit if they are large.
     """
 
 
@@ -7773,6 +8163,19 @@ The response to a `POST` or `PATCH` request about tasks or incidents.
 """
 
 
+class Transaction(TypedDict):
+    """
+    The body of `POST /v1/transactions`: steps that are applied atomically.
+    """
+
+    steps: list[Mutation]
+    """
+    The steps of the transaction. They are applied in order, and each step sees the effects of
+    the earlier steps. A step cannot have a `key` or a `request`: the transaction has a single
+    request id.
+    """
+
+
 class TransactionOutcomeCommitted(TypedDict):
     """
     All steps of the transaction were applied.
@@ -7781,7 +8184,7 @@ class TransactionOutcomeCommitted(TypedDict):
     outcome: Literal["committed"]
     steps: list[Outcome]
     """
-    The outcome of each step: created, committed or ignored.
+    The outcome of each step: created, committed, ignored or appended.
     """
 
 
@@ -7864,6 +8267,7 @@ BatchResponseLine: TypeAlias = (
     | BatchResponseLineCommitted
     | BatchResponseLineIgnored
     | BatchResponseLineDeferred
+    | BatchResponseLineAppended
     | BatchResponseLineRejected
     | BatchResponseLineError
     | BatchResponseLineEnd

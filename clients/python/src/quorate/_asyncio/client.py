@@ -10,10 +10,11 @@ from typing import Any, Literal
 from typing_extensions import Self
 
 from .. import types
-from .._machine import AnyMachine, ContextT, Machine, NoInfer, StateT, name_of
+from .._machine import AnyMachine, ContextT, Machine, StateT, name_of
 from .._transport.request import path
 from .._transport.settings import actor_header, parse_endpoints, parse_timeout, parse_token
 from .._transport.tls import Certificates
+from .._typing import NoInfer
 from .._worker.settings import ErrorHook, Settings
 from .._worker.worker import AsyncWorker
 from .operations import AsyncOperations
@@ -95,6 +96,7 @@ class AsyncClient(AsyncOperations):
         *,
         state: NoInfer[StateT] | None = None,
         incidents: bool = False,
+        context: bool = True,
         position: str | None = None,
     ) -> AsyncWatch[StateT, ContextT]:
         """Watches the feed. It is connected when this returns, so it sees every later change.
@@ -104,10 +106,13 @@ class AsyncClient(AsyncOperations):
             id: Only the changes of this instance.
             state: Only the changes that lead into this state or its descendants.
             incidents: Only the events about incidents. It cannot be combined with `state`.
+            context: Whether the changes have their contexts, which can be much larger.
             position: Start after this position, at this UTC time, or at "oldest" instead.
         """
         name = None if machine is None else name_of(machine)
+        query: dict[str, Any]
         query = {"machine": name, "id": id, "state": state, "incidents": incidents or None}
+        query["context"] = None if context else False
         watch: AsyncWatch[StateT, ContextT]
         watch = AsyncWatch(self._transport, query, position, self._timeout)
         return await watch._start()

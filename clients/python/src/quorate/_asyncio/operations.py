@@ -15,12 +15,12 @@ from .._machine import (
     EventT,
     InputT,
     Machine,
-    NoInfer,
     PayloadT,
     StateT,
     name_of,
 )
 from .._results import Proposed, WriteAndWaitOutcome, Written
+from .._stream import ItemInputT, ItemT, StreamType, item_list, stream_name
 from .._transport.batch import Line
 from .._transport.request import (
     JSON_HEADERS,
@@ -36,17 +36,22 @@ from .._transport.request import (
 from .._transport.retry import Call
 from .._transport.sharing import Read, Write, read_item
 from .._transport.waits import Wait
+from .._typing import NoInfer
+from .._worker.appends import WRITERS
 from .base import PAGE_SIZE
 from .batch import send_lines, send_reads
 from .generated import AsyncGenerated
 from .pager import Pager
 from .runtime import run_blocking, sleep
+from .stream import AsyncStreamReader
 
 #: The seconds before a transaction that completes a task is sent again.
 _COMPLETION_PAUSE = 0.5
 #: A node writes its state to disk before it sends the first byte of a backup.
 _BACKUP_WAIT = 600.0
 _MAX_INPUT_CHANGES = 10
+#: The seconds of a follower's long poll. They are few, because a paused node looks idle.
+_FOLLOW_WAIT = 5.0
 
 
 class AsyncOperations(AsyncGenerated):
@@ -284,7 +289,8 @@ class AsyncOperations(AsyncGenerated):
 
         Args:
             lines: Each is `{"machine", "id", "event"?, "data"?, "context"?, "expect"?, ...}`.
-                A line with neither `event` nor `to` creates an instance.
+                A line with `stream` and `items` appends. One with none of `event`, `to` and
+                `stream` creates an instance.
             check: Whether to raise if a line is rejected or fails. If it is false, look for the
                 outcomes "rejected" and "error" yourself.
 
@@ -316,12 +322,16 @@ class AsyncOperations(AsyncGenerated):
 
         The step `{"machine", "complete": {"lease", "output"?}}` completes a task. Without `key`,
         such a transaction waits for as long as a machine is suspended or an instance is busy.
+        It first waits for the appends of that attempt, and raises the error of one that fails.
 
         Raises:
             LeaseLostError: The lease of a task has ended.
             RejectedError: A step was rejected. `step` says which.
         """
         body = {"steps": [_named(step) for step in steps]}
+        for step in body["steps"]:
+            if (complete := step.get("complete")) and (writer := WRITERS.get(complete["lease"])):
+                await run_blocking(writer.flush)
         # An error would fail an attempt whose work is done. A caller's key keeps its rejection.
         may_wait = key is None and any(step.get("complete") for step in body["steps"])
         while True:
@@ -558,6 +568,108 @@ class AsyncOperations(AsyncGenerated):
         """Carries out one step of `bulk`. Repeat it with the returned cursor while there is one."""
         result = await self._write("POST", _machine(machine, "bulk"), operation, key)
         return cast(types.BulkOutcomeProcessed, result)
+
+    # Streams
+
+    async def append(
+        self,
+        machine: AnyMachine,
+        id: str,
+        stream: str | StreamType[Any, ItemInputT],
+        items: NoInfer[Sequence[ItemInputT]],
+        *,
+        lease: str | None = None,
+        key: str | None = None,
+    ) -> types.OutcomeAppended:
+        """Appends items to a stream, all or none, without a transition.
+
+        A handler calls `task.append` instead.
+
+        Args:
+            machine: The machine of the instance.
+            id: The id of the instance.
+            stream: The stream.
+            items: 1 to 1,000 items, of at most 256 KiB of JSON each, and 512 KiB together.
+            lease: For a worker of your own: the lease of the attempt that the items belong to.
+            key: An idempotency key, if your application may repeat this call.
+
+        Raises:
+            NotFoundError: The instance or the stream does not exist.
+            LeaseLostError: The attempt has ended, has timed out or was cancelled.
+            RejectedError: An item does not fit the stream, or the instance is in a final state.
+        """
+        body = present(items=item_list(items), lease=lease)
+        write = Write(
+            name_of(machine), str(id), body, key_or_random(key), self._headers, stream_name(stream)
+        )
+        return cast(types.OutcomeAppended, await self._sharing.send(write, self._timeout))
+
+    def read_stream(
+        self,
+        machine: AnyMachine,
+        id: str,
+        stream: str | StreamType[ItemT, Any],
+        *,
+        offset: int | Literal["oldest"] | None = None,
+        after: str | None = None,
+        follow: bool = False,
+    ) -> AsyncStreamReader[ItemT]:
+        """Yields the records of a stream, and moves to another node when its own fails.
+
+        A record has an `item`, or says how an `attempt` that has appended items has `ended`.
+
+        Args:
+            machine: The machine of the instance.
+            id: The id of the instance.
+            stream: The stream.
+            offset: The first record, or "oldest" for the first that has not expired. Defaults to 0.
+            after: Instead of `offset`, the `cursor` of an earlier reader or of a page.
+            follow: Whether to wait for further records until the stream ends. The reader's `end`
+                then says why it has.
+        """
+        if offset is not None and after is not None:
+            raise ValueError("pass either `offset` or `after`")
+
+        async def fetch(cursor: str | None) -> types.StreamPage[ItemT]:
+            start = offset if cursor is None else None
+            # Get a cursor first: the retry of a long poll could reach a new instance with this id.
+            wait = _FOLLOW_WAIT if follow and cursor else 0
+            return await self.read_stream_page(
+                machine, id, stream, offset=start, after=cursor, wait=wait
+            )
+
+        return AsyncStreamReader(fetch, after, follow)
+
+    async def read_stream_page(
+        self,
+        machine: AnyMachine,
+        id: str,
+        stream: str | StreamType[ItemT, Any],
+        *,
+        offset: int | Literal["oldest"] | None = None,
+        after: str | None = None,
+        limit: int = PAGE_SIZE,
+        wait: float = 0,
+    ) -> types.StreamPage[ItemT]:
+        """Reads up to `limit` records, and waits up to `wait` seconds for one or for the end.
+
+        The other arguments are those of `read_stream`.
+
+        Raises:
+            NotFoundError: The stream does not exist, or its instance has been deleted.
+            CompactedError: The next record has expired, the cursor is that of an earlier instance
+                with this id, or a restore has undone records before it.
+        """
+        route = _machine(machine, "instances", id, "streams", stream_name(stream))
+        query = {
+            "from": offset,
+            "after": after,
+            "limit": limit,
+            "wait": duration(wait),
+            "consistency": self._consistency,
+        }
+        page = await self._call("GET", route, query=query, wait=wait)
+        return cast("types.StreamPage[ItemT]", page)
 
     # Tasks. A `worker` makes the first four calls for you.
 
@@ -832,7 +944,7 @@ class AsyncOperations(AsyncGenerated):
 
         Args:
             machine: The machine.
-            simulation: Such as `{"steps": [{"event": "pay"}, {"advance_ms": 60_000}]}`.
+            simulation: Such as `{"steps": [{"event": "pay"}, {"skip": "1m"}]}`.
             version: The version of the definition. By default, the latest.
         """
         query = {"version": version, "consistency": self._consistency}

@@ -41,7 +41,7 @@ class Shareable(ABC):
 
 
 class Write(Shareable):
-    """A proposal to the instance `id`, or without that a creation."""
+    """A proposal to the instance `id`, an append to its `stream`, or without `id` a creation."""
 
     queue = "writes"
 
@@ -52,9 +52,11 @@ class Write(Shareable):
         body: Mapping[str, Any],
         key: str,
         headers: Mapping[str, str],
+        stream: str | None = None,
     ) -> None:
         self._machine = machine
         self._id = id
+        self._stream = stream
         self._body = encode(body)
         self._needs_id = id is None and "id" not in body
         self._key = key
@@ -62,7 +64,8 @@ class Write(Shareable):
         self._trace = trace_context()
 
     def alone(self) -> Request:
-        below = () if self._id is None else (self._id, "proposals")
+        action = ("proposals",) if self._stream is None else ("streams", self._stream)
+        below = () if self._id is None else (self._id, *action)
         route = path("machines", self._machine, "instances", *below)
         headers = {**self._headers, **JSON_HEADERS, "Idempotency-Key": self._key}
         return Request("POST", route, {}, self._body, headers, trace=self._trace)
@@ -70,6 +73,8 @@ class Write(Shareable):
     def item(self) -> bytes:
         fields = item_fields(self._machine, self._id, self._trace)
         fields += f',"key":{json_string(self._key)}'
+        if self._stream is not None:
+            fields += f',"stream":{json_string(self._stream)}'
         if self._needs_id:
             fields += ',"generate_id":true'
         if actor := self._headers.get("Quorate-Actor"):

@@ -8,6 +8,7 @@ from functools import partial
 from time import monotonic
 
 from .._transport.retry import BaseTransport
+from .appends import Appends
 from .calls import Calls
 from .execution import Handler
 from .machine_run import MachineRun, Shared
@@ -47,6 +48,7 @@ class Dispatcher:
         self._shared = Shared(
             settings=settings,
             runner=runner,
+            appends=Appends(client, settings),
             stop=stop,
             outbox=[],
             post=self._post,
@@ -74,6 +76,7 @@ class Dispatcher:
                     machine.close()
             self._threads.close()
             self._shared.runner.close()
+            self._shared.appends.close()
         if self._shared.failure:
             raise self._shared.failure
 

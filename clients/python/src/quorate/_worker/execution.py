@@ -3,12 +3,14 @@
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from time import monotonic
 from typing import Any
 
 from .. import types
 from .._task import Task
 from .._transport.request import encode
+from .appends import Appends, Writer
 from .calls import Response
 from .report import Report
 
@@ -29,7 +31,12 @@ class Execution:
     """
 
     def __init__(
-        self, machine: str, leased: types.LeasedTask, handler: Handler, response: Response
+        self,
+        machine: str,
+        leased: types.LeasedTask,
+        handler: Handler,
+        response: Response,
+        appends: Appends,
     ) -> None:
         self.handler = handler
         self.task: Task = Task(
@@ -45,12 +52,15 @@ class Execution:
             lease=leased["lease"],
             last_progress=leased.get("progress"),
         )
+        self.writer = Writer(self.task)
+        self.task._send = partial(appends.add, self.writer)
         self.lease_seconds = leased["lease_ms"] / 1000
         left = leased["expires_in_ms"] / 1000
         #: A handler that has not started by then is released, because its lease is in doubt.
         self.start_by = response.time + left
         self.renewal_due = response.sent + min(self.lease_seconds, left) / 3
         self.timeout_at = monotonic() + leased["timeout_ms"] / 1000
+        self._earliest_timeout = response.sent + leased["timeout_ms"] / 1000
         #: When the cluster said that the lease had ended. The local clock cannot tell, because all
         #: leases get their time again after an outage.
         self.ended = math.inf
@@ -61,6 +71,10 @@ class Execution:
 
     def is_held(self) -> bool:
         return self.ended == math.inf
+
+    def was_refused_before_timeout(self) -> bool:
+        """Whether an append has shown that the task is cancelled, or that the lease has ended."""
+        return self.writer.lease_refused_at < self._earliest_timeout
 
     def is_hanging(self, now: float) -> bool:
         """Whether the handler has had a whole lease length to follow the loss of its task."""

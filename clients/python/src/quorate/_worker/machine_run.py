@@ -10,6 +10,7 @@ from time import monotonic
 from .._errors import QuorateError, WorkerError
 from .._task import PermanentError, Release, TaskError
 from .._transport.batch import MAX_BATCH, batch_size
+from .appends import Appends
 from .calls import Calls, Response
 from .execution import Execution, Handler
 from .problems import warn
@@ -28,6 +29,7 @@ class Shared:
 
     settings: Settings
     runner: Runner
+    appends: Appends
     stop: Stop
     #: The requests to start. Each blocks, and then returns the function that handles its end.
     outbox: list[Callable[[], Callable[[], None]]]
@@ -183,7 +185,8 @@ class MachineRun:
     def _start_tasks(self, response: Response) -> None:
         executions = []
         for leased in response.body.get("tasks", ()):
-            execution = Execution(self._machine, leased, self._handlers[leased["task"]], response)
+            handler = self._handlers[leased["task"]]
+            execution = Execution(self._machine, leased, handler, response, self._shared.appends)
             # A cancellation can overtake the response that brings its task.
             if leased["lease"] in self._cancelled:
                 execution.task.cancellation.set()
@@ -201,6 +204,19 @@ class MachineRun:
     def _on_handler_end(self, execution: Execution, result: object) -> None:
         """Runs where the handler did, so that the output is encoded before it can change."""
         report = self._report_of(execution, result)
+        on_appended = partial(
+            self._on_appended, execution, report, isinstance(result, BaseException)
+        )
+        execution.writer.after_all(on_appended)
+
+    def _on_appended(self, execution: Execution, report: Report | None, has_raised: bool) -> None:
+        # Readers take the items of a completed attempt for all that it meant to append. But they
+        # know of a cancellation, and the machine may then need the output to undo the work.
+        is_cancelled = (
+            execution.task.lease in self._cancelled or execution.was_refused_before_timeout()
+        )
+        if execution.writer.failure and not has_raised and not is_cancelled:
+            report = self._report_of(execution, execution.writer.failure)
         self._shared.post(partial(self._finish, execution, report))
 
     def _report_of(self, execution: Execution, result: object) -> Report | None:
@@ -227,6 +243,10 @@ class MachineRun:
         # Raising is the usual way to follow a cancellation.
         if not execution.task.cancelled:
             warn(self._shared.settings, self._machine, result, execution.task)
+        if result is execution.writer.failure:
+            failure = TaskError("append_failed")
+            failure.__cause__ = result
+            return of_exception(lease, failure)
         return of_exception(lease, result)
 
     def _finish(self, execution: Execution, report: Report | None) -> None:

@@ -5,18 +5,25 @@ import { Incidents } from "./operations/incidents.js";
 import { Machines } from "./operations/machines.js";
 import { Node } from "./operations/node.js";
 import { Principals } from "./operations/principals.js";
+import {
+  readPage,
+  type StreamOptions,
+  type StreamPageOptions,
+  StreamReader,
+} from "./operations/stream.js";
 import { Tasks } from "./operations/tasks.js";
 import { type Watch, watch } from "./operations/watch.js";
 import { Webhooks } from "./operations/webhooks.js";
 import { Reads } from "./sharing/reads.js";
 import { Waits } from "./sharing/waits.js";
-import { Writes } from "./sharing/writes.js";
+import { encodeAppend, Writes } from "./sharing/writes.js";
 import { Api, checkName, keyed, path, split } from "./transport/api.js";
 import { Endpoints } from "./transport/endpoints.js";
 import { type Fetch, fetchHttp, type Http } from "./transport/http.js";
 import { Transport } from "./transport/transport.js";
 import {
   type Accepted,
+  type Appended,
   type CallOptions,
   type Change,
   type Count,
@@ -42,10 +49,14 @@ import {
   type Schemas,
   type StateName,
   type Step,
+  type StreamName,
+  type StreamPage,
+  type StreamsOf,
   type WaitOutcome,
   type WriteOptions,
 } from "./types.js";
 import { checkDuration, type Reviver, randomId, refuseUnknown, sleep } from "./util.js";
+import { openAppends } from "./worker/appends.js";
 import { Dispatcher } from "./worker/dispatcher.js";
 import { Worker, type WorkerOptions } from "./worker/worker.js";
 
@@ -161,13 +172,15 @@ export interface WatchOptions<T extends MachineTypes = MachineTypes> extends Cal
   state?: NoInfer<StateName<T>> | undefined;
   /** Only the events about incidents. It cannot be combined with `state`. */
   incidents?: boolean | undefined;
+  /** With `false`, changes have no `context`, which can be much larger than the change. */
+  context?: boolean | undefined;
   /** A position, `oldest`, or a UTC time such as `2026-01-31T08:00:00Z`. Defaults to now. */
   from?: string | undefined;
 }
 
 /** The options of `events`. */
 export interface EventsOptions<T extends MachineTypes = MachineTypes>
-  extends Omit<WatchOptions<T>, "from"> {
+  extends Omit<WatchOptions<T>, "from" | "context"> {
   /** The most events to return: 1 to 1,000. Defaults to 100. */
   limit?: number | undefined;
 }
@@ -197,8 +210,8 @@ export type BulkResult = Schemas["BulkCounts"] & { rejections: Schemas["BulkReje
  * Calls fail over between nodes until they succeed or time out. Writes have an idempotency key, so
  * they are applied at most once. Errors and rejections throw a `QuorateError`.
  *
- * Concurrent creations, proposals, reads of instances and waits share requests. They have no order
- * among each other, and each has its own result.
+ * Concurrent creations, proposals, appends, reads of instances and waits share requests. They have
+ * no order among each other, and each has its own result.
  *
  * @example
  * const client = new Client({ endpoints: "127.0.0.1:7480" });
@@ -437,6 +450,8 @@ export class Client {
    * Applies all steps or none, and returns their outcomes. If one is rejected, `rejection.step` of
    * the error is its index. If it completes a task and has no `key`, it waits for as long as a
    * machine is suspended or an instance is busy. The timeout then applies to each try.
+   *
+   * A completion first waits for the appends of its attempt, and throws the error of one that fails.
    */
   async transact<const M extends readonly MachineRef[]>(
     steps: { readonly [K in keyof M]: Step<M[K]> } & KeepLiterals,
@@ -445,6 +460,10 @@ export class Client {
     const given = Array.from(steps) as AnyStep[];
     const body = { steps: given.map((step) => toMutation(step, isRepeatable(options))) };
     type Response = { steps: Accepted<Schemas["Outcome"]>[] };
+    for (const { complete } of body.steps) {
+      const appends = complete && openAppends.get(complete.lease);
+      if (appends) await appends.last;
+    }
     // An error would fail an attempt whose work is done. A caller's key keeps its rejection.
     const mayWait = !isRepeatable(options) && given.some((step) => step.complete != null);
     for (;;) {
@@ -571,6 +590,67 @@ export class Client {
     }
   }
 
+  /**
+   * Appends items to a stream, all or none, without a transition: 1 to 1,000 items, of at most
+   * 256 KiB of JSON each, and 512 KiB together. A handler calls `task.append` instead.
+   *
+   * Throws `RejectedError` if an item does not fit the stream, or the instance is in a final state.
+   */
+  async append<T extends MachineTypes = MachineTypes, S extends StreamName<T> = StreamName<T>>(
+    machine: MachineRef<T>,
+    id: string,
+    stream: S,
+    items: NoInfer<readonly StreamsOf<T>[S]["input"][]>,
+    options: WriteOptions & {
+      /** For a worker of your own: the lease of the attempt that the items belong to. */
+      lease?: string | undefined;
+    } = {},
+  ): Promise<Appended> {
+    const { call, fields } = split(options);
+    const { lease, ...rest } = fields;
+    refuseUnknown(rest);
+    return this.#writes.append(machine, id, stream, encodeAppend(items, lease), call);
+  }
+
+  /**
+   * Yields the records of a stream, and moves to another node when its own fails. With `follow`, it
+   * goes on until the stream ends, and the reader's `end` then says why it has.
+   *
+   * @example
+   * for await (const record of client.readStream("chat", "42", "tokens", { follow: true })) {
+   *   console.log(record.ended ?? record.item);
+   * }
+   */
+  readStream<T extends MachineTypes = MachineTypes, S extends StreamName<T> = StreamName<T>>(
+    machine: MachineRef<T>,
+    id: string,
+    stream: S,
+    options: StreamOptions = {},
+  ): StreamReader<StreamsOf<T>[S]["item"]> {
+    const url = path`/v1/machines/${machine}/instances/${id}/streams/${stream}`;
+    return new StreamReader(this.#api.transport, url, options);
+  }
+
+  /**
+   * Reads one page of a stream.
+   *
+   * Throws `NotFoundError` if the stream does not exist or its instance has been deleted. Throws
+   * `CompactedError` if the next record has expired, if the cursor is that of an earlier instance
+   * with this id, or if a restore has undone records before it.
+   */
+  async readStreamPage<
+    T extends MachineTypes = MachineTypes,
+    S extends StreamName<T> = StreamName<T>,
+  >(
+    machine: MachineRef<T>,
+    id: string,
+    stream: S,
+    options: StreamPageOptions = {},
+  ): Promise<StreamPage<StreamsOf<T>[S]["item"]>> {
+    const url = path`/v1/machines/${machine}/instances/${id}/streams/${stream}`;
+    return readPage(this.#api.transport, url, options);
+  }
+
   /** Yields the children and tasks that an instance has started, with their outcomes. */
   async *children(
     machine: MachineRef,
@@ -646,7 +726,8 @@ export class Client {
     options: WorkerOptions = {},
   ): Worker<T> {
     const name = options.name ?? this.#hostname;
-    return new Worker(new Dispatcher(this.#api.transport, { ...options, name }), nameOf(machine));
+    const dispatcher = new Dispatcher(this.#api.transport, this.#writes, { ...options, name });
+    return new Worker(dispatcher, nameOf(machine));
   }
 
   /**

@@ -65,7 +65,7 @@ export class LeaseLostError extends RejectedError {
   override name = "LeaseLostError";
 }
 
-/** There is no such machine, instance or task. Reads and writes both throw this. */
+/** There is no such machine, instance, stream or task. Reads and writes both throw this. */
 export class NotFoundError extends QuorateError {
   override name = "NotFoundError";
 }
@@ -80,7 +80,7 @@ export class UnavailableError extends QuorateError {
   override name = "UnavailableError";
 }
 
-/** That part of the feed or the history is no longer retained. List, and then watch again. */
+/** That part of the feed, the history or the stream is no longer retained. */
 export class CompactedError extends QuorateError {
   override name = "CompactedError";
 }
@@ -153,6 +153,7 @@ export function isTransientResult(result: LineResult | undefined): result is Lin
 const CLASSES: ReadonlyMap<string, typeof QuorateError> = new Map([
   ["machine_not_found", NotFoundError],
   ["instance_not_found", NotFoundError],
+  ["stream_not_found", NotFoundError],
   ["task_not_found", NotFoundError],
   ["unauthenticated", AccessDeniedError],
   ["forbidden", AccessDeniedError],
@@ -165,6 +166,7 @@ const CLASSES: ReadonlyMap<string, typeof QuorateError> = new Map([
 const REJECTIONS: ReadonlyMap<string, typeof QuorateError> = new Map([
   ["machine_not_found", NotFoundError],
   ["instance_not_found", NotFoundError],
+  ["stream_not_found", NotFoundError],
   ["task_not_found", NotFoundError],
   ["already_exists", AlreadyExistsError],
   ["conflict", ConflictError],

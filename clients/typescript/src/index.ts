@@ -37,11 +37,13 @@ export type {
 export type { Machines, Migrated } from "./operations/machines.js";
 export type { Node, ProbeOptions } from "./operations/node.js";
 export type { Principals } from "./operations/principals.js";
+export type { StreamOptions, StreamPageOptions, StreamReader } from "./operations/stream.js";
 export type { PollOptions, Tasks } from "./operations/tasks.js";
 export type { Watch } from "./operations/watch.js";
 export type { Webhooks } from "./operations/webhooks.js";
 export { Outbox, type Queryable } from "./outbox.js";
 export type {
+  Appended,
   CallOptions,
   Change,
   Count,
@@ -64,6 +66,10 @@ export type {
   Schemas,
   StateName,
   Step,
+  StreamName,
+  StreamPage,
+  StreamRecord,
+  StreamTypes,
   TaskName,
   TaskTypes,
   WaitOutcome,

@@ -817,6 +817,56 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/machines/{machine}/instances/{id}/streams/{stream}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Read a page of a stream
+         * @description To follow the stream, repeat the request with `wait`, and with the `cursor` of each page as
+         *     `after`, until a page has `end`.
+         *
+         *     Fails with `compacted` if the next record has expired, if the cursor is from another instance,
+         *     or if a restore has undone its records.
+         */
+        get: operations["read_stream"];
+        put?: never;
+        /**
+         * Append items to a stream
+         * @description The instance makes no transition. With a `lease`, the role `worker` is enough.
+         */
+        post: operations["append_to_stream"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/instances/{id}/streams/{stream}/events": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Follow a stream
+         * @description Streams server-sent events. An unnamed event is a record, and its id is the cursor after it. The
+         *     event `cursor` is a heartbeat. The last event is `end`, with a StreamEnd, or `problem`, with a
+         *     Problem. Only `end` means that the reader has all records.
+         */
+        get: operations["follow_stream"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/machines/{machine}/instances/{id}/wait": {
         parameters: {
             query?: never;
@@ -1211,9 +1261,11 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Send many creations and proposals
+         * Send many creations, proposals and appends
          * @description The request has one JSON object per line. The response has one line for each, in order, and then
          *     an end line. The status is 200 even if the batch is cut short, so check the end line.
+         *
+         *     Each line needs the role `proposer`, except for an append with a lease.
          */
         post: operations["propose_batch"];
         delete?: never;
@@ -1402,6 +1454,51 @@ export interface paths {
         get: operations["list_task_queues"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/test-clock": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Get the time of the test clock
+         * @description Fails with `refused` unless the cluster was started with `quorate dev --test-clock`.
+         */
+        get: operations["get_test_clock"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/test-clock/advance": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Advance the test clock
+         * @description The clock stops at each timer until the work that is due has been done. The response comes within
+         *     about half a second. Repeat the request until `time_ms` has reached `to_ms`, and `waiting_for` is
+         *     absent.
+         *
+         *     Fails with `refused` unless the cluster was started with `quorate dev --test-clock`, and with
+         *     `invalid_argument` if the clock is past `to_ms`.
+         */
+        post: operations["advance_test_clock"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1774,6 +1871,53 @@ export interface components {
              */
             token_sha256?: string | null;
         };
+        /** @description The body of `POST /v1/test-clock/advance`. */
+        AdvanceTestClock: {
+            /**
+             * Format: int64
+             * @description The time to reach, in milliseconds since the Unix epoch.
+             */
+            to_ms: number;
+            /** @description Whether the clock stands still while a task is running or could start. The default is true. */
+            wait_for_tasks?: boolean | null;
+        };
+        /** @description Appends items to a stream, all or none. */
+        Append: {
+            /**
+             * @description 1 to 1,000 values of the stream's type. Each has at most 256 KiB of JSON, and all together
+             *     at most 512 KiB.
+             */
+            items?: unknown[];
+            lease?: components["schemas"]["Lease"] | null;
+            /**
+             * @description Operators only, instead of `items` and `lease`: exported records with consecutive offsets,
+             *     which the import of the instance has reserved. Those that are stored already are skipped.
+             */
+            records?: components["schemas"]["StreamRecord"][];
+        };
+        /** @description Items that were appended to a stream. */
+        Appended: {
+            /**
+             * Format: int64
+             * @description The log index of the append.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The number of items that were ever appended to the stream, including these.
+             */
+            length: number;
+            /**
+             * Format: int64
+             * @description The offset of the first of the items. The others follow it directly.
+             */
+            offset: number;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+        };
         /** @description The body of `POST /v1/deployments`. */
         ApplyDefinitions: {
             /** @description 1 to 100 definitions, each as TOML or JSON text. Their order does not matter. */
@@ -1824,6 +1968,11 @@ export interface components {
             /** @description The worker that held the lease. */
             worker: string;
         };
+        /**
+         * @description How an attempt has ended. Only with `completed` are its items all that it meant to append.
+         * @enum {string}
+         */
+        AttemptEnd: "completed" | "failed" | "timed_out" | "lease_expired" | "released" | "cancelled";
         /**
          * @description How an attempt ended.
          * @enum {string}
@@ -1886,7 +2035,36 @@ export interface components {
             responses: number;
         };
         /** @description One line of a batch response: the response to a request line, or the end line. */
-        BatchResponseLine: components["schemas"]["BatchResponseLine_created"] | components["schemas"]["BatchResponseLine_committed"] | components["schemas"]["BatchResponseLine_ignored"] | components["schemas"]["BatchResponseLine_deferred"] | components["schemas"]["BatchResponseLine_rejected"] | components["schemas"]["BatchResponseLine_error"] | components["schemas"]["BatchResponseLine_end"];
+        BatchResponseLine: components["schemas"]["BatchResponseLine_created"] | components["schemas"]["BatchResponseLine_committed"] | components["schemas"]["BatchResponseLine_ignored"] | components["schemas"]["BatchResponseLine_deferred"] | components["schemas"]["BatchResponseLine_appended"] | components["schemas"]["BatchResponseLine_rejected"] | components["schemas"]["BatchResponseLine_error"] | components["schemas"]["BatchResponseLine_end"];
+        BatchResponseLine_appended: {
+            /**
+             * Format: int64
+             * @description The log index of the append.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The number of items that were ever appended to the stream, including these.
+             */
+            length: number;
+            /**
+             * Format: int64
+             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             */
+            line: number;
+            /**
+             * Format: int64
+             * @description The offset of the first of the items. The others follow it directly.
+             */
+            offset: number;
+            /** @enum {string} */
+            outcome: "appended";
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+        };
         BatchResponseLine_committed: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -4938,6 +5116,13 @@ export interface components {
             since_ms?: number;
             /** @description The instance's current state: the dotted path of a state without children. */
             state: string;
+            /**
+             * @description The streams by name, including those that only an earlier version has declared; absent if
+             *     there are none. An append changes them without changing `revision` or `etag`.
+             */
+            streams?: {
+                [key: string]: components["schemas"]["StreamExtent"];
+            };
             /** @description The open tasks, without their inputs; absent if there are none. */
             tasks?: components["schemas"]["Task"][];
             /** @description The running timers, in the order in which they fire; absent if there are none. */
@@ -4991,6 +5176,10 @@ export interface components {
             since_ms?: number;
             /** @description The instance's current state. */
             state: string;
+            /** @description The streams by name; only together with `context`, and absent if there are none. */
+            streams?: {
+                [key: string]: components["schemas"]["StreamExtent"];
+            };
             /**
              * Format: int64
              * @description The definition version that the instance uses.
@@ -5189,7 +5378,36 @@ export interface components {
             version: number;
         };
         /** @description One line of a batch response: the fields of `result`, and the request line to which they belong. */
-        LineResponse: components["schemas"]["LineResponse_created"] | components["schemas"]["LineResponse_committed"] | components["schemas"]["LineResponse_ignored"] | components["schemas"]["LineResponse_deferred"] | components["schemas"]["LineResponse_rejected"] | components["schemas"]["LineResponse_error"];
+        LineResponse: components["schemas"]["LineResponse_created"] | components["schemas"]["LineResponse_committed"] | components["schemas"]["LineResponse_ignored"] | components["schemas"]["LineResponse_deferred"] | components["schemas"]["LineResponse_appended"] | components["schemas"]["LineResponse_rejected"] | components["schemas"]["LineResponse_error"];
+        LineResponse_appended: {
+            /**
+             * Format: int64
+             * @description The log index of the append.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The number of items that were ever appended to the stream, including these.
+             */
+            length: number;
+            /**
+             * Format: int64
+             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             */
+            line: number;
+            /**
+             * Format: int64
+             * @description The offset of the first of the items. The others follow it directly.
+             */
+            offset: number;
+            /** @enum {string} */
+            outcome: "appended";
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+        };
         LineResponse_committed: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -5406,7 +5624,31 @@ export interface components {
             version?: number | null;
         };
         /** @description The response to one line of a batch request. */
-        LineResult: components["schemas"]["LineResult_created"] | components["schemas"]["LineResult_committed"] | components["schemas"]["LineResult_ignored"] | components["schemas"]["LineResult_deferred"] | components["schemas"]["LineResult_rejected"] | components["schemas"]["LineResult_error"];
+        LineResult: components["schemas"]["LineResult_created"] | components["schemas"]["LineResult_committed"] | components["schemas"]["LineResult_ignored"] | components["schemas"]["LineResult_deferred"] | components["schemas"]["LineResult_appended"] | components["schemas"]["LineResult_rejected"] | components["schemas"]["LineResult_error"];
+        LineResult_appended: {
+            /**
+             * Format: int64
+             * @description The log index of the append.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The number of items that were ever appended to the stream, including these.
+             */
+            length: number;
+            /**
+             * Format: int64
+             * @description The offset of the first of the items. The others follow it directly.
+             */
+            offset: number;
+            /** @enum {string} */
+            outcome: "appended";
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+        };
         LineResult_committed: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -6058,8 +6300,8 @@ export interface components {
             version: number;
         };
         /**
-         * @description A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal, and with
-         *     `complete` it completes a task; otherwise it creates an instance.
+         * @description A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal, with
+         *     `stream` it appends, and with `complete` it completes a task; otherwise it creates an instance.
          */
         Mutation: {
             /** @description Batches only: the user behind this line. It replaces the `Quorate-Actor` header. */
@@ -6096,8 +6338,11 @@ export interface components {
              *     `state` and `original_time_ms` imply it.
              */
             imported?: boolean;
+            /** @description With `stream`: the items to append, all or none. */
+            items?: unknown[] | null;
             /** @description Batches only: the idempotency key of this line, as in the `Idempotency-Key` header. */
             key?: string | null;
+            lease?: components["schemas"]["Lease"] | null;
             /** @description The machine name. */
             machine: string;
             /**
@@ -6106,10 +6351,21 @@ export interface components {
              *     since the Unix epoch. The history records it beside the log time.
              */
             original_time_ms?: number | null;
+            /** @description With `stream`, and operators only: exported records to import, instead of `items`. */
+            records?: components["schemas"]["StreamRecord"][];
             /** @description Batches only: the request id of this line, as in the `Quorate-Request` header. */
             request?: string | null;
             /** @description For a creation, and operators only: imports the instance in this state. */
             state?: string | null;
+            /** @description The name of the stream to append to. */
+            stream?: string | null;
+            /**
+             * @description For a creation with `state`: the `streams` of the exported instance. This reserves their
+             *     offsets, which later lines fill with `records`.
+             */
+            streams?: {
+                [key: string]: components["schemas"]["StreamExtent"];
+            };
             /** @description The requested target state. */
             to?: string | null;
             trace?: components["schemas"]["TraceContext"] | null;
@@ -6214,13 +6470,40 @@ export interface components {
             };
         };
         /**
-         * @description The outcome of a creation or a proposal, whether it was sent alone, in a batch or in a
-         *     transaction.
+         * @description The outcome of a creation, a proposal or an append, whether it was sent alone, in a batch or in
+         *     a transaction.
          *
          *     A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored`, `Deferred` or
-         *     `Rejected`.
+         *     `Rejected`. An append is `Appended` or `Rejected`.
          */
-        Outcome: components["schemas"]["Outcome_created"] | components["schemas"]["Outcome_committed"] | components["schemas"]["Outcome_ignored"] | components["schemas"]["Outcome_deferred"] | components["schemas"]["Outcome_rejected"];
+        Outcome: components["schemas"]["Outcome_created"] | components["schemas"]["Outcome_committed"] | components["schemas"]["Outcome_ignored"] | components["schemas"]["Outcome_deferred"] | components["schemas"]["Outcome_appended"] | components["schemas"]["Outcome_rejected"];
+        Outcome_appended: {
+            /**
+             * Format: int64
+             * @description The log index of the append.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The number of items that were ever appended to the stream, including these.
+             */
+            length: number;
+            /**
+             * Format: int64
+             * @description The offset of the first of the items. The others follow it directly.
+             */
+            offset: number;
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
+            outcome: "appended";
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+        };
         Outcome_committed: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -6562,7 +6845,7 @@ export interface components {
          * @description The error codes. Codes added by a newer server deserialize as `Other`.
          * @enum {string}
          */
-        ProblemCode: "invalid_argument" | "unauthenticated" | "forbidden" | "unknown_route" | "method_not_allowed" | "machine_not_found" | "instance_not_found" | "task_not_found" | "version_conflict" | "idempotency_conflict" | "limit_reached" | "quota_exceeded" | "refused" | "compacted" | "request_timeout" | "too_large" | "unknown_host" | "unsupported_media_type" | "invalid_definition" | "overloaded" | "disk_full" | "removed" | "not_supported" | "no_leader" | "stopping" | "not_ready" | "timed_out" | "request_id_expired" | "session_unknown" | "internal" | "other";
+        ProblemCode: "invalid_argument" | "unauthenticated" | "forbidden" | "unknown_route" | "method_not_allowed" | "machine_not_found" | "instance_not_found" | "task_not_found" | "stream_not_found" | "version_conflict" | "idempotency_conflict" | "limit_reached" | "quota_exceeded" | "refused" | "compacted" | "request_timeout" | "too_large" | "unknown_host" | "unsupported_media_type" | "invalid_definition" | "overloaded" | "disk_full" | "removed" | "not_supported" | "no_leader" | "stopping" | "not_ready" | "timed_out" | "request_id_expired" | "session_unknown" | "internal" | "other";
         /**
          * @description The proof of a signed proposal in a history: all data needed to verify the signature, even after
          *     the key was revoked.
@@ -6579,7 +6862,39 @@ export interface components {
          * @description The response to a proposal: the outcome and, with `?explain=true`, a trace of the proposal
          *     through the cluster.
          */
-        ProposalResponse: components["schemas"]["ProposalResponse_created"] | components["schemas"]["ProposalResponse_committed"] | components["schemas"]["ProposalResponse_ignored"] | components["schemas"]["ProposalResponse_deferred"] | components["schemas"]["ProposalResponse_rejected"];
+        ProposalResponse: components["schemas"]["ProposalResponse_created"] | components["schemas"]["ProposalResponse_committed"] | components["schemas"]["ProposalResponse_ignored"] | components["schemas"]["ProposalResponse_deferred"] | components["schemas"]["ProposalResponse_appended"] | components["schemas"]["ProposalResponse_rejected"];
+        ProposalResponse_appended: {
+            /**
+             * @description A trace of the proposal through the cluster (accepted, appended, committed and so on); only
+             *     with `?explain=true`.
+             */
+            explain?: components["schemas"]["ExplainStep"][] | null;
+            /**
+             * Format: int64
+             * @description The log index of the append.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The number of items that were ever appended to the stream, including these.
+             */
+            length: number;
+            /**
+             * Format: int64
+             * @description The offset of the first of the items. The others follow it directly.
+             */
+            offset: number;
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
+            outcome: "appended";
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+        };
         ProposalResponse_committed: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -6969,7 +7284,7 @@ export interface components {
          *     `Other`.
          * @enum {string}
          */
-        RejectionCode: "machine_not_found" | "instance_not_found" | "already_exists" | "unknown_event" | "no_transition" | "guard_failed" | "payload_invalid" | "limit_reached" | "invariant_violated" | "conflict" | "forbidden" | "final" | "cost_exceeded" | "too_large" | "idempotency_conflict" | "quota_exceeded" | "lease_lost" | "task_not_found" | "machine_suspended" | "would_defer" | "instance_busy" | "other";
+        RejectionCode: "machine_not_found" | "instance_not_found" | "already_exists" | "unknown_event" | "no_transition" | "guard_failed" | "payload_invalid" | "limit_reached" | "invariant_violated" | "conflict" | "forbidden" | "final" | "cost_exceeded" | "too_large" | "idempotency_conflict" | "quota_exceeded" | "lease_lost" | "task_not_found" | "machine_suspended" | "would_defer" | "instance_busy" | "stream_not_found" | "other";
         /** @description The body of `POST /v1/machines/{machine}/tasks/renew`. */
         Renew: {
             /** @description Up to 10,000 leases. */
@@ -7218,15 +7533,11 @@ export interface components {
             refresh_token?: string | null;
         };
         /**
-         * @description A simulation of one instance, which is created now. The machines that it invokes or sends
+         * @description A simulation of the instance `1`, which starts now. The machines that it invokes or sends
          *     messages to take part with their latest versions, and start without instances.
          */
         Simulate: {
-            /** @description Values of the context that differ from the definition's defaults. */
-            context?: {
-                [key: string]: unknown;
-            } | null;
-            /** @description What happens after the creation: at most 1,000 steps. */
+            /** @description At most 1,000 steps. If none has `create`, the instance is first created with its defaults. */
             steps?: components["schemas"]["SimulationStep"][];
         };
         /** @description The response to a [`Simulate`] request. */
@@ -7236,8 +7547,12 @@ export interface components {
             others?: components["schemas"]["Instance"][];
             /** @description Everything that happened to the instance, oldest first. */
             records: components["schemas"]["HistoryRecord"][];
-            /** @description The rejected steps. The simulation goes on after them, but not after a rejected creation. */
+            /** @description The rejected steps. The simulation goes on after them. */
             rejections: components["schemas"]["StepRejection"][];
+            /** @description The records that its streams retain after the last step, by the name of the stream. */
+            streams?: {
+                [key: string]: components["schemas"]["StreamRecord"][];
+            };
             /**
              * Format: int64
              * @description The simulated time after the last step, in milliseconds since the Unix epoch.
@@ -7245,46 +7560,73 @@ export interface components {
             time_ms: number;
         };
         /**
-         * @description One step of a simulation. It needs exactly one of `event`, `advance_ms`, `start`, `complete` and
-         *     `fail`.
+         * @description One step of a simulation, of a scenario file or of `quorate check --run`. It has at most one
+         *     action: `create`, `event`, `to`, `append`, `start`, `complete`, `fail`, `retry`, `resolve`,
+         *     `discard`, `skip` or `until`.
          */
         SimulationStep: {
-            /** @description The value of `actor` in the expressions that the event runs. */
+            /** @description The value of `actor` in the expressions that a creation or a proposal runs. */
             actor?: string | null;
-            /**
-             * Format: int64
-             * @description Advances the clock by this many milliseconds, and fires the timers that expire.
-             */
-            advance_ms?: number | null;
+            /** @description The name of a stream to append `items` to. */
+            append?: string | null;
             /** @description The code of the error in `fail`; `error` by default. */
             code?: string | null;
             /** @description The name of a task to complete. Unless it is running, it is started first. */
             complete?: string | null;
+            /** @description Creates the instance with these values of the context. */
+            create?: {
+                [key: string]: unknown;
+            } | null;
             /** @description The data of the event. */
             data?: {
                 [key: string]: unknown;
             } | null;
-            /** @description The event to propose, as a caller with every role. */
+            /** @description Discards the oldest incident of this name. */
+            discard?: string | null;
+            /** @description The event to propose. */
             event?: string | null;
             /** @description The name of a task of which one attempt fails. Unless it is running, it is started first. */
             fail?: string | null;
-            /** @description The id of that instance; by default, `simulated`. */
+            /** @description The id of that instance; by default, `1`. */
             id?: string | null;
+            /** @description The items for `append`. */
+            items?: unknown[] | null;
             /** @description The machine of the instance that the step acts on; by default, the simulated one. */
             machine?: string | null;
             /** @description The message of the error in `fail`. */
             message?: string | null;
-            /** @description The output of the task in `complete`. */
+            /** @description The output for `complete` or `resolve`. */
             output?: {
                 [key: string]: unknown;
             } | null;
             /** @description Whether the error in `fail` rules out further attempts. */
             permanent?: boolean | null;
+            /** @description With `retry`: repeats the work even if it has been done. */
+            rerun?: boolean | null;
+            /** @description Resolves the oldest incident of this name, optionally with an `output`. */
+            resolve?: string | null;
+            /** @description Retries the oldest incident of the invocation, timer or event with this name. */
+            retry?: string | null;
+            /** @description The roles of the caller who proposes or appends; by default, every role. */
+            roles?: string[] | null;
+            /** @description Advances the clock by a duration such as `30m` or `14d`, and fires the timers that expire. */
+            skip?: string | null;
             /**
              * @description The name of a task that a worker starts. If the task waits for a retry, the clock first
              *     advances to that time. The worker does not renew the lease.
              */
             start?: string | null;
+            /** @description With `create`: imports the instance in this state. */
+            startIn?: string | null;
+            /**
+             * @description With `append`: the name of the task whose handler appends. Unless it is running, it is
+             *     started first.
+             */
+            task?: string | null;
+            /** @description The target state to propose. */
+            to?: string | null;
+            /** @description Advances the clock to a time such as `2030-01-31T09:00:00Z`. Without an offset, it is in UTC. */
+            until?: string | null;
         };
         /** @description A task that did not wait for a retry. */
         SkippedTask: {
@@ -7432,13 +7774,13 @@ export interface components {
         };
         /** @description A step of a simulation that was rejected. */
         StepRejection: {
-            /** @description The machine-readable reason. */
-            code: components["schemas"]["RejectionCode"];
+            /** @description The code of the rejection, or of the error with which a repair has failed. */
+            code: string;
             /** @description The human-readable reason. */
             detail: string;
             /**
              * Format: int64
-             * @description The index of the step, counted from 0; absent for the creation.
+             * @description The index of the step, counted from 0; absent for a creation that no step asked for.
              */
             step?: number | null;
         };
@@ -7509,6 +7851,102 @@ export interface components {
             used_bytes: number;
             /** @description Whether so many disks are almost full that the cluster refuses new instances and definitions. */
             watermark_reached: boolean;
+        };
+        /** @description An attempt at a task that has appended to a stream. */
+        StreamAttempt: {
+            /**
+             * Format: int64
+             * @description The offset of the attempt's first item, which identifies the attempt within the stream. A
+             *     reader that has started after this offset has only a part of the attempt's items.
+             */
+            first_offset: number;
+            /**
+             * Format: int32
+             * @description The number of the attempt, from 1. It repeats after a release or an operator's retry.
+             */
+            number: number;
+            /** @description The name of the task. */
+            task: string;
+            /** @description Identifies the task through all its attempts. */
+            task_id: components["schemas"]["TaskId"];
+        };
+        StreamCursor: string;
+        /** @description Why a stream gets no further records. */
+        StreamEnd: {
+            /** @description The `error` code of that state, if it is a final state that declares one. */
+            error?: string | null;
+            /** @description What has ended the stream. */
+            reason: components["schemas"]["StreamEndReason"];
+            /**
+             * @description The state of the instance. Which final state it is tells success from failure or
+             *     cancellation.
+             */
+            state: string;
+        };
+        /**
+         * @description What has ended a stream. The deletion of its instance is an error instead.
+         * @enum {string}
+         */
+        StreamEndReason: "final" | "removed";
+        /** @description Which records a stream has. */
+        StreamExtent: {
+            /**
+             * Format: int64
+             * @description The offset of the oldest record that has not expired, or `next_offset` if there is none.
+             */
+            first_offset: number;
+            /**
+             * Format: int64
+             * @description The number of items that were ever appended. The ends of attempts do not count.
+             */
+            length: number;
+            /**
+             * Format: int64
+             * @description The offset that the next record will get.
+             */
+            next_offset: number;
+        };
+        /** @description Consecutive records of a stream. */
+        StreamPage: {
+            /** @description Pass this as `after` to continue without a gap or a repeat. */
+            cursor: components["schemas"]["StreamCursor"];
+            end?: components["schemas"]["StreamEnd"] | null;
+            /**
+             * Format: int64
+             * @description The offset of the stream's oldest record that has not expired.
+             */
+            first_offset: number;
+            /**
+             * Format: int64
+             * @description The number of items that were ever appended. The ends of attempts do not count.
+             */
+            length: number;
+            /** @description Whether further records can be read at once. */
+            more: boolean;
+            /**
+             * Format: int64
+             * @description The offset that the next record of the stream will get.
+             */
+            next_offset: number;
+            /** @description Oldest first. There may be fewer than the limit if they are large. */
+            records: components["schemas"]["StreamRecord"][];
+        };
+        /** @description A record of a stream. It has either `item` or `ended`. */
+        StreamRecord: {
+            attempt?: components["schemas"]["StreamAttempt"] | null;
+            ended?: components["schemas"]["AttemptEnd"] | null;
+            /** @description The item. It can be `null` if the stream's type allows that. */
+            item?: unknown;
+            /**
+             * Format: int64
+             * @description The number of records before this one, including those that have expired.
+             */
+            offset: number;
+            /**
+             * Format: int64
+             * @description When the record was appended, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
         };
         /** @description An open task. Its times are in milliseconds since the Unix epoch. */
         Task: {
@@ -8060,6 +8498,16 @@ export interface components {
             /** @description Those of the `ids` that did not wait for a retry. */
             skipped: components["schemas"]["SkippedTask"][];
         };
+        /** @description The response to `GET /v1/test-clock` and `POST /v1/test-clock/advance`. */
+        TestClockStatus: {
+            /**
+             * Format: int64
+             * @description The time that machines see, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
+            /** @description Describes work that is left to do at this time; absent if there is none. */
+            waiting_for?: string | null;
+        };
         /** @description The response to `POST /v1/cluster/confirm-time`. */
         TimeConfirmed: {
             /**
@@ -8121,7 +8569,7 @@ export interface components {
              * @enum {string}
              */
             outcome: "committed";
-            /** @description The outcome of each step: created, committed or ignored. */
+            /** @description The outcome of each step: created, committed, ignored or appended. */
             steps: components["schemas"]["Outcome"][];
         };
         TransactionOutcome_rejected: {
@@ -9728,7 +10176,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -9820,7 +10268,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -10135,7 +10583,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -10298,7 +10746,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -10452,7 +10900,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -10542,7 +10990,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -10750,7 +11198,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -10779,6 +11227,210 @@ export interface operations {
                     "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    read_stream: {
+        parameters: {
+            query?: {
+                /**
+                 * @description The offset of the first record, or `oldest` for the first that has not expired. The default
+                 *     is 0.
+                 */
+                from?: string;
+                /** @description Instead of `from`: the cursor of the previous page or record. */
+                after?: string;
+                /** @description The maximum number of records. */
+                limit?: number;
+                /** @description How long to wait for a record or the end, such as `30s`. After that, the page is empty. */
+                wait?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+                /** @description The id of the instance. */
+                id: string;
+                /** @description The name of the stream. */
+                stream: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The records, and where to continue. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["StreamPage"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    append_to_stream: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+                /** @description The id of the instance. */
+                id: string;
+                /** @description The name of the stream. */
+                stream: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Append"];
+            };
+        };
+        responses: {
+            /** @description The outcome is `appended`. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Outcome"];
+                };
+            };
+            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
+            413: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    follow_stream: {
+        parameters: {
+            query?: {
+                /**
+                 * @description The offset of the first record, or `oldest` for the first that has not expired. The default
+                 *     is 0.
+                 */
+                from?: string;
+                /** @description Instead of `from`: the cursor of the previous page or record. */
+                after?: string;
+            };
+            header?: {
+                /** @description Overrides `from` and `after`. Browsers send it when they reconnect. */
+                "Last-Event-ID"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+                /** @description The id of the instance. */
+                id: string;
+                /** @description The name of the stream. */
+                stream: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The schema describes the data of an unnamed event. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "text/event-stream": components["schemas"]["StreamRecord"];
+                };
+            };
+            /** @description The reader has already seen the event `end`. This stops a browser from reconnecting. */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
             /** @description An error. */
             default: {
@@ -11096,7 +11748,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -11235,7 +11887,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -11377,7 +12029,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -11469,7 +12121,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -11561,7 +12213,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -12512,6 +13164,91 @@ export interface operations {
             };
         };
     };
+    get_test_clock: {
+        parameters: {
+            query?: {
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The time that machines see. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TestClockStatus"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    advance_test_clock: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["AdvanceTestClock"];
+            };
+        };
+        responses: {
+            /** @description How far the clock has got. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TestClockStatus"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     get_time_zones: {
         parameters: {
             query?: {
@@ -12639,7 +13376,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -12738,6 +13475,8 @@ export interface operations {
                  *     only new events are sent.
                  */
                 from?: string;
+                /** @description With `false`, events have no `context`, which can be much larger than the change. */
+                context?: boolean;
             };
             header?: {
                 /** @description Overrides `from`. Browsers send it when they reconnect. */

@@ -22,7 +22,38 @@ export type MachineTypes = {
   input: JsonObject;
   /** The input and the output of each task. */
   tasks: Record<string, TaskTypes>;
+  /** The items of each stream. */
+  streams?: StreamTypes;
 };
+
+/**
+ * By the name of a stream, an `item` as it is read, and the `input` of an append, in which fields
+ * with a default are optional.
+ */
+export type StreamTypes = Record<string, { item: unknown; input: unknown }>;
+
+/** The streams of a machine. */
+export type StreamsOf<T extends MachineTypes> = T extends { streams: infer S extends StreamTypes }
+  ? S
+  : StreamTypes;
+
+/** The name of one of a machine's streams. */
+export type StreamName<T extends MachineTypes> = keyof StreamsOf<T> & string;
+
+/** A record of a stream. It has an `item`, or says how an `attempt` with items has `ended`. */
+export type StreamRecord<Item = unknown> = Omit<Schemas["StreamRecord"], "item" | "ended"> &
+  (
+    | { item: Item; ended?: undefined }
+    | { item?: undefined; ended: Schemas["AttemptEnd"]; attempt: Schemas["StreamAttempt"] }
+  );
+
+/** Consecutive records of a stream. */
+export type StreamPage<Item = unknown> = Omit<Schemas["StreamPage"], "records"> & {
+  records: StreamRecord<Item>[];
+};
+
+/** The result of an append. */
+export type Appended = Schemas["Outcome_appended"];
 
 /** What the handler of a task gets, and what it returns. */
 export type TaskTypes = { input: JsonObject; output: unknown };
@@ -177,8 +208,14 @@ export type EventWithData<T extends MachineTypes> = {
 
 type TypesOf<M> = M extends Machine<infer T> ? T : MachineTypes;
 
+/** An append to any one stream of a machine. */
+type Append<T extends MachineTypes> = {
+  [S in StreamName<T>]: { stream: S; items: readonly StreamsOf<T>[S]["input"][] };
+}[StreamName<T>] & { id: string; lease?: string | undefined; event?: never; to?: never };
+
 type Action<T extends MachineTypes> =
-  | (CreationFields<T> & { event?: never; to?: never })
+  | (CreationFields<T> & { event?: never; to?: never; stream?: never })
+  | Append<T>
   | (ProposalFields<T> & { id: string } & EventWithData<T>)
   | (ProposalFields<T> & { id: string; to: StateName<T>; event?: never; data?: JsonObject });
 
@@ -191,16 +228,21 @@ type Completion<T extends MachineTypes> = {
 
 /**
  * A step of a transaction. With `event` or `to` it is a proposal, with `complete` it completes a
- * task, and otherwise it is a creation.
+ * task, with `stream` it appends, and otherwise it is a creation.
  */
 export type Step<M = string> = { machine: M } & (Action<TypesOf<M>> | Completion<TypesOf<M>>);
 
-/** A line of a batch: a proposal or a creation, which may have its own key or request number. */
+/** A line of a batch: a proposal, an append or a creation. It may have a key or request number. */
 export type Line<M = string> = { machine: M } & Action<TypesOf<M>> &
   Pick<WriteOptions, "key" | "request">;
 
 /** Keeps names from widening to `string` in the result of a callback, such as that of `map`. */
-export type KeepLiterals = readonly { event?: Name; to?: Name; [field: string]: unknown }[];
+export type KeepLiterals = readonly {
+  event?: Name;
+  to?: Name;
+  stream?: Name;
+  [field: string]: unknown;
+}[];
 type Name = "" | (string & {});
 
 /** The result of a line of a batch. One without an `outcome` is an error. */

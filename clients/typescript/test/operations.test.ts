@@ -26,7 +26,8 @@ subscribe("undici:request:create", (message) => {
 
 test("machines and instances", async () => {
   const states = { A: { on: { go: "B" } }, B: { on: { end: "C" } }, C: { type: "final" } };
-  const definition = { format: 1, machine: "m", version: 1, initial: "A", states };
+  const streams = { log: { items: "int" } };
+  const definition = { format: 1, machine: "m", version: 1, initial: "A", states, streams };
   assert.equal((await client.apply("m", definition)).created, true);
   assert((await collect(client.machines.list())).some((one) => one.machine === "m"));
   assert.match(await client.machines.diagram("m", { format: "mermaid" }), /^stateDiagram/);
@@ -37,6 +38,8 @@ test("machines and instances", async () => {
   assert.deepEqual(await client.create("m", { id: "1", request }), created);
   assert.equal((await changes.next()).value.id, "1");
   changes.close();
+  await client.append("m", "1", "log", [7]);
+  assert.equal((await client.readStreamPage("m", "1", "log")).records[0]?.item, 7);
   await client.proposeAll([{ machine: "m", id: "2" }]);
   assert.equal((await client.transact([{ machine: "m", id: "3" }]))[0]?.outcome, "created");
   assert.equal((await client.propose("m", "1", "go")).outcome, "committed");
@@ -153,6 +156,8 @@ test("the cluster and the node", async () => {
   assert.equal((await cluster.elections()).elections[0]?.leader, 1);
   assert.deepEqual((await cluster.metrics({ afterMs: Date.now() + 600_000 })).samples, []);
   await assert.rejects(cluster.init(), { code: "refused" });
+  await assert.rejects(cluster.testClock(), { code: "refused" });
+  await assert.rejects(cluster.advanceTestClock({ to_ms: 1 }), { code: "refused" });
   assert.equal((await cluster.transferLeadership({ to: 1 })).leader, 1);
   const { id } = await cluster.addMember({ peer: "127.0.0.1:1", voter: false });
   assert.equal((await cluster.removeMember(id)).id, id);
@@ -240,6 +245,9 @@ test("every operation without a generated method has been called", async () => {
     const pattern = new RegExp(`^${operation.replace(/\{\w+\}/g, "[^/]+")}$`);
     return ![...requests].some((request) => pattern.test(request));
   });
-  // Even a lone wait uses `POST /v1/waits`.
-  assert.deepEqual(missing, ["GET /v1/machines/{machine}/instances/{id}/wait"]);
+  // Even a lone wait uses `POST /v1/waits`, and readers of streams use long polls.
+  assert.deepEqual(missing, [
+    "GET /v1/machines/{machine}/instances/{id}/streams/{stream}/events",
+    "GET /v1/machines/{machine}/instances/{id}/wait",
+  ]);
 });

@@ -119,3 +119,35 @@ await client.proposeAndWait(order, "1", "pay", { data: { amount: 1 }, waitMs: 1 
 await client.createAndWait(jobs);
 // @ts-expect-error: there is no such state
 await client.proposeAndWait(jobs, "1", "cancel", { states: ["Waiting"] });
+
+declare const chat: Machine<{
+  state: "Open";
+  parent: never;
+  events: { close: Record<string, unknown> };
+  context: Record<string, never>;
+  input: Record<string, never>;
+  tasks: { answer: { input: { length: number }; output: unknown } };
+  streams: {
+    tokens: { item: string; input: string };
+    notes: { item: { pinned: boolean }; input: { pinned?: boolean } };
+  };
+}>;
+
+await client.append(chat, "1", "notes", [{}]);
+// @ts-expect-error: misspelt stream
+await client.append(chat, "1", "note", [{}]);
+// @ts-expect-error: an item of another stream
+await client.append(chat, "1", "tokens", [{}]);
+await client.transact([{ machine: chat, id: "1", stream: "tokens", items: ["a"] }]);
+// @ts-expect-error: a wrong item
+await client.proposeAll([{ machine: chat, id: "1", stream: "tokens", items: [1] }]);
+for await (const record of client.readStream(chat, "1", "notes")) {
+  // @ts-expect-error: the end of an attempt has no item
+  record.item.pinned;
+  if (!record.ended) record.item.pinned satisfies boolean;
+}
+client.worker(chat).task("answer", (task) => task.append("tokens", ["a"]));
+// @ts-expect-error: a wrong item
+client.worker(chat).task("answer", (task) => task.append("tokens", [1]));
+// A handler need not name the streams of its machine.
+client.worker(chat).task("answer", (task: Task<{ length: number }>) => task.input.length);

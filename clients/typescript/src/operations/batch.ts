@@ -55,7 +55,8 @@ export function isRepeatable({ key, request }: { key?: unknown; request?: unknow
 }
 
 function lacksId(step: AnyStep): boolean {
-  const isCreation = step.event == null && step.to == null && step.complete == null;
+  const isCreation =
+    step.event == null && step.to == null && step.complete == null && step.stream == null;
   return isCreation && step.id == null;
 }
 

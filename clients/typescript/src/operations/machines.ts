@@ -33,7 +33,7 @@ export class Machines extends GeneratedMachines {
    * stored. Rejected steps do not throw: check `rejections`.
    *
    * @example
-   * await client.machines.simulate("order", { steps: [{ event: "pay" }, { advance_ms: 60_000 }] });
+   * await client.machines.simulate("order", { steps: [{ event: "pay" }, { skip: "1m" }] });
    */
   async simulate(
     machine: MachineRef,

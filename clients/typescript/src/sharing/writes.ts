@@ -1,9 +1,9 @@
-// Creations and proposals, which share `POST /v1/proposals`.
+// Creations, proposals and appends, which share `POST /v1/proposals`.
 
 import { BATCH, isRepeatable, lineBytes, parseBatch, toLine } from "../operations/batch.js";
 import { type Api, path, pickFields, query } from "../transport/api.js";
 import type { Caller } from "../transport/transport.js";
-import { type JsonObject, type MachineRef, nameOf, type WriteOptions } from "../types.js";
+import { type Appended, type MachineRef, nameOf, type WriteOptions } from "../types.js";
 import { newKey, quote, randomId, toJson } from "../util.js";
 import { CallQueue, type Protocol } from "./queue.js";
 
@@ -40,7 +40,12 @@ export class Writes {
     const id = options.id ?? (isRepeatable(options) ? undefined : randomId());
     if (!fields) return this.#api.write("POST", url, options, { id });
     fields.id = id;
-    return this.#add(url, { machine: nameOf(machine), needsId: id === undefined }, fields, options);
+    return this.#add(
+      url,
+      { machine: nameOf(machine), needsId: id === undefined },
+      toJson(fields),
+      options,
+    );
   }
 
   propose(
@@ -58,29 +63,45 @@ export class Writes {
       return this.#api.write("POST", url + query({ explain }), rest, { [kind]: name });
     }
     fields[kind] = name;
-    return this.#add(url, { machine: nameOf(machine), id: String(id) }, fields, options);
+    return this.#add(url, { machine: nameOf(machine), id: String(id) }, toJson(fields), options);
   }
 
-  #add(url: string, target: Target, fields: JsonObject, options: WriteOptions) {
+  /** `body` comes from `encodeAppend`. */
+  append(machine: MachineRef, id: string, stream: string, body: string, options: WriteOptions) {
+    const url = path`/v1/machines/${machine}/instances/${id}/streams/${stream}`;
+    const target = { machine: nameOf(machine), id: String(id), stream };
+    return this.#add(url, target, body, options) as Promise<Appended>;
+  }
+
+  #add(url: string, target: Target, body: string, options: WriteOptions) {
     const caller = this.#api.transport.caller(options);
     if (caller.request === undefined) caller.key ??= newKey();
-    const body = toJson(fields);
     const json = encodeLine(target, caller, body);
     const request = { method: "POST", path: url, body } as const;
     return this.#queue.add({ caller, request, json, bytes: lineBytes(json) });
   }
 }
 
-type Target = { machine: string; id?: string; needsId?: boolean };
+/** Returns the body of an append. Throws `TypeError` unless `items` is an array of JSON. */
+export function encodeAppend(items: readonly unknown[], lease: string | undefined): string {
+  if (!Array.isArray(items))
+    throw new TypeError("items must be an array, even if there is only one");
+  // In an array, `JSON.stringify` would turn a missing item into null.
+  if (items.includes(undefined)) throw new TypeError("an item is undefined");
+  return toJson({ items, lease });
+}
+
+type Target = { machine: string; id?: string; stream?: string; needsId?: boolean };
 
 /** Adds to the body of a single request what that has in its path and its headers. */
 function encodeLine(
-  { machine, id, needsId }: Target,
+  { machine, id, stream, needsId }: Target,
   { key, request, actor, trace }: Caller,
   body: string,
 ) {
   let head = `{"machine":${quote(machine)}`;
   if (id !== undefined) head += `,"id":${quote(id)}`;
+  if (stream !== undefined) head += `,"stream":${quote(stream)}`;
   if (needsId) head += ',"generate_id":true';
   if (key !== undefined) head += `,"key":${quote(key)}`;
   if (request !== undefined) head += `,"request":${quote(request)}`;

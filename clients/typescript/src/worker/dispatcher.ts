@@ -4,6 +4,7 @@
 // report goes into the outbox of its machine. The request that takes it out also asks for the next
 // task, so a busy worker needs one round trip for each task.
 
+import type { Writes } from "../sharing/writes.js";
 import type { Transport } from "../transport/transport.js";
 import {
   afterMicrotasks,
@@ -17,6 +18,7 @@ import {
   sleep,
   truncate,
 } from "../util.js";
+import { openAppends } from "./appends.js";
 import type { Execution } from "./execution.js";
 import { FINAL_WAIT_MS, MachineRun } from "./machine-run.js";
 import { completion, failure, type Report, release } from "./report.js";
@@ -34,6 +36,7 @@ const MAX_NAME_BYTES = 100;
 export class Dispatcher {
   readonly id: string;
   readonly #transport: Transport;
+  readonly #writes: Writes;
   readonly #concurrency: number;
   readonly #key: string | undefined;
   readonly #stopTimeoutMs: number;
@@ -53,7 +56,7 @@ export class Dispatcher {
   /** The error that `run` throws. */
   #failure: unknown;
 
-  constructor(transport: Transport, options: WorkerOptions & { name: string }) {
+  constructor(transport: Transport, writes: Writes, options: WorkerOptions & { name: string }) {
     const { concurrency = 10, name, key, stopTimeoutMs = 30_000, onError, ...rest } = options;
     refuseUnknown(rest);
     if (!Number.isInteger(concurrency) || concurrency < 1) {
@@ -62,6 +65,7 @@ export class Dispatcher {
     const pid = globalThis.process?.pid ?? 0;
     this.id = `${truncate(name, MAX_NAME_BYTES)}:${pid}:${randomId().slice(0, 8)}`;
     this.#transport = transport;
+    this.#writes = writes;
     this.#concurrency = concurrency;
     this.#key = key;
     this.#stopTimeoutMs = checkDuration("stopTimeoutMs", stopTimeoutMs);
@@ -92,6 +96,7 @@ export class Dispatcher {
   #addMachine(name: string): MachineRun {
     const machine = new MachineRun(this.#transport, name, {
       id: this.id,
+      writes: this.#writes,
       concurrency: this.#concurrency,
       key: this.#key,
       stopping: this.#stopping.signal,
@@ -227,9 +232,19 @@ export class Dispatcher {
     try {
       const handler = machine.handlers.get(task.name) as Handler;
       report = completion(execution, await handler(task));
+      if (execution.appends) {
+        // Readers take the items of a completed attempt for all that it meant to append. But they
+        // know of a cancellation, and the machine may then need the output to undo the work.
+        await execution.appends.last.catch((error) => {
+          if (!machine.leases.isWithdrawn(execution)) throw error;
+        });
+      }
     } catch (error) {
       report = this.#reportOfError(execution, error);
+      if (execution.appends) await execution.appends.last.catch(() => {});
     }
+    execution.hasOutcome = true;
+    openAppends.delete(task.lease);
     // The next attempt should see how far this one has come.
     if (report.action !== "complete" && execution.unsentProgress !== undefined) {
       await machine.leases.flushProgress(execution);
@@ -250,6 +265,9 @@ export class Dispatcher {
     if (execution.isInterrupted && !(error instanceof PermanentError)) return release(execution);
     // Throwing is the usual way to follow a cancellation.
     if (!execution.cancellation) this.#warn(error, execution);
+    if (error instanceof Error && error === execution.appends?.failure) {
+      return failure(execution, new TaskError("append_failed", error.message, { cause: error }));
+    }
     return failure(execution, error);
   }
 

@@ -1,5 +1,6 @@
 import type { JsonObject, Schemas } from "../types.js";
 import { byteLength, toJson } from "../util.js";
+import { type AppendOwner, Appends } from "./appends.js";
 import type { Task } from "./task.js";
 
 const MAX_PROGRESS_BYTES = 4096;
@@ -15,6 +16,8 @@ export class Execution {
    */
   heldUntil = 0;
   readonly timeoutAt: number;
+  /** The cluster cannot regard the attempt as timed out before this. */
+  earliestTimeoutAt = 0;
   /** When the next renewal is due. */
   renewAt = 0;
   /** When a renewal said that the lease had ended. */
@@ -27,14 +30,19 @@ export class Execution {
   cancellation: Error | undefined;
   /** Whether that reason is the worker's stop timeout. */
   isInterrupted = false;
+  /** Whether the handler has ended, and its report is made. */
+  hasOutcome = false;
+  /** Absent until the handler appends. */
+  appends: Appends | undefined;
   #controller: AbortController | undefined;
 
   constructor(
     machine: string,
     leased: Schemas["LeasedTask"],
     onProgress: (execution: Execution) => void,
+    owner: AppendOwner,
   ) {
-    this.task = new HandlerTask(machine, leased, this, onProgress);
+    this.task = new HandlerTask(machine, leased, this, onProgress, owner);
     this.leaseMs = leased.lease_ms;
     this.timeoutAt = performance.now() + leased.timeout_ms;
   }
@@ -68,6 +76,7 @@ class HandlerTask implements Task {
   readonly lease: string;
   readonly lastProgress: unknown;
   readonly progress: (value: unknown) => void;
+  readonly append: Task["append"];
   readonly #execution: Execution;
 
   constructor(
@@ -75,6 +84,7 @@ class HandlerTask implements Task {
     leased: Schemas["LeasedTask"],
     execution: Execution,
     onProgress: (execution: Execution) => void,
+    owner: AppendOwner,
   ) {
     this.id = leased.id;
     this.name = leased.task;
@@ -88,7 +98,7 @@ class HandlerTask implements Task {
     this.lease = leased.lease;
     this.lastProgress = leased.progress;
     this.#execution = execution;
-    // It is not a method, so that a handler can destructure its task.
+    // These are not methods, so that a handler can destructure its task.
     this.progress = (value) => {
       const json = toJson(value);
       if (byteLength(json) > MAX_PROGRESS_BYTES) {
@@ -96,6 +106,10 @@ class HandlerTask implements Task {
       }
       execution.unsentProgress = json;
       onProgress(execution);
+    };
+    this.append = (stream, items) => {
+      execution.appends ??= new Appends(execution, owner);
+      return execution.appends.add(stream, items);
     };
   }
 

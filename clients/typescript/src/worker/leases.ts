@@ -3,6 +3,7 @@
 import { fitting } from "../operations/batch.js";
 import type { Schemas } from "../types.js";
 import { after, byteLength, onAbort, type Timer } from "../util.js";
+import type { AppendOwner } from "./appends.js";
 import { Execution } from "./execution.js";
 import { hasCode, isRefusedBody, type Requests, WorkerRequest } from "./requests.js";
 
@@ -16,10 +17,8 @@ const CANCELLATIONS_WAIT_MS = 500;
 const STATE_EXITED = "the task is cancelled, because its instance has left the state";
 
 /** What the leases need from their worker. */
-export interface LeaseHolder {
+export interface LeaseHolder extends AppendOwner {
   id: string;
-  /** Is aborted when the worker has stopped. */
-  ended: AbortSignal;
   /** Is called when leases have been renewed or lost. */
   onChange(): void;
   /** Is called if a task is still not reported one lease length after it was lost. */
@@ -59,8 +58,9 @@ export class Leases {
 
   /** Starts to keep the lease of a task, from a poll that was first sent at `sentAt`. */
   add(leased: Schemas["LeasedTask"], sentAt: number): Execution {
-    const execution = new Execution(this.#machine, leased, this.#onProgress);
+    const execution = new Execution(this.#machine, leased, this.#onProgress, this.#holder);
     execution.heldUntil = sentAt + leased.expires_in_ms;
+    execution.earliestTimeoutAt = sentAt + leased.timeout_ms;
     execution.renewAt = sentAt + Math.min(leased.lease_ms, leased.expires_in_ms) / 3;
     // A cancellation can overtake the response to the poll.
     if (this.#cancelled.has(leased.lease)) execution.cancel(STATE_EXITED);
@@ -72,6 +72,12 @@ export class Leases {
 
   delete(execution: Execution): void {
     this.#executions.delete(execution.task.lease);
+  }
+
+  /** Whether the cluster has taken the task from its handler, other than for a timeout. */
+  isWithdrawn({ task, appends, earliestTimeoutAt }: Execution): boolean {
+    if (this.#cancelled.has(task.lease)) return true;
+    return appends !== undefined && appends.leaseRefusedAt < earliestTimeoutAt;
   }
 
   /** Does all that is due. Returns the renewal in progress, if there is one. */

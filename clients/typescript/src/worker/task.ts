@@ -1,10 +1,10 @@
 // What a handler gets, returns and throws.
 
-import type { JsonObject, TaskTypes } from "../types.js";
+import type { JsonObject, StreamTypes, TaskTypes } from "../types.js";
 import { refuseUnknown } from "../util.js";
 
 /** One attempt of a task, as its handler sees it. */
-export interface Task<Input = JsonObject> {
+export interface Task<Input = JsonObject, Streams extends StreamTypes = StreamTypes> {
   /** The same in all attempts, and never used again: pass it on as an idempotency key. */
   readonly id: string;
   /** The task's name in the definition. */
@@ -37,6 +37,26 @@ export interface Task<Input = JsonObject> {
    * sent within a second. Throws `TypeError` unless it is JSON of at most 4 KiB.
    */
   progress(value: unknown): void;
+  /**
+   * Appends items to a stream of the instance. They name this attempt, and readers learn how it ends.
+   * Resolves to the offset of the first once a quorum has them on disk, also after an outage, or after
+   * a wait for the quota.
+   *
+   * A call stores all its items or none: up to 1,000, of at most 256 KiB of JSON each, and 512 KiB
+   * together. With an empty array, it does nothing and resolves to nothing.
+   *
+   * Appends are stored in the order of the calls, and before the outcome, even if the handler does
+   * not await them. After an error, all later appends fail too, and so does the attempt, even
+   * if the handler returns, unless the task was cancelled. So the items of a completed attempt never
+   * have a gap.
+   *
+   * Rejects with `LeaseLostError` if the attempt has ended, has timed out or was cancelled, and with
+   * `RejectedError` if an item does not fit. Throws `TypeError` unless `items` is an array of JSON.
+   */
+  append<S extends keyof Streams & string>(
+    stream: S,
+    items: readonly Streams[S]["input"][],
+  ): Promise<number | undefined>;
 }
 
 /** A handler may return nothing if the output has no required field. */
@@ -44,8 +64,8 @@ export interface Task<Input = JsonObject> {
 type Returned<Output> = Record<never, never> extends Output ? Output | void : Output;
 
 /** Does the work of a task, and returns its output. It may run more than once for the same task. */
-export type Handler<T extends TaskTypes = TaskTypes> = (
-  task: Task<T["input"]>,
+export type Handler<T extends TaskTypes = TaskTypes, Streams extends StreamTypes = StreamTypes> = (
+  task: Task<T["input"], Streams>,
 ) => Returned<T["output"]> | PromiseLike<Returned<T["output"]>>;
 
 /**

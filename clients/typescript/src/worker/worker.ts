@@ -1,4 +1,10 @@
-import { type MachineRef, type MachineTypes, nameOf, type TaskName } from "../types.js";
+import {
+  type MachineRef,
+  type MachineTypes,
+  nameOf,
+  type StreamsOf,
+  type TaskName,
+} from "../types.js";
 import type { Dispatcher } from "./dispatcher.js";
 import type { Handler, Task } from "./task.js";
 
@@ -51,7 +57,10 @@ export class Worker<T extends MachineTypes = MachineTypes> {
    *
    * Throws `TypeError` if the task has a handler already, or if the worker has started.
    */
-  task<Name extends TaskName<T>>(name: Name, handler: Handler<T["tasks"][Name]>): this {
+  task<Name extends TaskName<T>>(
+    name: Name,
+    handler: Handler<T["tasks"][Name], StreamsOf<T>>,
+  ): this {
     if (typeof handler !== "function") throw new TypeError("expected a name and a function");
     this.#dispatcher.addHandler(this.#machine, name, handler as Handler);
     return this;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use quorate_definition::expr::{Data, Timestamp};
 use quorate_definition::{
-    Definition, MAX_TIMEOUT_MS, Schedule, StateId, Timer, TimerId, TimerKind, Transition,
+    Actions, Definition, MAX_TIMEOUT_MS, Schedule, StateId, Timer, TimerId, TimerKind, Transition,
 };
 
 use super::change::StateChange;
@@ -149,19 +149,26 @@ fn take_transition(definition: &Definition, eval: &EvalContext<'_>, due: Running
         return Expiry { change: None, failure, is_forced: false, next: None };
     };
     // A timeout keeps its guarantee, with as much of its last transition as works.
-    eval.meter.start_instance();
-    let mut reduced = last.clone();
-    reduced.actions.assign = [].into();
-    let mut change = take(&reduced);
-    if change.is_err() && !reduced.actions.append.is_empty() {
+    let reduced = reductions(&last.actions).find_map(|actions| {
         eval.meter.start_instance();
-        reduced.actions.append = [].into();
-        change = take(&reduced);
-    }
-    let change = change
-        .or_else(|_| Macrostep::new(definition, eval, Mode::Forced).expire(last, event))
-        .expect("a forced macrostep cannot fail");
+        take(&Transition { actions, ..last.clone() }).ok()
+    });
+    let change = reduced.unwrap_or_else(|| {
+        Macrostep::new(definition, eval, Mode::Forced)
+            .expire(last, event)
+            .expect("a forced macrostep cannot fail")
+    });
     Expiry { change: Some(change), failure, is_forced: true, next: None }
+}
+
+/// What a timeout tries in turn when its `actions` have failed. Assignments are kept if possible,
+/// because later decisions depend on them.
+fn reductions(actions: &Actions) -> impl Iterator<Item = Actions> {
+    let without_append = Actions { append: [].into(), ..actions.clone() };
+    let without_assign = Actions { assign: [].into(), ..actions.clone() };
+    let without_both = Actions { assign: [].into(), ..without_append.clone() };
+    let partial = (!actions.append.is_empty()).then_some([without_append, without_assign]);
+    partial.into_iter().flatten().chain([without_both])
 }
 
 /// An instance before it migrates from one version to the next.

@@ -37,13 +37,14 @@ fn a_bad_item_rejects_an_event_but_does_not_stop_a_timeout() {
         streams.s.items = { type = 'int', min = 1 }
         states.A.on.go.append.s = ['1', 'ctx.n']
         states.A.timeout = '1m'
-        states.A.onTimeout = { target = 'B', append.s = 'ctx.n' }
+        states.A.onTimeout = { target = 'B', assign = LOG(kept), append.s = 'ctx.n' }
         states.B.entry.append.s = '2'",
     );
     let reply = chart.send("go");
     assert!(reply.starts_with("invariant_violated: invalid append: s must be"), "{reply}");
     chart.wait_minutes(1);
     assert_eq!(chart.appended(), [2]);
+    assert_eq!(chart.log(), "kept");
 }
 
 #[test]

@@ -243,13 +243,16 @@ impl Model {
         }
         self.count(TIMEOUT_FELL_BACK, is_timeout);
         let fallback = timer.transitions.last().filter(|_| is_timeout).and_then(|last| {
-            let mut last = last.clone();
-            last.actions.assign.clear();
-            let mut bare = last.clone();
+            let mut without_append = last.clone();
+            without_append.actions.append = 0;
+            let mut without_assign = last.clone();
+            without_assign.actions.assign.clear();
+            let mut bare = without_assign.clone();
             bare.actions.append = 0;
-            attempt(self, &last)
+            attempt(self, &without_append)
+                .or_else(|_| attempt(self, &without_assign))
                 .or_else(|_| attempt(self, &bare))
-                .or_else(|_| take(Macrostep::new(instance, now_ms).forced(), &last))
+                .or_else(|_| take(Macrostep::new(instance, now_ms).forced(), &bare))
                 .ok()
         });
         (fallback, failure.or(is_full.then_some(RejectionCode::LimitReached)))

@@ -6,7 +6,7 @@ use quorate_definition::meter::Meter;
 use quorate_definition::stream::{MAX_ITEM_BYTES, MAX_STREAMS};
 use quorate_definition::{Format, xstate};
 
-use crate::statecharts::{first_error, valid};
+use crate::statecharts::{first_error, rendered, valid};
 
 fn chart(rest: &str) -> String {
     format!(
@@ -76,6 +76,14 @@ fn each_mistake_is_named() {
     }
     let streams: Vec<_> = (0..MAX_STREAMS).map(|n| format!("streams.s{n}.items = 'int'")).collect();
     assert!(first_error(&chart(&streams.join("\n"))).starts_with("too many streams"));
+}
+
+#[test]
+fn an_always_that_waits_for_a_stream_gets_a_warning() {
+    let full = "{ guard = 'streams.log.length > 9', target = 'B' }";
+    let waiting = rendered(&chart(&format!("states.A.always = {full}")));
+    assert!(waiting.contains("`always` is not evaluated when"), "{waiting}");
+    assert_eq!(rendered(&chart(&format!("states.A.always = [{full}, 'B']"))), "");
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub(crate) fn valid(body: &str) -> std::sync::Arc<Definition> {
 }
 
 /// The errors and warnings of a definition, as `quorate check` prints them.
-fn rendered(body: &str) -> String {
+pub(crate) fn rendered(body: &str) -> String {
     let source = format!("{HEAD}{body}");
     let Checked { errors, warnings, .. } = parse(&source, Format::Toml);
     let all = errors.iter().chain(&warnings).map(|it| it.render("m.toml", &source));

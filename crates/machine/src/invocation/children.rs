@@ -90,7 +90,8 @@ impl Apply<'_> {
             return Outcome::completed("{}".to_owned());
         };
         self.meter.start_instance();
-        let text = result.eval(&child.scope(actor, self.entry.timestamp_ms, self.meter));
+        let text =
+            result.eval(&child.scope(actor, self.entry.timestamp_ms, &self.db.zones, self.meter));
         let FinalResult::Error { code, .. } = result else {
             let result = text
                 .map(Option::unwrap_or_default)

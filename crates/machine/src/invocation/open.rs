@@ -75,8 +75,9 @@ impl Apply<'_> {
         for &id in &changes.opened {
             let mut run = self.open_run(instance, id);
             (self.on_step)(Choice::Run(run.key.number, RunChoice::Open));
-            let scope =
-                instance.scope(revision.actor(self.entry), self.entry.timestamp_ms, self.meter);
+            let zones = Arc::clone(&self.db.zones);
+            let actor = revision.actor(self.entry);
+            let scope = instance.scope(actor, self.entry.timestamp_ms, &zones, self.meter);
             if definition.invocation(id).reads_actor {
                 run.actor = scope.actor.map(str::to_owned);
             }

@@ -1,5 +1,7 @@
 //! Applies an operator's remedy to an item or a run that is an incident.
 
+use std::sync::Arc;
+
 use quorate_definition::invocation::{OutcomeKind, Template};
 use serde::{Deserialize, Serialize};
 
@@ -241,10 +243,11 @@ impl Apply<'_> {
         let address = run.parent().clone();
         let actor = run.actor.clone();
         let parent = self.known_parent(&address);
+        let zones = Arc::clone(&self.db.zones);
         let present = Template {
             definition: &parent.definition,
             declared: parent.definition.invocation(run.declaration.id),
-            scope: parent.scope(actor.as_deref(), entry.timestamp_ms, meter),
+            scope: parent.scope(actor.as_deref(), entry.timestamp_ms, &zones, meter),
             stale_fields: &[],
         };
         work(self, run, &[present])

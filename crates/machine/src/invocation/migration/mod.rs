@@ -145,7 +145,9 @@ impl Apply<'_> {
         }
         let has_changed = self.have_arguments_changed(run, from);
         if has_changed {
-            self.capture(run, &parent.scope(None, self.entry.timestamp_ms, self.meter), capture);
+            let zones = Arc::clone(&self.db.zones);
+            let scope = parent.scope(None, self.entry.timestamp_ms, &zones, self.meter);
+            self.capture(run, &scope, capture);
         }
         if declared.work.task().is_none() || run.phase != Phase::Running || run.started == 0 {
             return;

@@ -13,6 +13,10 @@ use crate::instance::{Apply, Demand, InstanceHeader};
 use crate::stream::{AppendCommand, StoredRecord, StreamKey};
 use crate::task::Task;
 
+/// The work that checking the items of one command may take. Their size does not bound it, because
+/// defaults can make them much larger.
+pub const CHECK_BUDGET: usize = 300_000;
+
 impl Apply<'_> {
     /// Applies a command that has passed [`AppendCommand::check`].
     pub(crate) fn append(&mut self, command: &AppendCommand) -> Applied<Appended> {
@@ -32,12 +36,19 @@ impl Apply<'_> {
         (machine, id): (&str, &str),
         name: &str,
         offset: u64,
-        records: Vec<StoredRecord>,
+        mut records: Vec<StoredRecord>,
     ) -> Applied<Appended> {
         let entry = self.entry;
         let reject = |reason| Rejected::new(entry, machine, reason);
-        let key = StreamKey { owner: self.find_header(machine, id)?.created, name };
+        let instance = self.find_header(machine, id)?;
         self.db.admit(Demand::NewData).map_err(reject)?;
+        if let Some(stream) = instance.definition.stream(name) {
+            let items = (0..)
+                .zip(&mut records)
+                .filter_map(|(position, it)| Some((position, it.item_mut()?)));
+            self.check_items(stream, items).map_err(reject)?;
+        }
+        let key = StreamKey { owner: instance.created, name };
         self.streams_mut().import(key, offset, records).map_err(reject)
     }
 
@@ -72,7 +83,8 @@ impl Apply<'_> {
         }
         // A lease is no excuse: one attempt could append without end.
         self.db.admit(Demand::NewData)?;
-        let items = self.read_items(stream, &command.items)?;
+        let mut items = command.items.clone();
+        self.check_items(stream, (0..).zip(&mut items))?;
 
         let key = StreamKey { owner: instance.created, name };
         let attempt = task.map(|task| self.open_attempt(&task, key));
@@ -92,20 +104,24 @@ impl Apply<'_> {
         Ok(task)
     }
 
-    /// Checks items against their type, and returns them as they are to be stored.
-    fn read_items(&self, stream: &Stream, items: &[String]) -> Result<Vec<String>, Reason> {
-        // Defaults can make the items much larger than the command. With a budget of its own, the
-        // result does not depend on the timers that have just fired.
-        let own = Meter::default();
-        let read = |(position, item): (u64, &String)| {
+    /// Checks items, which come with their positions, and gives them the form in which they are stored.
+    fn check_items<'a>(
+        &self,
+        stream: &Stream,
+        mut items: impl Iterator<Item = (u64, &'a mut String)>,
+    ) -> Result<(), Reason> {
+        // With a budget of its own, the result does not depend on the timers that have just fired.
+        let own = Meter::new(CHECK_BUDGET);
+        let result = items.try_for_each(|(position, item)| {
             if own.is_exhausted() {
                 return Err(Reason::AppendOverBudget);
             }
-            stream.read_item(item, &own).map_err(|error| Reason::ItemInvalid { position, error })
-        };
-        let checked = (0..).zip(items).map(read).collect();
+            let checked = stream.read_item(item, &own);
+            *item = checked.map_err(|error| Reason::ItemInvalid { position, error })?;
+            Ok(())
+        });
         self.meter.charge(own.spent());
-        checked
+        result
     }
 
     /// Names the attempt of `task` for the items that it is about to append. From its first append on,

@@ -18,6 +18,7 @@ use super::usage::Usage;
 use super::{Decision, DefineCommand, Defined};
 use crate::catalog::{DefineOutcome, Machine};
 use crate::instance::Database;
+use crate::stream::admits_stored_items;
 
 impl Database {
     /// See [`View::plan_deployment`](crate::View::plan_deployment).
@@ -87,10 +88,10 @@ impl Database {
         let Some(old) = old.filter(|old| old.version() < new.version()) else { return Vec::new() };
         let warn = |stream: &Stream| {
             let (change, hint) = match new.stream(&stream.name) {
-                Some(kept) if kept.items.accepts_all(&stream.items) => return None,
+                Some(kept) if admits_stored_items(&kept.items, &stream.items) => return None,
                 Some(_) => (
                     "the new type does not admit all earlier items",
-                    "instances with such items cannot migrate; give the new type a stream with a new name",
+                    "instances with such items cannot migrate; make new members optional, or give the new type a stream with a new name",
                 ),
                 None => (
                     "the stream is no longer declared",

@@ -336,6 +336,11 @@ pub enum Reason {
         /// The name of the stream.
         stream: String,
     },
+    /// A migration would remove a stream to which a running attempt has appended.
+    StreamInUse {
+        /// The name of the stream.
+        stream: String,
+    },
     /// A migration would leave an instance with too many streams.
     TooManyStreams {
         /// The most streams that an instance can have.
@@ -501,6 +506,7 @@ impl Reason {
             | Reason::ItemsChanged
             | Reason::OffsetsNotReserved { .. }
             | Reason::StreamTypeChanged { .. }
+            | Reason::StreamInUse { .. }
             | Reason::Needed { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
             Reason::MachineSuspended | Reason::ClusterPaused => RejectionCode::MachineSuspended,
@@ -751,6 +757,10 @@ impl std::fmt::Display for Reason {
                 f,
                 "the stored items of stream {stream:?} may not fit its new type; give the new type a stream \
                  with a new name, or allow data loss to keep them unchecked"
+            ),
+            Reason::StreamInUse { stream } => write!(
+                f,
+                "a handler is appending to stream {stream:?}, which the new version lacks; migrate once it has finished"
             ),
             Reason::TooManyStreams { max } => {
                 write!(f, "the instance would have more than {max} streams, with those of its earlier versions")

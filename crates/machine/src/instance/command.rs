@@ -149,7 +149,7 @@ pub enum ImportCommand {
         original_time_ms: Option<u64>,
     },
     /// Fills the next reserved offsets of a stream, and skips those that are filled already. The
-    /// items are not checked against the stream's type, because they may be of an earlier one.
+    /// items must fit the stream's type, if the version of the instance declares the stream.
     Records {
         /// The machine's name.
         machine: String,

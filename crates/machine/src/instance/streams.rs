@@ -12,7 +12,7 @@ use crate::cost::{LOOKUP_COST, SEEK_COST};
 use crate::error::Reason;
 use crate::events::EventId;
 use crate::storage::audit::Audit;
-use crate::stream::{Head, MAX_KEPT_STREAMS, StreamKey, StreamWriter};
+use crate::stream::{Head, MAX_KEPT_STREAMS, StreamKey, StreamWriter, admits_stored_items};
 use crate::task::Task;
 
 impl NewInstance<'_> {
@@ -85,7 +85,7 @@ impl Database {
     pub(crate) fn check_streams_migrate(
         &self,
         instance: &Instance<'_>,
-        allow_other_types: bool,
+        allow_data_loss: bool,
         meter: &Meter,
     ) -> Result<(), Reason> {
         let machine = self.catalog.known(instance.definition.name());
@@ -96,14 +96,17 @@ impl Database {
         if names.len() > MAX_KEPT_STREAMS {
             return Err(Reason::TooManyStreams { max: MAX_KEPT_STREAMS as u64 });
         }
-        if heads.is_empty() || allow_other_types {
+        if heads.is_empty() || allow_data_loss {
             return Ok(());
         }
         meter.charge(new.canonical_json().len() / JSON_BYTES_PER_UNIT);
-        for (stream, head) in heads.into_iter().filter(|(_, head)| head.has_items()) {
-            let Some(declared) = new.stream(&stream) else { continue };
+        for (stream, head) in heads {
+            if head.open_attempts > 0 && new.stream(&stream).is_none() {
+                return Err(Reason::StreamInUse { stream });
+            }
+            let Some(declared) = new.stream(&stream).filter(|_| head.has_items()) else { continue };
             let old = head.version.and_then(|version| machine.definition(version).stream(&stream));
-            if !old.is_some_and(|old| declared.items.accepts_all(&old.items)) {
+            if !old.is_some_and(|old| admits_stored_items(&declared.items, &old.items)) {
                 return Err(Reason::StreamTypeChanged { stream });
             }
         }

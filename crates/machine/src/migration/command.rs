@@ -34,7 +34,8 @@ pub struct MigrateCommand {
     pub allow_restart: bool,
     /// Whether to accept the other hazards, which cancel work or make it an incident.
     pub allow_drop: bool,
-    /// Whether to accept [`Reason::DataLoss`] and [`Reason::StreamTypeChanged`].
+    /// Whether to accept [`Reason::DataLoss`], [`Reason::StreamTypeChanged`] and
+    /// [`Reason::StreamInUse`].
     pub allow_data_loss: bool,
     /// Whether only to find out what would happen.
     pub dry_run: bool,

@@ -36,7 +36,11 @@ impl Streams {
             items += u64::from(record.item().is_some());
             record_bytes += size_of_record(&bytes);
             if offset == first {
-                audit.compare("oldest time of a stream", head.oldest_ms, record.time_ms);
+                audit.require(
+                    "a record ages from its time on",
+                    head.oldest_ms <= record.time_ms,
+                    head,
+                );
             }
         }
         audit.compare("items of a stream", head.stored_items, items);

@@ -32,7 +32,8 @@ pub(crate) struct Head {
     pub(super) stored_items: u64,
     /// The logical size of the stored records.
     pub(super) record_bytes: u64,
-    /// The time of the oldest record, if there is one.
+    /// When the age of the oldest record counts from. That is before its time if a restore has set
+    /// log time back, or else it would keep all later records from expiring.
     pub(super) oldest_ms: u64,
     /// The log index at which the stream was created, or last got a record.
     pub(crate) index: u64,

@@ -23,6 +23,7 @@ mod write;
 use std::ops::Range;
 
 use quorate_api::stream::StreamCursor;
+use quorate_definition::field::Field;
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,24 @@ use crate::storage::Storage;
 /// The most streams of an instance, including those that its version no longer declares. It bounds
 /// the work of a deletion.
 pub(crate) const MAX_KEPT_STREAMS: usize = 256;
+
+/// Whether every item that was stored with the type `old` can be read as one of `new`.
+pub(crate) fn admits_stored_items(new: &Field, old: &Field) -> bool {
+    new.accepts_all(old) && adds_only_optional_members(new, old)
+}
+
+/// A default is not enough for a new member, because stored items do not get it.
+fn adds_only_optional_members(new: &Field, old: &Field) -> bool {
+    if let Some(item) = new.item() {
+        // A map also admits the members of an object.
+        let mut earlier = old.item().into_iter().chain(old.members());
+        return earlier.all(|old| adds_only_optional_members(item, old));
+    }
+    new.members().iter().all(|member| match old.member(&member.name) {
+        Some(old) => adds_only_optional_members(member, old),
+        None => member.is_optional(),
+    })
+}
 
 /// Where a read of a stream starts.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

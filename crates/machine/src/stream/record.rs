@@ -55,6 +55,10 @@ impl StoredRecord {
         if let RecordContent::Item(item) = &self.content { Some(item) } else { None }
     }
 
+    pub(crate) fn item_mut(&mut self) -> Option<&mut String> {
+        if let RecordContent::Item(item) = &mut self.content { Some(item) } else { None }
+    }
+
     fn describe(self, offset: u64) -> StreamRecord {
         let item = self.item().map(|text| {
             serde_json::from_str(text).unwrap_or_else(|_| broken_invariant("an item is not JSON"))

@@ -130,14 +130,19 @@ impl StreamWriter<'_> {
 
     /// Removes the oldest records as far as the budget goes, but at least one if `is_due`.
     fn remove_while(&mut self, head: &mut Head, meter: &Meter, is_due: impl Fn(&Head) -> bool) {
+        let now_ms = self.entry.timestamp_ms;
         let mut has_budget = true;
+        let mut removed_ms = None;
         while head.can_remove() {
             let key = record_key(head.number, head.extent.first_offset);
             let bytes = self.storage.get(&key);
             let bytes = bytes.unwrap_or_else(|| broken_invariant("a stream lacks a record"));
             meter.charge(removal_cost(&bytes));
             let record: StoredRecord = decode(&bytes);
-            head.oldest_ms = record.time_ms;
+            // The records from before a reset of the time age together.
+            if removed_ms.is_some_and(|removed_ms| record.time_ms.min(removed_ms) <= now_ms) {
+                head.oldest_ms = record.time_ms.min(now_ms);
+            }
             if !has_budget || !is_due(head) {
                 return;
             }
@@ -145,6 +150,7 @@ impl StreamWriter<'_> {
             head.stored_items -= u64::from(record.item().is_some());
             head.record_bytes -= size_of_record(&bytes);
             self.storage.delete(key);
+            removed_ms = Some(record.time_ms);
             has_budget = !meter.is_exhausted();
         }
     }

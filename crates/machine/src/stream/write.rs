@@ -109,6 +109,7 @@ impl StreamWriter<'_> {
         let record = StoredRecord { time_ms: self.entry.timestamp_ms, attempt, content };
         self.insert(head, head.extent.next_offset, &record);
         head.extent.next_offset += 1;
+        head.oldest_ms = head.oldest_ms.min(record.time_ms);
     }
 
     fn insert(&mut self, head: &mut Head, offset: u64, record: &StoredRecord) {

@@ -505,7 +505,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "644e9bf8f226a2b66f643bd6e521ee15e57139b1c646a337a72da786f3c97528",
+        "1a4ebb3b4de8962fc792f4dee177a2ff2ce93875fca909e0e7dfed19109152d6",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

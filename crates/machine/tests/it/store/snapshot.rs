@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "e53c2941617a8f8ad6cb8d7a2e650ea6e231342096f8b182dcc4338f9ad6154d",
+        "f3bed4d2c82bc9958f9cbe494b24dc9581144618af1a96a9341ce86ed3809fb7",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -270,7 +270,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "4ae3b10961cc56987c16a074d2a395d93146df79946b84e45c09984d5c92b9e2",
+        "88ccfef8d69caadf62f982fd607bb359c101b4e1a4f8bb14420172f58af8485c",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

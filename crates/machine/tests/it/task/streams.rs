@@ -187,7 +187,7 @@ fn overdue_timers_fire_before_an_append() {
 
 #[test]
 fn the_end_waits_for_the_attempts_that_a_fan_out_cancels_later() {
-    let mut jobs = with_instance("states.A.invoke.forEach = '2'");
+    let mut jobs = with_instance("states.A.invoke.forEach = '2'\nstates.A.invoke.input.n = 'item'");
     jobs.wait(0);
     let lease = jobs.poll(2)[1].lease;
     jobs.append("x", Some(lease));
@@ -294,6 +294,44 @@ fn a_migration_keeps_a_removed_stream_and_refuses_another_type() {
 }
 
 #[test]
+fn a_new_member_of_stored_items_must_be_optional() {
+    let with = |member: &str| {
+        let items = format!("{{ type = 'object', fields = {{ a.type = 'int' {member} }} }}");
+        format!("states.A.on.end = 'Done'\nstreams.log.items = {items}")
+    };
+    let mut jobs = Jobs::new(&with(""));
+    jobs.add("a");
+    jobs.audited(&append(json!({ "items": [{ "a": 1 }] })));
+    jobs.define(&with(", b = { type = 'int', default = 0 }"));
+    assert_eq!(jobs.migrate().moved, 0);
+    jobs.define(&with(", b = { type = 'int', optional = true }"));
+    assert_eq!(jobs.migrate().moved, 1);
+}
+
+#[test]
+fn a_migration_does_not_remove_a_stream_while_an_attempt_appends_to_it() {
+    let mut jobs = with_instance("");
+    let lease = jobs.start();
+    jobs.append("x", Some(lease));
+    jobs.define(&chart("").replace(".log", ".renamed"));
+    assert!(summary(&Reply::Migrated(jobs.migrate())).contains("is appending"));
+    jobs.complete(lease);
+    assert_eq!(jobs.migrate().moved, 1);
+}
+
+#[test]
+fn records_from_before_a_reset_of_the_time_do_not_keep_later_ones_from_expiring() {
+    let mut jobs = with_instance("streams.log.retention.maxAge = '5s'");
+    jobs.append("x y", None);
+    jobs.driver.clock_offset_ms -= 500_000;
+    jobs.append("z", None);
+    for (delay_ms, expected) in [(4_999, "x y z"), (1, "")] {
+        jobs.wait(delay_ms);
+        assert_eq!(jobs.log(), expected);
+    }
+}
+
+#[test]
 fn imported_records_come_before_what_is_appended_meanwhile() {
     let mut jobs = Jobs::new(&chart(""));
     let extent = json!({ "first_offset": 5, "next_offset": 7, "length": 6 });
@@ -304,10 +342,13 @@ fn imported_records_come_before_what_is_appended_meanwhile() {
     assert_eq!(jobs.get("a").streams["old"].length, 6);
 
     let import = |offsets: &[u64]| {
-        let record = |offset| json!({ "offset": offset, "time_ms": 1, "item": offset });
+        let record =
+            |offset: u64| json!({ "offset": offset, "time_ms": 1, "item": offset.to_string() });
         append(json!({ "records": Vec::from_iter(offsets.iter().copied().map(record)) }))
     };
     assert_starts(&jobs.audited(&import(&[6])), "conflict");
+    let wrong_type = append(json!({ "records": [{ "offset": 5, "time_ms": 1, "item": 5 }] }));
+    assert_starts(&jobs.audited(&wrong_type), "payload_invalid");
     jobs.audited(&import(&[5]));
     assert_eq!(jobs.log(), "5");
     assert_eq!(
@@ -342,7 +383,7 @@ fn a_transcript_costs_its_size_once_unless_the_history_keeps_it_too() {
         [(&direct, "", 100..105), (&event, "history = 10", 100..115), (&event, "", 200..225)];
     for (command, history, expected) in cases {
         let mut jobs = with_instance(&format!(
-            "{history}\nevents.say.payload.text = 'string'\nstates.A.on.say.append.log = 'event.text'"
+            "{history}\nevents.say.payload.text.type = 'string'\nstates.A.on.say.append.log = 'event.text'"
         ));
         let before = jobs.quota_used();
         for _ in 0..200 {

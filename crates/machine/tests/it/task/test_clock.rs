@@ -111,6 +111,18 @@ fn leases_and_timeouts_follow_real_time() {
 }
 
 #[test]
+fn a_paused_cluster_does_not_wake_for_its_leases() {
+    let mut jobs = start_at(HOUR_MS, &queue("lease = '10s'\nretry.attempts = 1"));
+    jobs.add("a");
+    jobs.start();
+    jobs.driver.apply(&Command::PauseCluster);
+    assert_eq!(jobs.driver.registry.wake_at_ms(), None);
+    jobs.driver.apply(&Command::ResumeCluster);
+    jobs.wait(10_000);
+    assert_eq!(jobs.status("a"), "A failed lease_expired");
+}
+
+#[test]
 fn waiting_work_neither_holds_up_the_clock_nor_needs_it() {
     let chart = "states.A.invoke = { task = 'work', onDone = 'B' }\n\
                  states.B = { limit.max = 1, on.leave = 'Done' }";

@@ -97,7 +97,10 @@ fn row(group: MigratedGroup) -> MigrationRow {
 }
 
 fn override_for(reason: &Reason) -> Option<MigrationOverride> {
-    if matches!(reason, Reason::DataLoss { .. }) {
+    if matches!(
+        reason,
+        Reason::DataLoss { .. } | Reason::StreamTypeChanged { .. } | Reason::StreamInUse { .. }
+    ) {
         return Some(MigrationOverride::AllowDataLoss);
     }
     let Reason::Hazard(hazard) = reason else { return None };

@@ -15,6 +15,7 @@ pub(crate) mod node;
 #[cfg(test)]
 mod reference;
 mod storage;
+pub(crate) mod stream;
 mod task;
 mod time_zones;
 mod watch;
@@ -176,6 +177,9 @@ pub(crate) enum Command {
     Wait(instance::wait::WaitArgs),
     /// Stream changes as they happen
     Watch(watch::WatchArgs),
+    /// Read, follow and append to the streams of an instance
+    #[command(subcommand, arg_required_else_help = true)]
+    Stream(stream::StreamCommand),
     /// Export instances or their histories as CSV or JSON Lines
     Export(export::ExportArgs),
 
@@ -274,6 +278,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Statistics(args) => machine::statistics::run(&mut context()?, args).await,
         Command::History(args) => instance::history::run(&mut context()?, args).await,
         Command::Watch(args) => watch::run(&mut context()?, args).await,
+        Command::Stream(command) => stream::run(&mut context()?, command).await,
         Command::Task(command) => task::run(global, command).await,
         Command::Webhook(command) => webhook::run(&mut context()?, command).await,
         Command::Import(args) => import::run(&mut context()?, global, args).await,

@@ -3,7 +3,7 @@
 
 pub(crate) mod pages;
 pub(crate) mod stderr;
-mod table;
+pub(crate) mod table;
 
 use std::io;
 use std::io::Write;

@@ -67,7 +67,8 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
         Outcome::Created(_)
         | Outcome::Committed(_)
         | Outcome::Ignored(_)
-        | Outcome::Deferred(_) => {}
+        | Outcome::Deferred(_)
+        | Outcome::Appended(_) => {}
         Outcome::Rejected(rejection) => {
             if context.output.is_table() {
                 print_rejection(context, rejection)?;

@@ -8,7 +8,7 @@ use crate::commands::incident::describe::{describe_incident, describe_waiting};
 use crate::commands::task::show::print_task;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::{number, timestamp};
+use crate::output::{number, pluralize, timestamp};
 use crate::target::Target;
 
 #[derive(clap::Args, Debug)]
@@ -72,6 +72,13 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
         instance.deferred_count.unwrap_or(0).saturating_sub(instance.deferred.len() as u64);
     if hidden > 0 {
         rows.push(("deferred", format!("{} more", number(hidden))));
+    }
+    for (name, extent) in &instance.streams {
+        let mut value = format!("{name}: {}", pluralize(extent.length, "item", "items"));
+        if extent.first_offset > 0 {
+            value = format!("{value}, retained from offset {}", extent.first_offset);
+        }
+        rows.push(("stream", value));
     }
     if instance.is_final {
         rows.push(("final", "yes".to_owned()));

@@ -10,4 +10,4 @@ pub(crate) mod list;
 pub(crate) mod propose;
 pub(crate) mod transact;
 pub(crate) mod wait;
-mod write;
+pub(crate) mod write;

@@ -218,7 +218,7 @@ fn print_outcome(context: &mut Context, response: &ProposalResponse) -> Result<(
             ];
             context.output.table(&["OUTCOME", "EVENT", "STATE", "REVISION", "ENTRY"], vec![row])
         }
-        Outcome::Created(_) => Ok(()),
+        Outcome::Created(_) | Outcome::Appended(_) => Ok(()),
         Outcome::Rejected(rejection) => print_rejection(context, rejection),
     }
 }

@@ -88,8 +88,8 @@ fn step_row((step, outcome): (&Mutation, &Outcome)) -> Vec<String> {
         Outcome::Deferred(deferred) => {
             (outcome_name("deferred", deferred.created), &deferred.state, deferred.revision)
         }
-        Outcome::Rejected(_) => {
-            return vec![subject(step), "rejected".to_owned()];
+        Outcome::Appended(_) | Outcome::Rejected(_) => {
+            return vec![subject(step), outcome.label().to_owned()];
         }
     };
     vec![subject(step), what, state.clone(), revision.to_string()]

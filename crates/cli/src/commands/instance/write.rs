@@ -20,10 +20,10 @@ pub(crate) struct WriteArgs {
     key: Option<String>,
     /// Time since the first attempt with this key, e.g. 5m
     #[arg(long, value_name = "DURATION", requires = "key", value_parser = duration)]
-    pub(super) age: Option<Duration>,
+    pub(crate) age: Option<Duration>,
     /// The user you are acting for, recorded in the history
     #[arg(long, value_name = "NAME")]
-    pub(super) actor: Option<String>,
+    pub(crate) actor: Option<String>,
 }
 
 fn key(text: &str) -> Result<String, IdempotencyKeyError> {
@@ -53,7 +53,7 @@ macro_rules! with_args {
         }
     }};
 }
-pub(super) use with_args;
+pub(crate) use with_args;
 
 /// Separates a rejection from the other errors of a write, because it is printed as a result.
 pub(crate) fn decision<T>(

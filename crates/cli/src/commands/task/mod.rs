@@ -7,6 +7,7 @@ mod process;
 mod queue;
 mod retry;
 pub(crate) mod show;
+mod stdout;
 mod worker;
 
 use std::str::FromStr;

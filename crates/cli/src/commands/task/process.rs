@@ -9,10 +9,11 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-/// How much of stdout is kept. It is well above the size of a context, to allow for indentation.
-pub(super) const MAX_STDOUT_BYTES: usize = 1024 * 1024;
+use super::stdout::{MAX_STDOUT_BYTES, Stdout};
+
 /// How much of the end of stderr is kept.
 const MAX_STDERR_BYTES: usize = 4 * 1024;
 /// How long the pipes are still read after the program has exited. They stay open if it has left a
@@ -28,8 +29,8 @@ pub(super) struct Process {
 /// What a program has left behind.
 pub(super) struct Finished {
     pub(super) status: ExitStatus,
-    /// The start of stdout. It exceeds [`MAX_STDOUT_BYTES`] only if the program has done so.
-    pub(super) stdout: Vec<u8>,
+    /// Whether all its processes had closed stdout before they were killed.
+    pub(super) closed_stdout: bool,
     /// The end of stderr.
     pub(super) stderr: Vec<u8>,
 }
@@ -56,29 +57,36 @@ impl Process {
     pub(super) async fn finish(
         mut self,
         input: &[u8],
+        stdout: &mut Stdout<'_>,
         cancelled: impl Future<Output = ()>,
         kill_after: Duration,
     ) -> io::Result<Finished> {
-        let mut stdout = Vec::new();
         let mut stderr = Vec::new();
-        let status = {
-            let write = write_stdin(self.child.stdin.take().expect("stdin is piped"), input);
-            let read = read_stdout(self.child.stdout.take().expect("stdout is piped"), &mut stdout);
-            let forward =
-                forward_stderr(self.child.stderr.take().expect("stderr is piped"), &mut stderr);
-            // All pipes are served at once, because a program blocks as soon as one is full.
-            let mut pipes = pin!(async { tokio::join!(write, read, forward) });
-            let mut exit = pin!(self.wait(cancelled, kill_after));
+        let (has_exited, grace) = oneshot::channel();
+        let write = write_stdin(self.child.stdin.take().expect("stdin is piped"), input);
+        let read = read_stdout(self.child.stdout.take().expect("stdout is piped"), stdout, grace);
+        let forward =
+            forward_stderr(self.child.stderr.take().expect("stderr is piped"), &mut stderr);
+        let exit = async {
+            let exited = self.wait(cancelled, kill_after).await?;
+            let _ = has_exited.send(exited.grace);
+            io::Result::Ok(exited)
+        };
+        let run = async {
+            let mut pipes = pin!(async { tokio::join!(write, forward) });
+            let mut exit = pin!(exit);
             tokio::select! {
-                _ = &mut pipes => exit.await?.status,
+                _ = &mut pipes => exit.await,
                 exited = &mut exit => {
-                    let Exited { status, grace } = exited?;
-                    let _ = timeout(grace, pipes).await;
-                    status
+                    let exited = exited?;
+                    let _ = timeout(exited.grace, pipes).await;
+                    Ok(exited)
                 }
             }
         };
-        Ok(Finished { status, stdout, stderr })
+        // All pipes are served at once, because a program blocks as soon as one is full.
+        let (exited, closed_stdout) = tokio::join!(run, read);
+        Ok(Finished { status: exited?.status, closed_stdout, stderr })
     }
 
     async fn wait(
@@ -118,12 +126,33 @@ async fn write_stdin(mut pipe: ChildStdin, input: &[u8]) {
     let _ = pipe.write_all(input).await;
 }
 
-async fn read_stdout(mut pipe: ChildStdout, start: &mut Vec<u8>) {
-    let mut chunk = vec![0; 8 * 1024];
-    while let Ok(len @ 1..) = pipe.read(&mut chunk).await {
-        start.extend_from_slice(&chunk[..len]);
-        start.truncate(MAX_STDOUT_BYTES + 1);
+/// Returns whether the pipe was closed within the `grace` that starts when the program exits.
+async fn read_stdout(
+    mut pipe: ChildStdout,
+    stdout: &mut Stdout<'_>,
+    mut grace: oneshot::Receiver<Duration>,
+) -> bool {
+    let mut chunk = vec![0; 64 * 1024];
+    let mut left = loop {
+        tokio::select! {
+            read = pipe.read(&mut chunk) => match read {
+                Ok(len @ 1..) => stdout.write(&chunk[..len]).await,
+                end => return end.is_ok(),
+            },
+            grace = &mut grace => break grace.unwrap_or_default(),
+        }
+    };
+    // The time of appends does not count, or a slow cluster would cut off the last lines.
+    let mut bytes = 0;
+    while bytes <= MAX_STDOUT_BYTES {
+        let started = Instant::now();
+        let Ok(read) = timeout(left, pipe.read(&mut chunk)).await else { break };
+        left = left.saturating_sub(started.elapsed());
+        let Ok(len @ 1..) = read else { return read.is_ok() };
+        stdout.write(&chunk[..len]).await;
+        bytes += len;
     }
+    false
 }
 
 /// Copies the program's stderr to ours, and keeps its end.

@@ -16,9 +16,11 @@ use quorate_api::text::escape;
 use quorate_client::{Client, Task, TaskError, Worker, WorkerError};
 use serde_json::{Map, Value};
 use tokio::process::Command;
+use tokio::sync::Notify;
 
 use super::TaskTarget;
-use super::process::{Finished, MAX_STDOUT_BYTES, Process};
+use super::process::{Finished, Process};
+use super::stdout::{MAX_STDOUT_BYTES, Stdout};
 use crate::context::TIMEOUT;
 use crate::error::CliError;
 use crate::options::{GlobalArgs, duration};
@@ -36,7 +38,8 @@ const QUOTED_BYTES: usize = 500;
 
 const PROTOCOL: &str = "\
 The program reads the task's input as JSON from stdin, and may print a JSON object as its output. \
-Its logs belong on stderr. Its environment has QUORATE_TASK_ID, QUORATE_TASK_MACHINE, \
+A line `::append STREAM JSON` appends an item to a stream of the instance. \
+Logs belong on stderr. The environment has QUORATE_TASK_ID, QUORATE_TASK_MACHINE, \
 QUORATE_TASK_NAME, QUORATE_TASK_VERSION and QUORATE_TASK_ATTEMPT. Exit code 0 completes the task, 65 \
 fails it permanently, 75 releases it without using an attempt, and any other fails the attempt.";
 
@@ -164,16 +167,31 @@ impl Handler {
         };
         // The line feed lets a shell script use `read`.
         let input = format!("{}\n", Value::Object(task.input.clone()));
+        let append_failed = Notify::new();
+        let mut stdout = Stdout::new(&task, &append_failed);
+        let must_end = async {
+            tokio::select! {
+                () = task.cancelled() => {}
+                () = append_failed.notified() => {}
+            }
+        };
         let finished =
-            process.finish(input.as_bytes(), task.cancelled(), self.args.kill_after).await?;
+            process.finish(input.as_bytes(), &mut stdout, must_end, self.args.kill_after).await?;
+        let stdout = stdout.finish(&finished).await;
         let runs = self.finished_runs.fetch_add(1, Ordering::Relaxed) + 1;
         if self.args.max_tasks == Some(runs) {
             self.worker.stop();
         }
 
-        let printed = parse_output(&finished.stdout);
+        let attempt = format!("{}/{}: attempt {}", task.machine, task.instance, task.attempt);
+        let stdout = stdout.map_err(|reason| {
+            note(&format!("{attempt} failed ({})", escape(&reason)));
+            TaskError::new("append_failed", reason)
+                .stack(String::from_utf8_lossy(&finished.stderr).trim())
+        })?;
+        let printed = parse_output(&stdout);
         if printed.is_err() {
-            note(String::from_utf8_lossy(&finished.stdout).trim_end());
+            note(String::from_utf8_lossy(&stdout).trim_end());
         }
         let summary = match finished.status.code() {
             Some(0) => "succeeded".to_owned(),
@@ -181,7 +199,7 @@ impl Handler {
             _ if task.is_cancelled() => format!("was stopped ({})", finished.status),
             _ => format!("failed ({})", finished.status),
         };
-        note(&format!("{}/{}: attempt {} {summary}", task.machine, task.instance, task.attempt));
+        note(&format!("{attempt} {summary}"));
 
         if !finished.status.success() {
             return Err(failure(&finished, &printed.unwrap_or_default()));

@@ -1,16 +1,16 @@
 //! The format of a scenario file.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::Range;
 
+use quorate_api::simulation::SimulationStep;
 use quorate_api::task::TaskStatus;
-use quorate_machine::Remedy;
-use quorate_machine::simulation::{Failure, TaskAction};
-use serde::Deserialize;
-use serde_json::{Map, Value};
-use toml::{Spanned, Table};
-
-use crate::time::utc_ms;
+use quorate_machine::simulation::{self, Action, parse_delay_ms, parse_time_ms};
+use serde::de::{Error, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::{Map, Value, json};
+use toml::Spanned;
 
 /// An error in a scenario file, or an expectation that does not hold.
 #[derive(Debug)]
@@ -48,33 +48,13 @@ pub(super) struct Scenario {
     pub(super) steps: Vec<Spanned<Step>>,
 }
 
-#[derive(Deserialize, Debug)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
+/// A step of a simulation, with what must hold after it.
+#[derive(Debug)]
 pub(super) struct Step {
-    pub(super) machine: Option<String>,
-    pub(super) id: Option<String>,
-    pub(super) create: Option<Object>,
-    pub(super) start_in: Option<String>,
-    pub(super) event: Option<String>,
-    pub(super) to: Option<String>,
-    pub(super) data: Option<Object>,
-    pub(super) actor: Option<String>,
-    pub(super) roles: Option<Vec<String>>,
-    start: Option<String>,
-    complete: Option<String>,
-    output: Option<Object>,
-    fail: Option<String>,
-    code: Option<String>,
-    message: Option<String>,
-    permanent: Option<bool>,
-    retry: Option<String>,
-    rerun: Option<bool>,
-    resolve: Option<String>,
-    discard: Option<String>,
-    pub(super) skip: Option<Delay>,
-    pub(super) until: Option<Time>,
-    #[serde(default)]
-    pub(super) expect: Expect,
+    pub(super) play: simulation::Step,
+    /// A short description, such as `ann: pay` or `skip 10m`.
+    pub(super) label: String,
+    pub(super) expect: Option<Expect>,
 }
 
 #[derive(Deserialize, Default, Debug)]
@@ -96,6 +76,8 @@ pub(super) struct Expect {
     pub(super) waiting: Option<Spanned<BTreeMap<String, Codes>>>,
     #[serde(default)]
     pub(super) input: BTreeMap<String, Spanned<Json>>,
+    #[serde(default)]
+    pub(super) streams: BTreeMap<String, Spanned<Vec<Json>>>,
 }
 
 impl Expect {
@@ -143,17 +125,13 @@ impl Codes {
 #[serde(try_from = "Json")]
 pub(super) struct Time(pub(super) u64);
 
-/// A duration, in milliseconds.
-#[derive(Deserialize, Copy, Clone, Debug)]
-#[serde(try_from = "String")]
-pub(super) struct Delay(pub(super) u64);
-
 /// When a timer is expected to fire.
 #[derive(Deserialize, Copy, Clone, Debug)]
 #[serde(try_from = "Json")]
 pub(super) enum Deadline {
     Any,
-    After(Delay),
+    /// In this many milliseconds.
+    After(u64),
     At(Time),
 }
 
@@ -162,101 +140,108 @@ pub(super) enum Deadline {
 #[serde(try_from = "toml::Value")]
 pub(super) struct Json(pub(super) Value);
 
-#[derive(Deserialize, Debug)]
-#[serde(try_from = "Table")]
-pub(super) struct Object(pub(super) Map<String, Value>);
+impl From<toml::de::Error> for Fault {
+    fn from(error: toml::de::Error) -> Fault {
+        let span = error.span().unwrap_or_default();
+        Fault { span, message: error.message().to_owned(), hint: None }
+    }
+}
 
 impl File {
     pub(super) fn parse(text: &str) -> Result<File, Fault> {
-        let file: File = toml::from_str(text).map_err(|error| Fault {
-            span: error.span().unwrap_or_default(),
-            message: error.message().to_owned(),
-            hint: None,
-        })?;
+        let mut file: File = toml::from_str(text)?;
         if file.scenarios.is_empty() {
             let hint = Some("add a [[scenario]] with a name and steps".to_owned());
             return Err(Fault { span: 0..0, message: "the file has no scenarios".into(), hint });
         }
-        for scenario in &file.scenarios {
+        for scenario in &mut file.scenarios {
             if scenario.steps.is_empty() {
                 return Err(Fault::at(&scenario.name, "the scenario has no steps"));
             }
-            for step in &scenario.steps {
-                step.get_ref().check().map_err(|message| Fault::at(step, message))?;
-            }
+            add_implied_creation(&mut scenario.steps, scenario.name.span());
         }
         Ok(file)
     }
 }
 
-impl Step {
-    /// Returns the name of the task that the step acts on, and what it does.
-    pub(super) fn task_action(&self) -> Option<(&str, TaskAction)> {
-        if let Some(task) = &self.complete {
-            let output = self.output.as_ref().map(|output| output.0.clone());
-            Some((task, TaskAction::Complete(output)))
-        } else if let Some(task) = &self.fail {
-            let failure = Failure {
-                code: self.code.clone(),
-                message: self.message.clone(),
-                permanent: self.permanent.unwrap_or(false),
-            };
-            Some((task, TaskAction::Fail(failure)))
-        } else {
-            Some((self.start.as_ref()?, TaskAction::Start))
-        }
+/// Reads a TOML array of steps.
+pub(super) fn parse_steps(text: &str) -> Result<Vec<Spanned<Step>>, Fault> {
+    let mut steps = Vec::deserialize(toml::de::ValueDeserializer::parse(text)?)?;
+    add_implied_creation(&mut steps, 0..1);
+    Ok(steps)
+}
+
+/// `span` is where a rejection of the creation is reported.
+fn add_implied_creation(steps: &mut Vec<Spanned<Step>>, span: Range<usize>) {
+    let given = steps.iter().map(|step| &step.get_ref().play);
+    if let Some(play) = simulation::Step::implied_creation(given) {
+        let creation = Step { play, label: "create".to_owned(), expect: None };
+        steps.insert(0, Spanned::new(span, creation));
+    }
+}
+
+// `#[serde(flatten)]` would lose the positions within `expect`, and accept unknown keys.
+impl<'de> Deserialize<'de> for Step {
+    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Step, D::Error> {
+        source.deserialize_map(StepVisitor)
+    }
+}
+
+struct StepVisitor;
+
+impl<'de> Visitor<'de> for StepVisitor {
+    type Value = Step;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(r#"a step such as { event = "pay" }"#)
     }
 
-    /// Returns the name of the work whose incident the step repairs, and what it does.
-    pub(super) fn remedy(&self) -> Option<(&str, Remedy)> {
-        if let Some(name) = &self.retry {
-            Some((name, Remedy::Retry { rerun: self.rerun.unwrap_or(false) }))
-        } else if let Some(name) = &self.resolve {
-            let output = self.output.as_ref().map(|output| Value::Object(output.0.clone()));
-            Some((name, Remedy::Resolve(output.into())))
-        } else {
-            Some((self.discard.as_ref()?, Remedy::Discard))
+    fn visit_map<A: MapAccess<'de>>(self, mut table: A) -> Result<Step, A::Error> {
+        let mut expect: Option<Expect> = None;
+        let mut members = Map::new();
+        while let Some(key) = table.next_key::<String>()? {
+            if key == "expect" {
+                expect = Some(table.next_value()?);
+            } else {
+                let Json(value) = table.next_value()?;
+                // In an error about the whole step, serde would not name the key.
+                serde_json::from_value::<SimulationStep>(json!({ key.as_str(): value }))
+                    .map_err(|error| A::Error::custom(format!("`{key}`: {error}")))?;
+                members.insert(key, value);
+            }
         }
+        let step: SimulationStep =
+            serde_json::from_value(members.into()).map_err(A::Error::custom)?;
+        let label = label(&step);
+        let play = simulation::Step::try_from(step).map_err(A::Error::custom)?;
+        let expects_input = expect.as_ref().is_some_and(|expect| !expect.input.is_empty());
+        if expects_input && !matches!(play.action, Action::Work(..)) {
+            return Err(A::Error::custom("`expect.input` requires `start`, `complete` or `fail`"));
+        }
+        Ok(Step { play, label, expect })
     }
+}
 
-    fn check(&self) -> Result<(), &'static str> {
-        let creates = self.create.is_some();
-        let proposes = self.event.is_some() || self.to.is_some();
-        let has_error = self.code.is_some() || self.message.is_some() || self.permanent.is_some();
-        let actions = [
-            creates,
-            self.event.is_some(),
-            self.to.is_some(),
-            self.start.is_some(),
-            self.complete.is_some(),
-            self.fail.is_some(),
-            self.retry.is_some(),
-            self.resolve.is_some(),
-            self.discard.is_some(),
-            self.skip.is_some(),
-            self.until.is_some(),
-        ];
-        if actions.into_iter().filter(|is_set| *is_set).count() > 1 {
-            Err(
-                "a step can have only one of `create`, `event`, `to`, `start`, `complete`, `fail`, `retry`, `resolve`, `discard`, `skip` and `until`",
-            )
-        } else if self.start_in.is_some() && !creates {
-            Err("`startIn` requires `create`")
-        } else if (self.data.is_some() || self.roles.is_some()) && !proposes {
-            Err("`data` and `roles` require `event` or `to`")
-        } else if self.actor.is_some() && !proposes && !creates {
-            Err("`actor` requires `create`, `event` or `to`")
-        } else if self.output.is_some() && self.complete.is_none() && self.resolve.is_none() {
-            Err("`output` requires `complete` or `resolve`")
-        } else if self.rerun.is_some() && self.retry.is_none() {
-            Err("`rerun` requires `retry`")
-        } else if has_error && self.fail.is_none() {
-            Err("`code`, `message` and `permanent` require `fail`")
-        } else if !self.expect.input.is_empty() && self.task_action().is_none() {
-            Err("`expect.input` requires `start`, `complete` or `fail`")
-        } else {
-            Ok(())
-        }
+fn label(step: &SimulationStep) -> String {
+    let actions = [
+        ("", &step.event),
+        ("to ", &step.to),
+        ("append ", &step.append),
+        ("start ", &step.start),
+        ("complete ", &step.complete),
+        ("fail ", &step.fail),
+        ("retry ", &step.retry),
+        ("resolve ", &step.resolve),
+        ("discard ", &step.discard),
+        ("skip ", &step.skip),
+        ("until ", &step.until),
+    ];
+    let action =
+        actions.into_iter().find_map(|(verb, name)| Some(format!("{verb}{}", name.as_ref()?)));
+    let action = action.as_deref().unwrap_or(if step.create.is_some() { "create" } else { "look" });
+    match &step.actor {
+        Some(actor) => format!("{actor}: {action}"),
+        None => action.to_owned(),
     }
 }
 
@@ -275,17 +260,13 @@ impl TryFrom<toml::Value> for Json {
                 let items = items.into_iter().map(|item| Json::try_from(item).map(|json| json.0));
                 items.collect::<Result<_, _>>()?
             }
-            toml::Value::Table(table) => Object::try_from(table)?.0.into(),
+            toml::Value::Table(table) => {
+                let members = table
+                    .into_iter()
+                    .map(|(key, value)| Json::try_from(value).map(|json| (key, json.0)));
+                Value::Object(members.collect::<Result<_, _>>()?)
+            }
         }))
-    }
-}
-
-impl TryFrom<Table> for Object {
-    type Error = &'static str;
-
-    fn try_from(table: Table) -> Result<Object, &'static str> {
-        let members = table.into_iter().map(|(key, value)| Ok((key, Json::try_from(value)?.0)));
-        members.collect::<Result<_, _>>().map(Object)
     }
 }
 
@@ -293,21 +274,7 @@ impl TryFrom<Json> for Time {
     type Error = String;
 
     fn try_from(Json(value): Json) -> Result<Time, String> {
-        utc_ms(value.as_str().unwrap_or(&value.to_string())).map(Time)
-    }
-}
-
-impl TryFrom<String> for Delay {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Delay, String> {
-        // humantime also has months and years, whose fixed lengths would mislead in a test.
-        let is_exact = text
-            .split(|c: char| !c.is_alphabetic())
-            .all(|unit| ["", "ms", "s", "m", "h", "d"].contains(&unit));
-        let duration = humantime::parse_duration(&text).ok().filter(|_| is_exact);
-        let delay = duration.and_then(|duration| u64::try_from(duration.as_millis()).ok());
-        delay.map(Delay).ok_or_else(|| format!("`{text}` is not a duration such as 30m or 14d"))
+        parse_time_ms(value.as_str().unwrap_or(&value.to_string())).map(Time)
     }
 }
 
@@ -318,7 +285,7 @@ impl TryFrom<Json> for Deadline {
         if json.0 == true {
             return Ok(Deadline::Any);
         }
-        let delay = json.0.as_str().and_then(|text| Delay::try_from(text.to_owned()).ok());
+        let delay = json.0.as_str().and_then(|text| parse_delay_ms(text).ok());
         (delay.map(Deadline::After).or_else(|| Time::try_from(json).ok().map(Deadline::At)))
             .ok_or("expected a time, a duration from now, or true")
     }

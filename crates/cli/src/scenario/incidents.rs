@@ -1,14 +1,11 @@
-//! The actions and expectations of a scenario that concern incidents and waiting work.
+//! The expectations of a scenario that concern incidents and waiting work.
 //!
 //! Expectations cover all instances, because a step often causes a failure in another one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_api::incident::{Incident, IncidentFilter, Repaired};
-use quorate_api::task::TaskError;
-use quorate_client::request::Page;
+use quorate_api::incident::{Incident, WaitingWork};
 use quorate_machine::simulation::Simulation;
-use quorate_machine::{Command, QueryError, Remedy, RepairCommand, Reply};
 use toml::Spanned;
 
 use super::file::{Codes, Expect, Fault, Step};
@@ -23,27 +20,32 @@ pub(super) struct NewIncidents {
 
 impl NewIncidents {
     pub(super) fn after(simulation: &Simulation) -> NewIncidents {
-        let earlier = open_incidents(simulation).iter().map(|it| it.id).collect();
+        let earlier = simulation.open_incidents().iter().map(|it| it.id).collect();
         NewIncidents { earlier, raised: BTreeMap::new() }
     }
 
     pub(super) fn observe(&mut self, simulation: &Simulation) {
         let new =
-            open_incidents(simulation).into_iter().filter(|it| !self.earlier.contains(&it.id));
+            simulation.open_incidents().into_iter().filter(|it| !self.earlier.contains(&it.id));
         self.raised.extend(new.map(|it| (it.id, it)));
     }
 
     /// Checks `expect.incidents`. Without that key, the step must not have raised any.
-    pub(super) fn check(self, simulation: &Simulation, step: &Spanned<Step>) -> Result<(), Fault> {
+    pub(super) fn check(
+        self,
+        simulation: &Simulation,
+        step: &Spanned<Step>,
+        expect: &Expect,
+    ) -> Result<(), Fault> {
         let mut incidents = self.raised;
-        let Some(expected) = &step.get_ref().expect.incidents else {
+        let Some(expected) = &expect.incidents else {
             let Some(first) = incidents.values().next() else { return Ok(()) };
             return Err(Fault::at(
                 step,
                 format!("unexpected incident {}", describe_incident(first)),
             ));
         };
-        incidents.extend(open_incidents(simulation).into_iter().map(|it| (it.id, it)));
+        incidents.extend(simulation.open_incidents().into_iter().map(|it| (it.id, it)));
         let found = incidents.values().map(|it| Found {
             name: &it.name,
             code: &it.error.code,
@@ -56,9 +58,7 @@ impl NewIncidents {
 /// Checks `expect.waiting`.
 pub(super) fn check_waiting(simulation: &Simulation, expect: &Expect) -> Result<(), Fault> {
     let Some(expected) = &expect.waiting else { return Ok(()) };
-    let waiting = read_all(simulation, |machine, cursor| {
-        simulation.registry.waiting_work(machine, usize::MAX, cursor)
-    });
+    let waiting = waiting_work(simulation);
     let found = waiting.iter().map(|it| Found {
         name: &it.name,
         code: it.reason.as_str(),
@@ -67,63 +67,17 @@ pub(super) fn check_waiting(simulation: &Simulation, expect: &Expect) -> Result<
     compare(expected, "waiting work", found.collect())
 }
 
-/// Applies a remedy to the oldest incident of the instance `id` whose work is called `name`.
-pub(super) fn repair(
-    simulation: &mut Simulation,
-    id: &str,
-    name: &str,
-    remedy: Remedy,
-) -> Result<(), TaskError> {
-    let error = |code: &str, message| TaskError { code: code.to_owned(), message, stack: None };
-    let machine = simulation.machine.clone();
-    let is_meant = |it: &Incident| it.machine == machine && it.instance == id && it.name == name;
-    let Some(incident) = open_incidents(simulation).into_iter().find(is_meant) else {
-        return Err(error(
-            "incident_not_found",
-            format!("{machine}/{id} has no incident of {name:?}"),
-        ));
-    };
-    let command = Command::Repair(Box::new(RepairCommand {
-        machine,
-        remedy,
-        ids: vec![incident.id],
-        filter: IncidentFilter::default(),
-        dry_run: false,
-        cursor: None,
-    }));
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the command has no other replies")]
-    match simulation.apply(command, None) {
-        Reply::Repaired(step) => {
-            Repaired::from(step).failed.pop().map_or(Ok(()), |it| Err(it.error))
-        }
-        Reply::Rejected(rejected) => {
-            let rejection = simulation.registry.describe(rejected);
-            Err(error(rejection.code.as_str(), rejection.detail))
-        }
-        other => unreachable!("{other:?} in reply to a repair"),
-    }
-}
-
-/// Returns the incidents of all machines. Those of each machine are sorted by age.
-pub(crate) fn open_incidents(simulation: &Simulation) -> Vec<Incident> {
-    read_all(simulation, |machine, cursor| {
-        simulation.registry.incidents(machine, &IncidentFilter::default(), usize::MAX, cursor)
-    })
-}
-
-fn read_all<P: Page<Next = String>>(
-    simulation: &Simulation,
-    read_page: impl Fn(&str, Option<&str>) -> Result<P, QueryError>,
-) -> Vec<P::Item> {
+/// Returns the waiting work of all machines.
+fn waiting_work(simulation: &Simulation) -> Vec<WaitingWork> {
     let mut all = Vec::new();
     for counts in simulation.registry.blocked_counts() {
         let mut cursor = None;
         loop {
-            let mut page = read_page(&counts.machine, cursor.as_deref())
-                .expect("a simulation keeps its machines in memory");
-            let (items, next) = page.parts();
-            all.append(items);
-            cursor = next.take();
+            let page =
+                simulation.registry.waiting_work(&counts.machine, usize::MAX, cursor.as_deref());
+            let page = page.expect("a simulation keeps its machines in memory");
+            all.extend(page.waiting);
+            cursor = page.cursor;
             if cursor.is_none() {
                 break;
             }

@@ -1,9 +1,11 @@
 //! `quorate test`: reads scenario [`file`](mod@file)s and [`run`](mod@run)s them without a cluster.
+//! `check --run` plays the same steps, and prints their [`trace`].
 
 mod file;
-pub(crate) mod incidents;
+mod incidents;
 mod run;
 mod tasks;
+pub(crate) mod trace;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

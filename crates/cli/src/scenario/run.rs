@@ -2,104 +2,115 @@
 
 use std::sync::Arc;
 
-use quorate_api::batch::Mutation;
-use quorate_api::history::{HistoryKind, MAX_ORIGINAL_TIME_MS};
+use quorate_api::history::HistoryKind;
 use quorate_api::instance::{Instance, Timer};
-use quorate_api::outcome::Outcome;
-use quorate_machine::simulation::{Caller, Simulation};
-use quorate_machine::{Definition, Filter, Kind, is_within_path};
+use quorate_machine::simulation::{Observer, Played, Simulation};
+use quorate_machine::{Definition, Field, Filter, Kind, is_within_path};
 use serde_json::Value;
 use toml::Spanned;
 
-use super::file::{Deadline, Delay, Expect, Fault, Scenario, Step, Time};
-use super::incidents::{NewIncidents, check_waiting, repair};
+use super::file::{Deadline, Expect, Fault, Scenario, Step, Time};
+use super::incidents::{NewIncidents, check_waiting};
 use super::tasks::{check_input, check_tasks};
 use crate::output::timestamp;
 
-/// The instance of a step that names none.
-const DEFAULT_ID: &str = "1";
-/// Ends a step in which timers keep starting each other.
-const MAX_TIMERS_PER_STEP: usize = 100_000;
-
-/// Runs a scenario in an empty registry, up to its first failure. The first definition is the one
-/// under test.
+/// Runs a scenario up to its first failure.
 pub(super) fn run(
     definitions: &[Arc<Definition>],
     scenario: &Scenario,
     start_ms: u64,
 ) -> Result<(), Fault> {
-    let mut simulation = Simulation::new(&definitions[0], start_ms);
-    for other in &definitions[1..] {
-        simulation.define(other);
-    }
+    let mut player = Player::new(definitions, start_ms);
+    // Even a step without `expect` must not be rejected, or raise an incident.
+    let default = Expect::default();
     for step in &scenario.steps {
-        let machine = step.get_ref().machine.as_deref().unwrap_or(definitions[0].name());
-        let definition = simulation.registry.definition(machine, None).map_err(|_| {
-            Fault::at(step, format!("no file in `with` defines the machine {machine:?}"))
-        })?;
-        machine.clone_into(&mut simulation.machine);
-        let id = step.get_ref().id.as_deref().unwrap_or(DEFAULT_ID);
-        play(&mut simulation, &definition, id, step).map_err(|fault| {
-            let now = timestamp(simulation.now_ms);
-            let hint = match simulation.instance(id) {
-                Some(Instance { state, context, .. }) => {
-                    format!("at {now}, instance {id} is in {state} with {}", Value::Object(context))
-                }
-                None => format!("at {now}, instance {id} does not exist"),
-            };
-            Fault { hint: Some(hint), ..fault }
-        })?;
+        let expect = step.get_ref().expect.as_ref().unwrap_or(&default);
+        player.play(step, Some(expect), &mut |_, _| Ok(()))?;
     }
     Ok(())
 }
 
-fn play(
-    simulation: &mut Simulation,
-    definition: &Definition,
-    id: &str,
-    spanned: &Spanned<Step>,
-) -> Result<(), Fault> {
-    let step = spanned.get_ref();
-    let first_index = simulation.index + 1;
-    let mut incidents = NewIncidents::after(simulation);
-    let mutation = Mutation {
-        id: id.to_owned(),
-        context: step.create.as_ref().map(|context| context.0.clone()),
-        state: step.start_in.clone(),
-        event: step.event.clone(),
-        to: step.to.clone(),
-        data: step.data.as_ref().map(|data| data.0.clone()),
-        ..Mutation::default()
-    };
-    let caller = Caller { actor: step.actor.clone(), roles: step.roles.clone() };
-    let writes = step.create.is_some() || step.event.is_some() || step.to.is_some();
-    let mut outcome = writes.then(|| simulation.mutate(mutation, caller));
-    let mut worked = None;
-    if let Some((task, action)) = step.task_action() {
-        advance(simulation, simulation.task_ready_ms(id, task, &action), &mut incidents, spanned)?;
-        match simulation.work(id, task, action) {
-            Ok(result) => worked = Some(result),
-            Err(rejection) => outcome = Some(Outcome::Rejected(*rejection)),
+/// Plays steps in a registry that starts without instances.
+pub(super) struct Player<'a> {
+    /// The first is the one under test.
+    definitions: &'a [Arc<Definition>],
+    pub(super) simulation: Simulation,
+}
+
+impl<'a> Player<'a> {
+    pub(super) fn new(definitions: &'a [Arc<Definition>], start_ms: u64) -> Player<'a> {
+        let mut simulation = Simulation::new(&definitions[0], start_ms);
+        for other in &definitions[1..] {
+            simulation.define(other);
         }
+        Player { definitions, simulation }
     }
-    let repaired = step.remedy().map(|(name, remedy)| repair(simulation, id, name, remedy));
 
-    let until_ms = match (step.skip, step.until) {
-        (Some(Delay(delay_ms)), _) => simulation.now_ms.saturating_add(delay_ms),
-        (_, Some(Time(time_ms))) => time_ms,
-        (None, None) => simulation.now_ms,
-    };
-    advance(simulation, until_ms, &mut incidents, spanned)?;
+    /// Turns the simulation to the machine of a step, and returns its definition.
+    pub(super) fn select(&mut self, step: &Spanned<Step>) -> Result<Arc<Definition>, Fault> {
+        let machine = step.get_ref().play.machine.as_deref().unwrap_or(self.definitions[0].name());
+        machine.clone_into(&mut self.simulation.machine);
+        let definition = self.simulation.registry.definition(machine, None);
+        definition.map_err(|_| Fault::at(step, format!("no file defines the machine {machine:?}")))
+    }
 
-    incidents.check(simulation, spanned)?;
-    let rejection = match (&outcome, &repaired) {
-        (Some(Outcome::Rejected(it)), _) => Some((it.code.as_str(), it.detail.clone())),
-        (_, Some(Err(error))) => Some((error.code.as_str(), error.message.clone())),
+    /// Plays a step, and then checks `expect`.
+    pub(super) fn play(
+        &mut self,
+        step: &Spanned<Step>,
+        expect: Option<&Expect>,
+        observe: &mut Observer<'_>,
+    ) -> Result<Played, Fault> {
+        let definition = self.select(step)?;
+        let simulation = &mut self.simulation;
+        let first_index = simulation.index + 1;
+        let mut incidents = NewIncidents::after(simulation);
+        let played = simulation.play(&step.get_ref().play, &mut |simulation, played| {
+            incidents.observe(simulation);
+            observe(simulation, played)
+        });
+        let checked =
+            played.map_err(|error| Fault::at(step, error.to_string())).and_then(|played| {
+                if let Some(expect) = expect {
+                    incidents.check(simulation, step, expect)?;
+                    check_step(simulation, &definition, step, expect, &played, first_index)?;
+                }
+                Ok(played)
+            });
+        let id = &step.get_ref().play.id;
+        checked.map_err(|fault| Fault { hint: Some(describe_instance(simulation, id)), ..fault })
+    }
+}
+
+fn describe_instance(simulation: &Simulation, id: &str) -> String {
+    let now = timestamp(simulation.now_ms);
+    match simulation.instance(id) {
+        Some(Instance { state, context, .. }) => {
+            format!("at {now}, instance {id} is in {state} with {}", Value::Object(context))
+        }
+        None => format!("at {now}, instance {id} does not exist"),
+    }
+}
+
+/// `first_index` is the first log entry of the step.
+fn check_step(
+    simulation: &Simulation,
+    definition: &Definition,
+    spanned: &Spanned<Step>,
+    expect: &Expect,
+    played: &Played,
+    first_index: u64,
+) -> Result<(), Fault> {
+    let id = &spanned.get_ref().play.id;
+    let rejection = if let Played::Rejected { code, detail } = played {
+        Some((code.as_str(), detail.clone()))
+    } else if expect.expects_incidents() && expect.rejected.is_none() {
         // A rejected message or deferred event is also in the history, but one expectation suffices.
-        _ if step.expect.expects_incidents() && step.expect.rejected.is_none() => None,
-        _ => background_rejection(simulation, id, first_index),
+        None
+    } else {
+        background_rejection(simulation, id, first_index)
     };
-    match (&step.expect.rejected, rejection) {
+    match (&expect.rejected, rejection) {
         (None, None) => {}
         (None, Some((code, detail))) => {
             return Err(Fault::at(spanned, format!("unexpected rejection: {code}: {detail}")));
@@ -110,49 +121,60 @@ fn play(
             return Err(mismatch(expected, "rejection", expected.get_ref(), found));
         }
     }
-    check_input(&step.expect, worked.as_ref())?;
-    check_tasks(&step.expect, &simulation.open_tasks(id))?;
-    check_waiting(simulation, &step.expect)?;
+    check_input(expect, played)?;
+    check_tasks(expect, &simulation.open_tasks(id))?;
+    check_waiting(simulation, expect)?;
     let instance = simulation.instance(id);
-    equal(
-        step.expect.ignored.as_ref(),
-        "ignored =",
-        &matches!(outcome, Some(Outcome::Ignored(_))),
-    )?;
-    let is_deferred = matches!(outcome, Some(Outcome::Deferred(_)));
-    if is_deferred && step.expect.deferred.is_none() {
+    equal(expect.ignored.as_ref(), "ignored =", &matches!(played, Played::Ignored))?;
+    let is_deferred = matches!(played, Played::Deferred);
+    if is_deferred && expect.deferred.is_none() {
         let message = "the event was deferred; if that is intended, add `expect.deferred = true`";
         return Err(Fault::at(spanned, message.to_owned()));
     }
-    equal(step.expect.deferred.as_ref(), "deferred =", &is_deferred)?;
-    equal(step.expect.exists.as_ref(), "exists =", &instance.is_some())?;
-    let Expect { state, revision, context, condition, timers, .. } = &step.expect;
+    equal(expect.deferred.as_ref(), "deferred =", &is_deferred)?;
+    equal(expect.exists.as_ref(), "exists =", &instance.is_some())?;
+    let Expect { state, revision, context, condition, timers, .. } = expect;
     let reads = state.is_some() || revision.is_some() || condition.is_some() || timers.is_some();
     match instance {
-        Some(instance) => check(simulation, definition, &instance, &step.expect),
-        None if reads || !context.is_empty() => {
+        Some(instance) => check(simulation, definition, &instance, expect),
+        None if reads || !context.is_empty() || !expect.streams.is_empty() => {
             Err(Fault::at(spanned, "the instance does not exist"))
         }
         None => Ok(()),
     }
 }
 
-fn advance(
-    simulation: &mut Simulation,
-    until_ms: u64,
-    incidents: &mut NewIncidents,
-    step: &Spanned<Step>,
+/// Checks `expect.streams` against the retained items.
+fn check_streams(
+    simulation: &Simulation,
+    definition: &Definition,
+    id: &str,
+    expect: &Expect,
 ) -> Result<(), Fault> {
-    if !(simulation.now_ms..=MAX_ORIGINAL_TIME_MS).contains(&until_ms) {
-        return Err(Fault::at(step, "the clock cannot go back, or beyond the year 9999"));
-    }
-    for _ in 0..=MAX_TIMERS_PER_STEP {
-        incidents.observe(simulation);
-        if !simulation.advance(until_ms) {
-            return Ok(());
+    for (name, expected) in &expect.streams {
+        let Some(stream) = definition.stream(name) else {
+            return Err(Fault::at(expected, format!("the machine has no stream `{name}`")));
+        };
+        let items = expected.get_ref().iter().map(|item| normalize(&stream.items, &item.0));
+        let items =
+            items.collect::<Result<Value, _>>().map_err(|error| Fault::at(expected, error))?;
+        let records = simulation.streams(id, |_| 0).remove(name).unwrap_or_default();
+        let found: Value = records.into_iter().filter_map(|record| record.item).collect();
+        if found != items {
+            return Err(mismatch(expected, &format!("streams.{name} ="), items, found));
         }
     }
-    Err(Fault::at(step, format!("more than {MAX_TIMERS_PER_STEP} timers fired")))
+    Ok(())
+}
+
+/// Gives an expected value the form of a stored one, so that `15m` equals `900s`, and `2` equals
+/// `2.0`. The error is a message.
+fn normalize(field: &Field, value: &Value) -> Result<Value, String> {
+    let value = match value.as_str().filter(|_| field.kind.kind() != Kind::Json) {
+        Some(text) => field.parse_text(text),
+        None => field.parse_text(&value.to_string()),
+    };
+    value.map_err(|error| format!("the expected {error}"))
 }
 
 /// The first rejection in the history since the entry `first_index`, such as that of an
@@ -192,17 +214,13 @@ fn check(
         return Err(mismatch(state, "state", state.get_ref(), &instance.state));
     }
     equal(expect.revision.as_ref(), "revision", &instance.revision)?;
+    check_streams(simulation, definition, &instance.id, expect)?;
     for (name, expected) in &expect.context {
         let Some(field) = definition.context().iter().find(|field| field.name == *name) else {
             return Err(Fault::at(expected, format!("the context has no field `{name}`")));
         };
-        // This gives `15m` and `900s`, or `2` and `2.0`, the same form.
-        let value = &expected.get_ref().0;
-        let value = match value.as_str().filter(|_| field.kind.kind() != Kind::Json) {
-            Some(text) => field.parse_text(text),
-            None => field.parse_text(&value.to_string()),
-        };
-        let value = value.map_err(|error| Fault::at(expected, format!("the expected {error}")))?;
+        let value =
+            normalize(field, &expected.get_ref().0).map_err(|error| Fault::at(expected, error))?;
         let found = instance.context.get(name);
         if found != Some(&value) {
             let found = found.map_or("no value".to_owned(), Value::to_string);
@@ -229,7 +247,7 @@ fn check(
         let found_ms = left.remove(place).deadline_ms;
         let expected_ms = match *deadline.get_ref() {
             Deadline::Any => found_ms,
-            Deadline::After(Delay(delay_ms)) => simulation.now_ms.saturating_add(delay_ms),
+            Deadline::After(delay_ms) => simulation.now_ms.saturating_add(delay_ms),
             Deadline::At(Time(time_ms)) => time_ms,
         };
         if expected_ms != found_ms {

@@ -1,17 +1,18 @@
 //! The expectations of a scenario that concern tasks.
 
 use quorate_api::task::Task;
-use quorate_machine::simulation::{Worked, describe_tasks};
+use quorate_machine::simulation::{Played, describe_tasks};
 use serde_json::Value;
 
 use super::file::{Expect, Fault};
 use super::run::mismatch;
 
 /// Checks `expect.input` against what the worker of the step got.
-pub(super) fn check_input(expect: &Expect, worked: Option<&Worked>) -> Result<(), Fault> {
+pub(super) fn check_input(expect: &Expect, played: &Played) -> Result<(), Fault> {
+    let input = if let Played::Worked { input, .. } = played { Some(input) } else { None };
     for (name, expected) in &expect.input {
         let value = &expected.get_ref().0;
-        let found = worked.and_then(|worked| worked.input.get(name));
+        let found = input.and_then(|input| input.get(name));
         if found != Some(value) {
             let found = found.map_or("no value".to_owned(), Value::to_string);
             return Err(mismatch(expected, &format!("input.{name} ="), value, found));

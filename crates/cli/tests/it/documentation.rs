@@ -59,8 +59,14 @@ pub(crate) fn examples(name: &str, dir: &Path) -> Vec<Example> {
                 }
                 None => {
                     let example = found.last_mut().expect("a console block begins with a command");
-                    example.expected.push_str(line);
-                    example.expected.push('\n');
+                    // A quote that opens at the end of a line continues the command until it closes.
+                    let so_far = format!("{}\n", example.command);
+                    if so_far.split_once(" '\n").is_some_and(|(_, quoted)| !quoted.contains('\'')) {
+                        example.command = so_far + line;
+                    } else {
+                        example.expected.push_str(line);
+                        example.expected.push('\n');
+                    }
                 }
             },
             (Some((_, text)), None) => {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::support::run::{Run, quorate, write};
+use crate::support::run::{Run, path, quorate, write};
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/machines");
 
@@ -13,6 +13,7 @@ version = 1
 initial = "Off"
 context.n = { type = "int", default = 0, max = 2 }
 context.wait = { type = "duration", default = "15m" }
+streams.log = { items.type = "string", roles = ["owner"] }
 [states.Off]
 on.on = { target = "On", roles = ["owner"] }
 on.off = "ignore"
@@ -118,18 +119,34 @@ fn a_long_output_can_be_stored_indexed_and_limited() {
 #[test]
 fn check_run_starts_completes_and_fails_tasks() {
     let saga = format!("{EXAMPLES}/checkout.toml");
-    let context = r#"{"card":"c","cents":5,"skus":[]}"#;
-    let run = |steps: &str| {
-        let steps = format!("complete:reserve, {steps}");
-        quorate(&["check", &saga, "--context", context, "--run", &steps])
-    };
-    run(r#"fail:charge, complete:charge {"id":"ch_1"}"#)
-        .check(0, &["out:charge scheduled", "out:Shipping", "out:ch_1"]);
-    run(r#"fail:charge {"code":"declined","permanent":true}"#).check(0, &["out:release ready"]);
-    run("start:charge, cancel, +1m").check(0, &["out:charge cancelling", "out:refund ready"]);
-    run("complete:charge").check(3, &["out:charge failed", "err:output.id"]);
-    run("complete:refund").check(3, &["err:the instance has [charge ready]"]);
-    run(r#"fail:charge {"cod":1}"#).check(2, &["err:unknown field `cod`"]);
+    let start = "{ create = { card = 'c', cents = 5, skus = [] } }, { complete = 'reserve' }";
+    let run = |steps: &str| quorate(&["check", &saga, "--run", &format!("{start}, {steps}")]);
+    run("{ fail = 'charge' }, { complete = 'charge', output.id = 'ch_1}, {' }")
+        .check(0, &["out:charge scheduled", "out:Shipping", "out:ch_1}, {"]);
+    run("{ fail = 'charge', code = 'declined', permanent = true }")
+        .check(0, &["out:release ready"]);
+    run("{ start = 'charge' }, { event = 'cancel' }, { skip = '1m' }")
+        .check(0, &["out:charge cancelling", "out:refund ready"]);
+    run("{ complete = 'charge' }").check(3, &["out:charge failed", "err:output.id"]);
+    run("{ complete = 'refund' }").check(3, &["err:the instance has [charge ready]"]);
+    run("{ fail = 'charge', cod = 1 }").check(2, &["err:unknown field `cod`"]);
+    run("{ expect.state = 'Shipping' }").check(1, &["out:charge ready", "err:expected state"]);
+    run("pay, +1m").check(2, &["err:for example"]);
+}
+
+#[test]
+fn the_same_steps_serve_as_a_scenario_and_for_check_run() {
+    let steps = r#"[
+        { append = "log", items = [1], expect.rejected = "payload_invalid" },
+        { append = "log", items = ["a"], roles = [], expect.rejected = "forbidden" },
+        { event = "fix" },
+        { append = "log", items = ["a", "b"], task = "fix", expect.tasks.fix = "running" },
+        { complete = "fix", expect = { incidents.fix = "output_invalid", streams.log = ["a", "b"] } },
+    ]"#;
+    let dir = tempfile::tempdir().expect("a directory");
+    test(dir.path(), &format!("[[scenario]]\nname = 's'\nsteps = {steps}")).check(0, &[]);
+    quorate(&["check", &path(dir.path(), "lamp.toml"), "--run", steps])
+        .check(0, &[r#"out:log: "a", "b""#, "out:log: (failed)"]);
 }
 
 #[test]
@@ -145,6 +162,8 @@ fn every_kind_of_expectation_can_fail() {
         ("{ expect.exists = false }", "expected exists = false, found true"),
         ("{ expect.revision = 2 }", "expected revision 2, found 1"),
         ("{ expect.context.n = 1 }", "expected ctx.n = 1, found 0"),
+        ("{ expect.streams.log = ['a'] }", r#"expected streams.log = ["a"], found []"#),
+        ("{ expect.streams.lug = [] }", "no stream `lug`"),
         ("{ expect.context.m = 1 }", "the context has no field `m`"),
         (r#"{ expect.where = "ctx.n > 0" }"#, "the condition is not true"),
         (r#"{ id = "b", create = { n = 1 } }, { expect.where = "ctx.n > 0" }"#, "is not true"),
@@ -201,7 +220,9 @@ fn an_invalid_file_is_refused_with_the_position() {
         (r#"{ complete = "fix", code = "x" }"#, "require `fail`"),
         (r#"{ expect.tasks.fix = "done" }"#, "expected scheduled, ready"),
         (r#"{ discard = "fix", rerun = true }"#, "`rerun` requires `retry`"),
-        ("{ data = {} }", "require `event` or `to`"),
+        ("{ append.log = [] }", "`append`: invalid type"),
+        ("{ data = {} }", "requires `event` or `to`"),
+        (r#"{ append = "log" }"#, "require each other"),
     ] {
         test(dir.path(), &scenario(steps)).check(2, &[&format!("err:{message}"), "err:toml:5:"]);
     }

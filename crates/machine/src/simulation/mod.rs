@@ -1,30 +1,39 @@
 //! Machines in a real registry in memory, with a simulated clock. The `simulate` operation and
 //! the commands `check --run`, `test` and `import --dry-run` use it instead of a cluster.
 
+mod play;
 mod run;
+mod step;
 mod worker;
+
+use std::collections::BTreeMap;
 
 use quorate_api::batch::Mutation;
 use quorate_api::instance::Instance;
 use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
+use quorate_api::stream::{Append, StreamRecord};
 use quorate_definition::Definition;
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::Value;
 
+pub use self::play::{Observer, Played};
 pub use self::run::{SimulationError, simulate};
+pub use self::step::{Action, DEFAULT_ID, Step, parse_delay_ms, parse_time_ms};
 pub use self::worker::{Failure, TaskAction, Worked, describe_tasks};
 use crate::chart::Trigger;
+use crate::error::CheckError;
 use crate::instance::ProposeCommand;
 use crate::limits::Limits;
 use crate::state::{Command, Registry, Reply};
+use crate::stream::StreamStart;
 use crate::time_zone::TimeZones;
 
 /// The time at which a simulation starts by default: 2026-01-01T00:00:00Z.
 pub const START_MS: u64 = 1_767_225_600_000;
 
 /// Who proposes. By default, an unnamed caller with every role.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct Caller {
     /// The value of `actor` in expressions.
     pub actor: Option<String>,
@@ -70,35 +79,25 @@ impl Simulation {
         self.registry.apply(&context, command)
     }
 
-    /// Applies a creation or a proposal to the simulated machine, whichever `mutation` names.
+    /// Applies a creation, a proposal or an append to the simulated machine.
     pub fn mutate(&mut self, mutation: Mutation, Caller { actor, roles }: Caller) -> Outcome {
-        let Mutation { id, event, to, context, data, state, imported, original_time_ms, .. } =
-            mutation;
-        let [context, data] = [context, data].map(|it| it.map(|it| Value::Object(it).to_string()));
-        let machine = self.machine.clone();
-        let command = match event.map(Trigger::Event).or(to.map(Trigger::State)) {
-            None => Command::creation(machine, id, context, state, original_time_ms),
-            Some(trigger) => {
-                let expect = Default::default();
-                let create = None;
-                let proposal = ProposeCommand { machine, id, trigger, data, expect, roles, create };
-                Command::proposal(proposal, original_time_ms)
+        let command = match self.command(mutation, roles) {
+            Ok(command) => command,
+            // The registry would reject it too, but without the details.
+            Err(error) => {
+                let rejection = Rejection::new(RejectionCode::PayloadInvalid, error.to_string());
+                return Outcome::Rejected(rejection);
             }
         };
-        let command = command.imported_if(imported);
-        if let Err(error) = command.check() {
-            // The registry would reject it too, but without the details.
-            let rejection = Rejection::new(RejectionCode::PayloadInvalid, error.to_string());
-            return Outcome::Rejected(rejection);
-        }
         #[expect(clippy::wildcard_enum_match_arm, reason = "these commands have no other replies")]
         match self.apply(command, actor) {
             Reply::Created(created) => Outcome::Created(created.into()),
             Reply::Committed(committed) => Outcome::Committed(committed.into()),
             Reply::Ignored(ignored) => Outcome::Ignored(ignored.into()),
             Reply::Deferred(deferred) => Outcome::Deferred(deferred.into()),
+            Reply::Appended(appended) => Outcome::Appended(appended),
             Reply::Rejected(rejected) => Outcome::Rejected(self.registry.describe(rejected)),
-            other => unreachable!("{other:?} in reply to a creation or a proposal"),
+            other => unreachable!("{other:?} in reply to a mutation"),
         }
     }
 
@@ -117,6 +116,62 @@ impl Simulation {
     /// Returns an instance of the simulated machine, if it exists.
     pub fn instance(&self, id: &str) -> Option<Instance> {
         self.registry.instance(&self.machine, id).ok()
+    }
+
+    /// Returns the retained records of each stream of an instance, from the offset that `from`
+    /// gives for its name. An instance that does not exist has no streams.
+    pub fn streams(
+        &self,
+        id: &str,
+        from: impl Fn(&str) -> u64,
+    ) -> BTreeMap<String, Vec<StreamRecord>> {
+        let mut streams = BTreeMap::new();
+        for (name, extent) in self.instance(id).map(|it| it.streams).unwrap_or_default() {
+            let mut records = Vec::new();
+            let mut start = StreamStart::Offset(from(&name).max(extent.first_offset));
+            while let Ok(page) =
+                self.registry.read_stream(&self.machine, id, &name, start, usize::MAX)
+            {
+                records.extend(page.records);
+                if !page.more {
+                    break;
+                }
+                start = StreamStart::After(page.cursor);
+            }
+            streams.insert(name, records);
+        }
+        streams
+    }
+
+    /// Builds and checks the command for a mutation.
+    fn command(
+        &self,
+        mutation: Mutation,
+        roles: Option<Vec<String>>,
+    ) -> Result<Command, CheckError> {
+        let Mutation { id, event, to, context, data, state, imported, original_time_ms, .. } =
+            mutation;
+        let [context, data] = [context, data].map(|it| it.map(|it| Value::Object(it).to_string()));
+        let machine = self.machine.clone();
+        let command = if let Some(stream) = mutation.stream {
+            let items = mutation.items.unwrap_or_default();
+            let body = Append { items, lease: mutation.lease, records: mutation.records };
+            let mut command = Command::append(machine, id, stream, body)?;
+            if let Command::Append(append) = &mut command {
+                append.roles = roles;
+            }
+            command
+        } else if let Some(trigger) = event.map(Trigger::Event).or(to.map(Trigger::State)) {
+            let expect = Default::default();
+            let proposal =
+                ProposeCommand { machine, id, trigger, data, expect, roles, create: None };
+            Command::proposal(proposal, original_time_ms).imported_if(imported)
+        } else {
+            let creation = Command::creation(machine, id, context, state, original_time_ms);
+            creation.imported_if(imported).with_streams(mutation.streams)?
+        };
+        command.check()?;
+        Ok(command)
     }
 
     fn next_entry(&mut self) -> Context {

@@ -7,7 +7,6 @@ use quorate_api::task::{
     Lease, Poll, Report, ReportResult, ReportTasks, Task, TaskError, TaskStatus, error_code,
 };
 use quorate_definition::quoted;
-use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::Simulation;
@@ -26,15 +25,13 @@ pub enum TaskAction {
 }
 
 /// The error with which a simulated attempt fails.
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     /// The value of `event.error.code`; by default, `error`.
     pub code: Option<String>,
     /// The value of `event.error.message`; by default, empty.
     pub message: Option<String>,
     /// Whether there are no further attempts.
-    #[serde(default)]
     pub permanent: bool,
 }
 
@@ -50,8 +47,8 @@ pub struct Worked {
 impl Simulation {
     /// Returns the time (Unix milliseconds) from which [`work`](Self::work) can act on a task: that
     /// of its retry if it waits for one, and otherwise now.
-    pub fn task_ready_ms(&self, id: &str, name: &str, action: &TaskAction) -> u64 {
-        let task = self.open_task(id, name, action).ok();
+    pub(super) fn task_ready_ms(&self, id: &str, name: &str, may_be_running: bool) -> u64 {
+        let task = self.open_task(id, name, may_be_running).ok();
         task.and_then(|task| task.ready_ms).unwrap_or(0).max(self.now_ms)
     }
 
@@ -66,10 +63,7 @@ impl Simulation {
         name: &str,
         action: TaskAction,
     ) -> Result<Worked, Box<Rejection>> {
-        let mut task = self.open_task(id, name, &action)?;
-        if task.lease.is_none() {
-            task = self.start_task(id, name)?;
-        }
+        let task = self.running_task(id, name, action != TaskAction::Start)?;
         let lease = task.lease.expect("the task is running");
         let input = self.registry.task(&self.machine, task.id).ok().and_then(|task| task.input);
         let mut result = None;
@@ -111,13 +105,29 @@ impl Simulation {
         instance
     }
 
-    /// Finds the task that `action` means. A cancelled task and its successor can have the same
+    /// Finds the task that a step means, and starts it unless it is running.
+    pub(super) fn running_task(
+        &mut self,
+        id: &str,
+        name: &str,
+        may_be_running: bool,
+    ) -> Result<Task, Box<Rejection>> {
+        let task = self.open_task(id, name, may_be_running)?;
+        if task.lease.is_some() { Ok(task) } else { self.start_task(id, name) }
+    }
+
+    /// Finds the task that a step means. A cancelled task and its successor can have the same
     /// name; an outcome is then meant for the one that is running.
-    fn open_task(&self, id: &str, name: &str, action: &TaskAction) -> Result<Task, Box<Rejection>> {
+    fn open_task(
+        &self,
+        id: &str,
+        name: &str,
+        may_be_running: bool,
+    ) -> Result<Task, Box<Rejection>> {
         let tasks = self.open_tasks(id);
         let fits = |task: &&Task| match task.status {
             TaskStatus::Scheduled | TaskStatus::Ready => true,
-            TaskStatus::Running | TaskStatus::Cancelling => *action != TaskAction::Start,
+            TaskStatus::Running | TaskStatus::Cancelling => may_be_running,
             TaskStatus::Failed => false,
         };
         let candidates = tasks.iter().filter(|task| task.task == name).filter(fits);

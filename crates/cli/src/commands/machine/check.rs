@@ -7,12 +7,11 @@ use quorate_api::status_codes::Exit;
 use quorate_machine::{Definition, Diagnostic};
 use serde::Serialize;
 
-use super::simulate;
 use crate::commands::machine::file::{DefinitionFile, link_files};
 use crate::error::CliError;
-use crate::options::json_object;
 use crate::output::stderr::note;
 use crate::output::{Output, OutputFormat};
+use crate::scenario::trace;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct CheckArgs {
@@ -22,13 +21,10 @@ pub(crate) struct CheckArgs {
     /// Treat warnings as errors
     #[arg(long)]
     strict: bool,
-    /// Simulate a new instance of the first file, e.g. 'pay {"amount":30}, +30m, ann: ship' (+30m advances the clock;
-    /// ann is the actor). Tasks: 'start:NAME', 'complete:NAME {"id":7}', 'fail:NAME {"code":"x"}'
+    /// Play these steps of a scenario on the first file, e.g.
+    /// '{ event = "pay", data.cents = 30 }, { skip = "30m" }, { complete = "ship" }'
     #[arg(long, value_name = "STEPS")]
     run: Option<String>,
-    /// Initial context for --run, as a JSON object
-    #[arg(long, value_name = "JSON", requires = "run")]
-    context: Option<String>,
 }
 
 /// The result for one file in the JSON output of `check`.
@@ -50,9 +46,9 @@ struct CheckReport {
 }
 
 pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError> {
-    let CheckArgs { files, strict, run, context } = args;
+    let CheckArgs { files, strict, run } = args;
     if let Some(steps) = run {
-        return check_and_simulate(output, &files, context.as_deref(), &steps);
+        return check_and_simulate(output, &files, &steps);
     }
     let mut sources = Vec::new();
     let mut failures = Vec::new();
@@ -106,10 +102,8 @@ pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError
 fn check_and_simulate(
     output: &mut Output,
     files: &[PathBuf],
-    context: Option<&str>,
     steps: &str,
 ) -> Result<Exit, CliError> {
-    let context = context.map(|text| json_object("--context", text)).transpose()?;
     let sources = files.iter().map(|file| DefinitionFile::read(file));
     let mut sources = sources.collect::<Result<Vec<_>, _>>()?;
     for machine in link_files(&mut sources) {
@@ -118,10 +112,8 @@ fn check_and_simulate(
     sources.iter().for_each(DefinitionFile::print_diagnostics);
     let definitions = sources.into_iter().map(|source| source.checked.definition);
     match definitions.collect::<Option<Vec<_>>>().as_deref() {
-        Some([definition, others @ ..]) => {
-            simulate::run(output, definition, others, context, steps)
-        }
-        Some([]) | None => Err(CliError::new(Exit::Error, "the definition is invalid")),
+        Some(definitions) => trace::run(output, definitions, steps),
+        None => Err(CliError::new(Exit::Error, "the definition is invalid")),
     }
 }
 

@@ -1,5 +1,5 @@
 //! Commands for machine definitions. The subcommands of `quorate machine` are in this file; `file`
-//! reads the definition files for the other commands; `simulate` is `check --run`.
+//! reads the definition files for the other commands.
 
 pub(crate) mod apply;
 pub(crate) mod check;
@@ -8,7 +8,6 @@ pub(crate) mod diagram;
 pub(crate) mod file;
 pub(crate) mod init;
 pub(crate) mod migrate;
-mod simulate;
 pub(crate) mod statistics;
 
 use quorate_api::definition::MachineSummary;

@@ -150,7 +150,7 @@ impl Service {
             let definition = registry.definition(&machine, version)?;
             let may_read = |machine: &str| caller.has_role(Role::Reader, machine);
             let others = links::reachable(registry, &definition, may_read);
-            Ok((definition, others, now_ms))
+            Ok((definition, others, registry.time_at(now_ms)))
         };
         let Read { value: (definition, others, now_ms), headers } =
             self.read(context, query).await?;
@@ -162,11 +162,12 @@ impl Service {
         };
         let result = run_blocking(move || permit.run(run)).await;
         let value = result.map_err(ApiError::internal)?.map_err(|error| {
-            let hint = if let SimulationError::InvalidStep(_) = error {
-                r#"send steps such as {"event": "pay", "data": {}} and {"advance_ms": 60000}"#
-            } else {
-                "send fewer steps, or advance the clock by less"
-            };
+            let hint =
+                if let SimulationError::InvalidStep(..) | SimulationError::InvalidTime = error {
+                    r#"send steps such as {"event": "pay", "data": {}} and {"skip": "1m"}"#
+                } else {
+                    "send fewer steps, or advance the clock by less"
+                };
             ApiError::invalid_argument(error.to_string(), hint)
         })?;
         Ok(Read { value, headers })

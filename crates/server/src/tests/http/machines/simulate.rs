@@ -36,7 +36,7 @@ async fn a_simulation_has_every_record_and_stores_nothing() {
     let cluster = start().await;
     let before = cluster.get("/v1/events").await.1;
     let press = |level| json!({ "event": "press", "data": { "level": level }, "actor": "ann" });
-    let mut body = json!({ "steps": [press(0), press(3), { "advance_ms": 90_000 }] });
+    let mut body = json!({ "steps": [press(0), press(3), { "skip": "90s" }] });
     let result = cluster.post(SIMULATE, &body.to_string()).await.1;
     assert_eq!(outcomes(&result), ["created", "rejected", "committed", "timed_out"]);
     let start_ms = result["records"][0]["time_ms"].as_u64().unwrap();
@@ -47,16 +47,16 @@ async fn a_simulation_has_every_record_and_stores_nothing() {
     assert_eq!(result["rejections"][0]["step"], 0);
 
     // Longer than the instance and the feed are retained.
-    body["steps"][2]["advance_ms"] = json!(30 * 86_400_000_u64);
+    body["steps"][2]["skip"] = json!("30d");
     let result = cluster.post(SIMULATE, &body.to_string()).await.1;
     assert_eq!(outcomes(&result), ["created", "rejected", "committed", "timed_out", "deleted"]);
     assert_eq!(result.get("instance"), None);
 
-    body["context"] = json!({ "level": "high" });
+    body["steps"] = json!([{ "create": { "level": "high" } }]);
     let result = cluster.post(SIMULATE, &body.to_string()).await.1;
     assert!(outcomes(&result).is_empty());
     let [rejection] = &result["rejections"].as_array().unwrap()[..] else { panic!("{result}") };
-    assert_eq!(rejection.get("step"), None);
+    assert_eq!(rejection["step"], 0);
     assert_eq!(cluster.get("/v1/events").await.1, before);
 }
 
@@ -78,12 +78,12 @@ async fn a_simulation_uses_the_requested_version() {
 async fn invalid_and_endless_simulations_are_refused() {
     let cluster = start().await;
     for (steps, expected) in [
-        (json!([{}]), "step 0 needs"),
-        (json!([{ "event": "blink" }, { "event": "blink", "advance_ms": 1 }]), "step 1 needs"),
-        (json!(vec![json!({ "advance_ms": 1 }); 1_001]), "at most 1000 steps"),
-        (json!([{ "advance_ms": u64::MAX }]), "year 9999"),
+        (json!([{ "skip": "-1s" }]), "is not a duration"),
+        (json!([{ "event": "blink" }, { "event": "blink", "skip": "1s" }]), "step 1: a step"),
+        (json!(vec![json!({ "skip": "1s" }); 1_001]), "at most 1000 steps"),
+        (json!([{ "until": "2001-01-01" }]), "cannot go back"),
         // On a busy host, the time is up before the limit of records is reached.
-        (json!([{ "event": "blink" }, { "advance_ms": 1_u64 << 40 }]), "the simulation "),
+        (json!([{ "event": "blink" }, { "skip": "9999d" }]), "the simulation "),
     ] {
         let (status, problem) =
             cluster.post(SIMULATE, &json!({ "steps": steps }).to_string()).await;

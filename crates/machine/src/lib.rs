@@ -81,6 +81,7 @@ pub use access::{
     AccessChange, MAX_GRANTS, MAX_SIGNED_BYTES, Principal, Principals, PublicKey, Requester,
     SignedProposal, Statement, principal_of, verify_signature,
 };
+pub use append::CHECK_BUDGET;
 pub use bulk::{BulkAction, BulkCommand, BulkReply};
 pub use catalog::{DefineOutcome, MAX_DEFINITION_BYTES};
 pub use chart::{Decision, EvalContext, Payload, StateChange, Trigger, fire};

@@ -1,10 +1,12 @@
 //! `quorate export`: writes the instances of a machine, or their histories, a page at a time.
 
 mod open_work;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Seek, Write};
+use std::sync::Arc;
 
 use quorate_api::history::{HistoryKind, HistoryList, HistoryRecord};
 use quorate_api::instance::{InstanceSummary, ListPage};
@@ -12,11 +14,11 @@ use quorate_api::status_codes::Exit;
 use quorate_api::text::escape_lines;
 use quorate_client::request::List;
 use quorate_client::{Client, ClientError};
-use quorate_machine::{Kind, MAX_DATA_BYTES};
+use quorate_machine::{Definition, Kind, MAX_DATA_BYTES};
 use serde_json::{Map, Value, json};
 
 use self::open_work::Omissions;
-use crate::context::{Context, all_definitions};
+use crate::context::{Context, all_definitions, parse_definition};
 use crate::error::CliError;
 use crate::output::pages::PAGE_LEN;
 use crate::output::stderr::warn;
@@ -70,7 +72,7 @@ pub(crate) struct ExportArgs {
     #[arg(long, requires = "history")]
     rejections: bool,
     /// Export instances although they have these kinds of open work, which an import would repeat
-    /// or lose, e.g. `timers,tasks` or `all`
+    /// or lose, e.g. `timers,tasks` or `all`; `streams` leaves out the records of streams
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     leave_out: Vec<String>,
 }
@@ -103,6 +105,8 @@ struct Exporter<'a> {
     /// For each version, the fields that have another type in the newest one. An entry is removed
     /// once the user has been warned.
     retyped_fields: BTreeMap<u64, Vec<String>>,
+    /// The newest version, once an instance with streams has needed it.
+    definition: Option<Arc<Definition>>,
     /// The number of exported instances whose context is too large for an import.
     oversized: u64,
     /// The output that has not been written yet.
@@ -130,6 +134,7 @@ pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit,
         fields: BTreeSet::new(),
         json_fields: BTreeMap::new(),
         retyped_fields: BTreeMap::new(),
+        definition: None,
         oversized: 0,
         text: String::new(),
         spool: tempfile::tempfile().map_err(|error| spool_failure(&error))?,
@@ -219,18 +224,7 @@ impl Exporter<'_> {
             omissions.add(self.args, &page)?;
             let rows = if self.args.history { Vec::new() } else { page.instances };
             for row in rows {
-                let InstanceSummary {
-                    id, state, created_ms, changed_ms, revision, version, ..
-                } = row;
-                let cells = [
-                    id.into(),
-                    state.into(),
-                    time(created_ms),
-                    time(changed_ms),
-                    revision.into(),
-                    version.into(),
-                ];
-                self.row(changed_ms, &cells, version, row.context)?;
+                self.instance(row).await?;
             }
             cursor = page.cursor;
             self.flush()?;
@@ -238,6 +232,56 @@ impl Exporter<'_> {
                 return Ok(omissions);
             }
         }
+    }
+
+    async fn definition(&mut self) -> Result<Arc<Definition>, CliError> {
+        if let Some(definition) = &self.definition {
+            return Ok(Arc::clone(definition));
+        }
+        let found = self.client.machine(&self.args.machine).await;
+        let definition = parse_definition(&found.map_err(|error| self.failure(error))?)?;
+        Ok(Arc::clone(self.definition.insert(definition)))
+    }
+
+    /// Adds the row of an instance, followed by the records of its streams.
+    async fn instance(&mut self, row: InstanceSummary) -> Result<(), CliError> {
+        if !self.args.covers(row.changed_ms) {
+            return Ok(());
+        }
+        let machine = &self.args.machine;
+        let mut copied = None;
+        // Streams are data, so `--leave-out all` does not cover them.
+        let leaves_out = self.args.leave_out.iter().any(|kind| kind == streams::KIND);
+        if !leaves_out && streams::in_use(&row).next().is_some() {
+            if self.format == Format::Csv {
+                let what = format!(
+                    "CSV has no place for the streams of {machine}/{}; nothing was written",
+                    row.id
+                );
+                return Err(CliError::new(Exit::Rejected, what)
+                    .hint("use --format jsonl, or add --leave-out streams"));
+            }
+            let definition = self.definition().await?;
+            let Some(read) = streams::read(self.client, &definition, &row).await? else {
+                return Ok(());
+            };
+            copied = Some(read);
+        }
+        let cells = [
+            row.id.into(),
+            row.state.into(),
+            time(row.created_ms),
+            time(row.changed_ms),
+            row.revision.into(),
+            row.version.into(),
+        ];
+        let extents = json!(copied.as_ref().map(|it| &it.extents));
+        self.row(row.changed_ms, &cells, row.version, row.context, &extents)?;
+        if let Some(mut copied) = copied {
+            self.flush()?;
+            io::copy(&mut copied.lines, &mut self.spool).map_err(|error| spool_failure(&error))?;
+        }
+        Ok(())
     }
 
     async fn histories(&mut self, histories: List<HistoryList>) -> Result<(), CliError> {
@@ -338,7 +382,7 @@ impl Exporter<'_> {
             record.data.into(),
             (!record.tasks.is_empty()).then(|| json!(record.tasks)).into(),
         ];
-        self.row(*latest_ms, &cells, record.version, record.context)
+        self.row(*latest_ms, &cells, record.version, record.context, &Value::Null)
     }
 
     fn row(
@@ -347,6 +391,7 @@ impl Exporter<'_> {
         cells: &[Value],
         version: u64,
         context: Option<Map<String, Value>>,
+        streams: &Value,
     ) -> Result<(), CliError> {
         if !self.args.covers(time_ms) {
             return Ok(());
@@ -356,7 +401,11 @@ impl Exporter<'_> {
         }
         if self.format == Format::Jsonl {
             let context = context.map_or(Value::Null, Value::Object);
-            let members = self.columns.iter().zip(cells).chain([(&"context", &context)]);
+            let members = self
+                .columns
+                .iter()
+                .zip(cells)
+                .chain([(&"context", &context), (&"streams", streams)]);
             let members = members.filter(|(_, value)| !value.is_null());
             let members: Vec<_> =
                 members.map(|(name, value)| format!("\"{name}\":{value}")).collect();

@@ -39,7 +39,7 @@ pub(crate) fn run(
     let mut file = file.transpose()?;
     while let Some(mut row) = rows.next_row()? {
         progress.checked(row.number, rows.bytes_read());
-        let creates = row.is_instance() || known.insert(&row.fields.id);
+        let creates = row.is_instance() || (!row.has_records() && known.insert(&row.fields.id));
         let creation = creates.then(|| simulation.mutate(row.take_creation(), Caller::default()));
         counts.created += u64::from(matches!(creation, Some(Outcome::Created(_))));
         let outcome = creation

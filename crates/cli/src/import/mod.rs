@@ -18,6 +18,7 @@ mod runner;
 mod scan;
 mod session;
 mod source;
+mod streams;
 mod tasks;
 mod window;
 
@@ -137,7 +138,7 @@ pub(crate) async fn run(
         report.write(&mut context.output)?;
         return Ok(Exit::Ok);
     }
-    if unknown_rows == found.rows && unknown_rows > 0 {
+    if unknown_rows + found.record_rows == found.rows && unknown_rows > 0 {
         let what = format!(
             "{machine} has none of the events or states in this file; nothing was proposed"
         );
@@ -176,7 +177,7 @@ pub(crate) async fn run(
     Err(CliError::new(Exit::Rejected, what).hint(hint))
 }
 
-/// Converts every cell once, so that none fails after the first row has been proposed.
+/// Converts every cell and item once, so that none fails after the first row has been proposed.
 fn check_types(
     source: &Source,
     definition: &Definition,
@@ -191,9 +192,11 @@ fn check_types(
         ));
     }
     rows.spare_time_columns().for_each(warn_spare_time);
-    while !source.is_jsonl
+    while (!source.is_jsonl || !definition.streams().is_empty())
         && let Some(row) = rows.next_row()?
     {
+        streams::check_items(definition, &row.fields)
+            .map_err(|reason| source.invalid(row.line, &reason))?;
         progress.checked(row.number, rows.bytes_read());
     }
     Ok(())

@@ -17,7 +17,7 @@ pub(crate) struct Counts {
     pub(crate) created: u64,
     /// The number of instances that existed before this import.
     pub(crate) existed: u64,
-    /// Rows that made a transition, or that created their instance in its present state.
+    /// Rows that made a transition, created their instance in its present state, or stored records.
     pub(crate) committed: u64,
     pub(crate) ignored: u64,
     pub(crate) rejected: u64,
@@ -81,6 +81,7 @@ impl Counts {
             Some(Outcome::Committed(committed)) => {
                 (&mut self.committed, Some(committed.index), None)
             }
+            Some(Outcome::Appended(appended)) => (&mut self.committed, Some(appended.index), None),
             Some(Outcome::Ignored(ignored)) => (&mut self.ignored, Some(ignored.index), None),
             // The cluster rejects such a row with `would_defer`. Should it not, the row has still
             // made no transition, and the user must hear of it.

@@ -1,7 +1,10 @@
 //! One row of an import: what it asks for, and its position in the file.
 
+use std::mem::take;
+
 use quorate_api::batch::Mutation;
-use quorate_machine::{MAX_DATA_BYTES, check_event, check_id, check_path};
+use quorate_api::stream::Append;
+use quorate_machine::{Command, MAX_DATA_BYTES, check_event, check_id, check_path};
 use serde_json::Value;
 
 /// A valid row of the imported file.
@@ -15,7 +18,7 @@ pub(crate) struct Row {
     /// Whether the row's instance must be created before the row is proposed. Set by `Runner`.
     pub(crate) creates: bool,
     /// All that the row says: an id, one of `event`, `to` and `state`, and optionally data, a
-    /// context and a time.
+    /// context and a time. Or else an id, a stream and some of its records.
     pub(crate) fields: Mutation,
     /// The original cells, for the file of rejected rows.
     pub(crate) cells: Vec<String>,
@@ -24,6 +27,12 @@ pub(crate) struct Row {
 /// Validates the fields of a row, without the definition. The error is a message for the user.
 pub(crate) fn check(fields: &Mutation) -> Result<(), String> {
     check_id(&fields.id).map_err(|reason| format!("`id`: {reason}"))?;
+    if fields.stream.is_some() || !fields.records.is_empty() {
+        return check_records(fields);
+    }
+    if !fields.streams.is_empty() && fields.state.is_none() {
+        return Err("`streams` requires `state`".to_owned());
+    }
     let (column, checked) = match (&fields.event, &fields.to, &fields.state) {
         (Some(event), None, None) => ("event", check_event(event)),
         (None, Some(state), None) => ("to", check_path(state)),
@@ -53,7 +62,24 @@ pub(crate) fn check(fields: &Mutation) -> Result<(), String> {
     Ok(())
 }
 
+/// Applies the cluster's own checks, because a refusal would leave the stream incomplete.
+fn check_records(fields: &Mutation) -> Result<(), String> {
+    let mut rest = fields.clone();
+    let id = take(&mut rest.id);
+    let records = take(&mut rest.records);
+    let stream = rest.stream.take().filter(|_| !records.is_empty() && rest == Mutation::default());
+    let stream = stream.ok_or("a row of records has exactly `id`, `stream` and `records`")?;
+    let command =
+        Command::append("any".to_owned(), id, stream, Append { records, ..Append::default() });
+    command.and_then(|command| command.check()).map_err(|error| error.to_string())
+}
+
 impl Row {
+    /// Whether the row has records for a stream of the instance before it.
+    pub(crate) fn has_records(&self) -> bool {
+        self.fields.stream.is_some()
+    }
+
     /// Whether the row is an instance in its present state, and so has no proposal.
     pub(crate) fn is_instance(&self) -> bool {
         self.fields.state.is_some()
@@ -63,11 +89,15 @@ impl Row {
     pub(crate) fn take_creation(&mut self) -> Mutation {
         let context = self.fields.context.take();
         let state = self.fields.state.clone();
-        Mutation { context, state, ..self.common() }
+        Mutation { context, state, streams: take(&mut self.fields.streams), ..self.common() }
     }
 
-    /// Like [`Row::take_creation`], for the proposal.
+    /// Like [`Row::take_creation`], for the proposal or the records.
     pub(crate) fn take_proposal(&mut self) -> Mutation {
+        if self.has_records() {
+            let records = take(&mut self.fields.records);
+            return Mutation { records, ..self.fields.clone() };
+        }
         let Mutation { event, to, data, .. } = &mut self.fields;
         Mutation { event: event.take(), to: to.take(), data: data.take(), ..self.common() }
     }

@@ -139,7 +139,8 @@ impl<'a> Runner<'a> {
     /// with the same id.
     fn admit(&mut self, mut row: Row) {
         self.window.admit(row.weight());
-        row.creates = row.is_instance() || self.known.insert(&row.fields.id);
+        row.creates =
+            row.is_instance() || (!row.has_records() && self.known.insert(&row.fields.id));
         match self.queues.get_mut(&row.fields.id) {
             Some(queue) => queue.push_back(row),
             None => {

@@ -17,6 +17,8 @@ const MAX_NAMES: usize = 1000;
 pub(crate) struct Scan {
     /// The number of rows.
     pub(crate) rows: u64,
+    /// How many of them hold the records of a stream.
+    pub(crate) record_rows: u64,
     /// The number of different ids, or a lower bound if `ids_exact` is false.
     pub(crate) ids: u64,
     pub(crate) ids_exact: bool,
@@ -43,6 +45,7 @@ pub(crate) fn scan(
     let mut known = KnownIds::new();
     let mut found = Scan {
         rows: 0,
+        record_rows: 0,
         ids: 0,
         ids_exact: true,
         events: BTreeMap::new(),
@@ -54,7 +57,8 @@ pub(crate) fn scan(
     let mut is_table = true;
     while let Some(row) = rows.next_row()? {
         found.rows = row.number;
-        is_table &= row.is_instance();
+        found.record_rows += u64::from(row.has_records());
+        is_table &= row.is_instance() || row.has_records();
         found.ids += u64::from(known.insert(&row.fields.id));
         count(&mut found.events, row.fields.event);
         count(&mut found.targets, row.fields.to.or(row.fields.state));

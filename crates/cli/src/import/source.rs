@@ -1,6 +1,7 @@
 //! Reads the rows of a CSV or JSON Lines file, one at a time, so that a large file does not take
 //! much memory. Every error is reported with its line.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::time::SystemTime;
 
 use quorate_api::batch::Mutation;
 use quorate_api::status_codes::Exit;
+use quorate_api::stream::{StreamExtent, StreamRecord};
 use quorate_api::strict::check_json;
 use quorate_machine::Definition;
 use ring::digest::{Context, SHA256};
@@ -20,6 +22,7 @@ use crate::error::CliError;
 use crate::import::csv::Parser;
 use crate::import::mapping::{HISTORY_COLUMNS, HISTORY_ERROR, Mapping, Options, TIME_COLUMNS};
 use crate::import::row::{self, Row};
+use crate::import::streams::AnnouncedRecords;
 
 /// The maximum size of a row, in bytes. Without it, an unclosed quote would read the rest of the
 /// file into one cell.
@@ -54,6 +57,7 @@ pub(crate) struct Rows<'a> {
     line: u64,
     /// A time that a line of JSON has had besides a preferred one.
     pub(crate) spare_time: Option<&'static str>,
+    announced: AnnouncedRecords,
 }
 
 /// A file reader that counts and hashes the bytes.
@@ -77,6 +81,11 @@ struct JsonRow {
     time: Option<Value>,
     created_at: Option<Value>,
     updated_at: Option<Value>,
+    #[serde(default)]
+    streams: BTreeMap<String, StreamExtent>,
+    stream: Option<String>,
+    #[serde(default)]
+    records: Vec<StreamRecord>,
     revision: Option<IgnoredAny>,
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
@@ -144,7 +153,16 @@ impl Source {
                 .map_err(|reason| self.invalid(parser.line, &reason))?;
             csv = Some((parser, mapping));
         }
-        Ok(Rows { source: self, input, csv, columns, number: 0, line: 0, spare_time: None })
+        Ok(Rows {
+            source: self,
+            input,
+            csv,
+            columns,
+            number: 0,
+            line: 0,
+            spare_time: None,
+            announced: AnnouncedRecords::default(),
+        })
     }
 
     /// Whether the file has not changed since `open`.
@@ -153,7 +171,7 @@ impl Source {
         metadata.is_ok_and(|now| now.len() == self.bytes && now.modified().ok() == self.modified)
     }
 
-    fn invalid(&self, line: u64, reason: &str) -> CliError {
+    pub(super) fn invalid(&self, line: u64, reason: &str) -> CliError {
         CliError::new(Exit::Error, format!("{}: line {line}: {reason}", self.path.display()))
     }
 
@@ -170,8 +188,12 @@ impl Rows<'_> {
     pub(crate) fn next_row(&mut self) -> Result<Option<Row>, CliError> {
         let found = if self.source.is_jsonl { self.next_jsonl() } else { self.next_csv() };
         let found = found.map_err(|error| self.source.failure(self.line, &error))?;
+        let checked = match &found {
+            Some((fields, _)) => row::check(fields).and_then(|()| self.announced.check(fields)),
+            None => self.announced.check_complete(),
+        };
+        checked.map_err(|reason| self.source.invalid(self.line, &reason))?;
         let Some((fields, cells)) = found else { return Ok(None) };
-        row::check(&fields).map_err(|reason| self.source.invalid(self.line, &reason))?;
         self.number += 1;
         Ok(Some(Row { number: self.number, line: self.line, creates: false, fields, cells }))
     }
@@ -256,7 +278,11 @@ impl Rows<'_> {
         let names = [row.event, row.to, row.state];
         let [event, to, state] = names.each_ref().map(|name| options.name(name.as_ref()?));
         let objects = [row.data, row.context].map(|it| it.filter(|it| !it.is_empty()));
-        let texts = objects.each_ref().map(|it| serde_json::to_string(it.as_ref()?).ok());
+        let mut texts = objects.each_ref().map(|it| serde_json::to_string(it.as_ref()?).ok());
+        if row.stream.is_some() {
+            // The file of rejected rows shows the records under `data`.
+            texts[0] = Some(text.to_owned());
+        }
         let cells = [Some(row.id.clone())].into_iter().chain(names).chain([time]).chain(texts);
         let [data, context] = objects;
         let original_time_ms = original_time_ms.map_err(invalid)?;
@@ -268,6 +294,9 @@ impl Rows<'_> {
             data,
             context,
             original_time_ms,
+            streams: row.streams,
+            stream: row.stream,
+            records: row.records,
             ..Mutation::default()
         };
         Ok(Some((fields, cells.map(Option::unwrap_or_default).collect())))

@@ -23,6 +23,7 @@ mod operations;
 mod overwrite;
 mod recover;
 mod scenarios;
+mod streams;
 mod support;
 mod tasks;
 mod timers;

@@ -1,0 +1,181 @@
+//! Streams in `quorate stream`, `task run`, `export` and `import`.
+
+use quorate_e2e::process::Daemon;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::documentation::shell;
+use crate::support::dev::Dev;
+use crate::support::run::{Run, eventually, write};
+
+const CHAT: &str = r#"
+format = 1
+machine = "chat"
+version = 1
+initial = "Open"
+context.n = { type = "int", default = 0 }
+streams.tokens.items.type = "int"
+streams.notes = { items.type = "json", retention.maxItems = 3 }
+tasks.reply = { output.n = { type = "int", default = 0 }, retry = { attempts = 9, delay = "1ms" } }
+states.Open.invoke = { task = "reply", onDone = { target = "Closed", assign.n = "event.output.n" } }
+states.Open.on.close = "Closed"
+states.Closed.type = "final"
+"#;
+
+/// One node with the instance `chat/1`.
+struct Fixture {
+    dev: Dev,
+    dir: TempDir,
+}
+
+impl Fixture {
+    fn start() -> Fixture {
+        let dir = tempfile::tempdir().expect("a directory");
+        let fixture = Fixture { dev: Dev::start(1, &dir.path().join("data")), dir };
+        write(fixture.dir.path(), "chat.toml", CHAT);
+        fixture.sh("quorate apply chat.toml && quorate create chat/1").check(0, &[]);
+        fixture
+    }
+
+    fn sh(&self, script: &str) -> Run {
+        shell(script, self.dir.path(), &self.dev.endpoints)
+    }
+
+    fn spawn(&self, arguments: &[&str]) -> Daemon {
+        let mut command = self.dev.command(arguments);
+        Daemon::spawn(command.env("PATH", "/usr/bin:/bin")).expect("the binary runs")
+    }
+
+    /// Runs the script for one attempt.
+    fn work(&self, script: &str) -> Run {
+        write(self.dir.path(), "work.sh", script);
+        self.sh("quorate task run chat/reply --max-tasks 1 -- sh work.sh")
+    }
+
+    fn read(&self, arguments: &str) -> Value {
+        self.sh(&format!("quorate stream read {arguments} -o json")).json()
+    }
+
+    /// The items, and the ends of attempts.
+    fn contents(&self, arguments: &str) -> Value {
+        let page = self.read(arguments);
+        let records = page["records"].as_array().expect("a page has records").iter();
+        records.map(|record| record.get("ended").unwrap_or(&record["item"]).clone()).collect()
+    }
+}
+
+#[test]
+fn a_stream_is_appended_to_read_and_followed_to_its_end() {
+    let chat = Fixture::start();
+    for _ in 0..2 {
+        chat.sh("quorate stream append chat/1 tokens -71 --key k").check(0, &["out:appended"]);
+    }
+    chat.sh("quorate stream append chat/1 tokens 1 true").check(3, &["err:payload_invalid"]);
+    chat.sh("quorate stream append chat/1 tokens 1 hi").check(2, &["err:item 1 is not valid JSON"]);
+    assert_eq!(chat.contents("chat/1 tokens"), json!([-71]));
+
+    chat.sh("seq 5 | quorate stream append chat/1 notes").check(0, &[]);
+    chat.sh("quorate get chat/1").check(0, &["out:notes: 5 items, retained from offset 2"]);
+    chat.sh("quorate stream read chat/1 notes").check(0, &["err:before offset 2 have expired"]);
+    chat.sh("! quorate stream read chat/1 notes --from 1").check(0, &["err:expired"]);
+    let cursor = &chat.read("chat/1 notes --limit 1")["cursor"];
+    assert_eq!(chat.contents(&format!("chat/1 notes --after {cursor}")), json!([4, 5]));
+
+    let follower = chat.spawn(&["stream", "read", "chat/1", "tokens", "--follow"]);
+    follower.wait_for_line("-71").unwrap();
+    chat.sh("quorate stream append chat/1 tokens -72 && quorate propose chat/1 close")
+        .check(0, &[]);
+    assert!(follower.wait().unwrap().success());
+    let output = follower.output().unwrap();
+    assert!(output.contains("-72") && output.contains("has ended in Closed"), "{output}");
+
+    chat.sh("quorate create chat/2 && quorate stream append chat/2 tokens -71").check(0, &[]);
+    let follower = chat.spawn(&["stream", "read", "chat/2", "tokens", "--follow"]);
+    follower.wait_for_line("-71").unwrap();
+    chat.sh("quorate delete chat/2 --force --reason test").check(0, &[]);
+    assert_eq!(follower.wait().unwrap().code(), Some(5), "a deletion is no clean end");
+}
+
+#[test]
+fn a_program_completes_its_task_only_if_all_its_items_are_stored() {
+    let chat = Fixture::start();
+    // The program is stopped, and nothing is appended after the gap.
+    chat.work("echo ::append tokens 1; echo ::append typo 2; echo ::append tokens 3; sleep 600")
+        .check(0, &["err:cannot append [2] to `typo`"]);
+    chat.work("echo ::append tokens 4; echo ::append tokens five")
+        .check(0, &["err:expected a line"]);
+    chat.work("printf building; echo ::append tokens 5").check(0, &["err:lacks a line feed"]);
+    chat.work("echo ::append tokens 6; sleep 600 &").check(0, &["err:could still append"]);
+    chat.work("printf '::append tokens 7'; quorate stream append chat/1 tokens 8")
+        .check(0, &["err:would name no attempt"]);
+    assert_eq!(chat.contents("chat/1 tokens"), json!([1, "failed", 4, "failed", 6, "failed"]));
+
+    // More than fits into a pipe, an append or a page.
+    chat.work(r#"seq -f '::append tokens %g' 3999; echo '{"n":9}'; printf '::append tokens 4000'"#)
+        .check(0, &["err:attempt 6 succeeded"]);
+    let expected: Value = (1..=4000).map(Value::from).chain([json!("completed")]).collect();
+    assert_eq!(chat.contents("chat/1 tokens --from 6"), expected);
+    chat.sh("quorate get chat/1").check(0, &[r#"out:{"n":9}"#]);
+}
+
+#[test]
+fn an_export_has_the_streams_and_an_import_needs_all_their_records() {
+    let chat = Fixture::start();
+    chat.work("seq -f '::append tokens %g' 1001; printf '::append notes %s\n' 1 2 3 null")
+        .check(0, &[]);
+    chat.sh("quorate create chat/2").check(0, &[]);
+    // The program ends with its worker, when it can no longer print.
+    let script = "echo ::append tokens -71; while sleep 1; do echo; done";
+    let _worker = chat.spawn(&["task", "run", "chat/reply", "--", "sh", "-c", script]);
+    eventually(|| chat.sh("quorate stream read chat/2 tokens"), |run| run.stdout.contains("-71"));
+
+    chat.sh("quorate export chat --leave-out all").check(3, &["err:--leave-out streams"]);
+    chat.sh("quorate export chat --leave-out all,streams").check(0, &["out:1,Closed"]);
+    chat.sh("quorate export chat --leave-out all --format jsonl > all.jsonl").check(0, &[]);
+    // The copy no longer declares one of the streams.
+    chat.sh(
+        "sed 's/chat/copy/; /streams.notes/d' chat.toml > copy.toml && quorate apply copy.toml",
+    )
+    .check(0, &[]);
+    let import = "quorate import --machine copy --tasks start";
+    for (edit, message) in [
+        ("$d", "err:lacks its records from offset 0"),
+        ("4d", "err:lacks its records from offset 1000"),
+        ("3d", "err:expected the offset 0, found 1000"),
+        ("s/:-71/:true/", "err:the item at offset 0 is invalid"),
+        ("1d", "err:must follow the row of their instance"),
+    ] {
+        chat.sh(&format!("sed '{edit}' all.jsonl > cut.jsonl; {import} cut.jsonl"))
+            .check(1, &[message]);
+    }
+    for flag in ["--dry-run", "", ""] {
+        let report = chat.sh(&format!("{import} all.jsonl -o json {flag}")).json();
+        assert_eq!(report["committed"], 6, "{report}");
+    }
+    for stream in ["tokens", "notes"] {
+        let original = chat.read(&format!("chat/1 {stream}"));
+        let copy = chat.read(&format!("copy/1 {stream}"));
+        for key in ["records", "first_offset", "length"] {
+            assert_eq!(copy[key], original[key], "{key} of {stream}");
+        }
+    }
+    assert_eq!(chat.contents("copy/2 tokens"), json!([-71, "cancelled"]));
+}
+
+#[test]
+fn items_that_are_small_but_costly_to_check_are_exported_in_several_rows() {
+    let chat = Fixture::start();
+    let fields = (0..50).map(|n| format!("f{n} = {{ type = 'int', optional = true }}"));
+    let object =
+        format!("{{ type = 'object', fields = {{ {} }} }}", fields.collect::<Vec<_>>().join(", "));
+    let stream = format!("streams.rows.items = {{ type = 'list', items = {object} }}");
+    write(chat.dir.path(), "wide.toml", CHAT.replace("chat", "wide") + &stream);
+    write(chat.dir.path(), "items", format!("{}\n", json!(vec![json!({}); 20])).repeat(90));
+    chat.sh("quorate apply wide.toml && quorate create wide/1").check(0, &[]);
+    for _ in 0..2 {
+        chat.sh("quorate stream append wide/1 rows < items").check(0, &[]);
+    }
+    chat.sh("quorate export wide --leave-out all --format jsonl > all.jsonl").check(0, &[]);
+    let report = chat.sh("quorate import all.jsonl --machine wide --dry-run -o json").json();
+    assert!(report["rows"].as_u64() > Some(2) && report["rejected"] == 0, "{report}");
+}

@@ -27,6 +27,7 @@ pub(super) struct Model {
     pub(super) states: Vec<State>,
     pub(super) events: Vec<Event>,
     pub(super) tasks: Vec<Task>,
+    pub(super) streams: Vec<Stream>,
     /// Each comes after those that it refers to. [`CONTEXT`] and [`INPUT`] are among them.
     pub(super) declarations: Vec<Declaration>,
 }
@@ -61,10 +62,21 @@ pub(super) struct Task {
     pub(super) output: Option<String>,
 }
 
+pub(super) struct Stream {
+    pub(super) name: String,
+    /// Like that of a task: `TranscriptStream`.
+    pub(super) identifier: String,
+    pub(super) doc: String,
+    /// An item as it is read.
+    pub(super) item: Type,
+    /// An item as it is appended.
+    pub(super) input: Type,
+}
+
 pub(super) struct Declaration {
     /// Unique, in `UpperCamelCase`, and without the name of the machine. It starts with `Context`
-    /// or `Input`, or has one of `Data`, `Input` and `Output` after another word, so it is none of
-    /// the names that a language needs itself.
+    /// or `Input`, or has one of `Data`, `Input`, `Item` and `Output` after another word, so it is
+    /// none of the names that a language needs itself.
     pub(super) name: String,
     pub(super) doc: String,
     pub(super) body: Body,
@@ -126,6 +138,9 @@ impl Model {
         });
         let events = events.collect();
         let tasks = definition.tasks().iter().map(|it| types.task(definition, it)).collect();
+        let streams = definition.streams().iter();
+        let streams =
+            streams.map(|it| types.stream(&it.name, it.description.clone(), &it.items)).collect();
         let states = definition.states().map(|state| State {
             path: definition.state_name(state).to_owned(),
             is_leaf: definition.is_leaf(state),
@@ -140,6 +155,7 @@ impl Model {
             states: states.collect(),
             events,
             tasks,
+            streams,
             declarations: types.all,
         }
     }
@@ -216,6 +232,20 @@ impl Types {
         }
     }
 
+    fn stream(&mut self, name: &str, description: Option<String>, items: &Field) -> Stream {
+        let stem = camel_identifier(name, "Stream");
+        let path = format!("streams.{name}[]");
+        let item = self.kind(items, None, &format!("{stem}Item"), &path, Direction::Output);
+        let input = self.kind(items, Some(&item), &format!("{stem}Input"), &path, Direction::Input);
+        Stream {
+            name: name.to_owned(),
+            identifier: self.names.claim(&format!("{stem}Stream")),
+            doc: description.unwrap_or_else(|| format!("The stream `{name}`.")),
+            item,
+            input,
+        }
+    }
+
     /// Converts the fields of the type `owner`, which is at `path` in the definition. `outputs` are
     /// the same fields in the other direction, whose types are reused where they fit.
     fn members(
@@ -274,7 +304,11 @@ impl Types {
                 let outputs = output.map(|it| self.members_of(it));
                 let members =
                     self.members(field.members(), outputs.as_deref(), &name, path, direction);
-                let usage = if output.is_some() { " in a new instance" } else { "" };
+                let usage = match output {
+                    Some(_) if path.starts_with("streams.") => " in an append",
+                    Some(_) => " in a new instance",
+                    None => "",
+                };
                 self.declare(
                     &name,
                     format!("The value of `{path}`{usage}."),

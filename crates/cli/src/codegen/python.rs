@@ -20,8 +20,9 @@ pub(super) fn print(model: &Model) -> String {
     let payloads = model.events.iter().filter_map(|event| event.payload.as_ref());
     let payloads: Vec<String> = payloads.map(|name| format!("{prefix}{name}")).collect();
 
-    let has_any =
-        payloads.is_empty() || model.members().any(|it| *it.kind.innermost() == Type::Json);
+    let mut types =
+        model.members().map(|it| &it.kind).chain(model.streams.iter().map(|it| &it.item));
+    let has_any = payloads.is_empty() || types.any(|it| *it.innermost() == Type::Json);
     emit!(out, "# {}\n# fmt: off\n", model.header);
     import(&mut out, "collections.abc", &[("Mapping", payloads.is_empty())]);
     import(
@@ -92,7 +93,9 @@ pub(super) fn print(model: &Model) -> String {
     };
     alias(&mut out, &format!("{prefix}Data"), &payload, "The data of any of the events.");
 
-    let tasks = task_types(&mut out, model);
+    let mut constants = Scope::reserving(&[&prefix.to_shouty_snake_case()]);
+    let tasks = task_types(&mut out, model, &mut constants);
+    stream_types(&mut out, model, &mut constants);
 
     emit!(out, "\n{}: Final[\n    quorate.Machine[", prefix.to_shouty_snake_case());
     for name in ["State", "Event", "Data", INPUT, CONTEXT] {
@@ -109,9 +112,8 @@ pub(super) fn print(model: &Model) -> String {
 }
 
 /// Declares a constant for each task, and returns their names.
-fn task_types(out: &mut String, model: &Model) -> Vec<String> {
+fn task_types(out: &mut String, model: &Model, scope: &mut Scope) -> Vec<String> {
     let prefix = &model.identifier;
-    let mut scope = Scope::reserving(&[&prefix.to_shouty_snake_case()]);
     let mut constants = Vec::new();
     for task in &model.tasks {
         let constant = scope.claim(&task.identifier.to_shouty_snake_case());
@@ -123,6 +125,18 @@ fn task_types(out: &mut String, model: &Model) -> Vec<String> {
         constants.push(constant);
     }
     constants
+}
+
+/// Declares a constant for each stream.
+fn stream_types(out: &mut String, model: &Model, scope: &mut Scope) {
+    for stream in &model.streams {
+        let constant = scope.claim(&stream.identifier.to_shouty_snake_case());
+        let item = kind(&model.identifier, &stream.item);
+        let input = kind(&model.identifier, &stream.input);
+        emit!(out, "\n{constant}: Final = quorate.StreamType[{item}, {input}](");
+        emit!(out, "    {}\n)", quote(&stream.name));
+        docstring(out, "", &stream.doc);
+    }
 }
 
 fn is_task_input(model: &Model, declaration: &Declaration) -> bool {

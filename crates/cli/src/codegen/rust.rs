@@ -1,5 +1,7 @@
 //! Prints the model as a Rust module with serde types, which implements `quorate_client::Machine`.
 
+use heck::ToShoutySnakeCase;
+
 use crate::codegen::model::{
     Body, CONTEXT, Event, INPUT, Member, Model, Task, Type, event_identifier,
 };
@@ -32,6 +34,15 @@ pub(super) fn print(model: &Model) -> String {
     events(&mut out, &model.events);
     for task in &model.tasks {
         task_type(&mut out, task);
+    }
+    let mut constants = Scope::default();
+    for stream in &model.streams {
+        let constant = constants.claim(&stream.identifier.to_shouty_snake_case());
+        comment(
+            &mut out,
+            &format!("{} Its items have the type `{}`.", stream.doc, kind(&stream.item)),
+        );
+        emit!(out, "pub const {constant}: &str = {};", quote(&stream.name));
     }
     for declaration in &model.declarations {
         comment(&mut out, &declaration.doc);

@@ -2,7 +2,7 @@
 
 use heck::ToLowerCamelCase;
 
-use crate::codegen::model::{Body, CONTEXT, Event, INPUT, Member, Model, Task, Type};
+use crate::codegen::model::{Body, CONTEXT, Event, INPUT, Member, Model, Stream, Task, Type};
 use crate::codegen::source::{WIDTH, emit, quote, wrap};
 
 /// What a constant of a module cannot be called.
@@ -34,6 +34,7 @@ pub(super) fn print(model: &Model) -> String {
     }
     events(&mut out, prefix, &model.events);
     tasks(&mut out, prefix, &model.tasks);
+    streams(&mut out, prefix, &model.streams);
 
     let mut constant = prefix.to_lower_camel_case();
     if RESERVED.split(' ').any(|word| word == constant) {
@@ -44,6 +45,9 @@ pub(super) fn print(model: &Model) -> String {
     emit!(out, "export const {constant}: Machine<{{");
     for name in ["State", "Parent", "Events", CONTEXT, INPUT, "Tasks"] {
         emit!(out, "  {}: {prefix}{name};", name.to_lowercase());
+    }
+    if !model.streams.is_empty() {
+        emit!(out, "  streams: {prefix}Streams;");
     }
     emit!(out, "}}> = {{ name: {} }};", quote(&model.name));
     out
@@ -121,6 +125,21 @@ fn tasks(out: &mut String, prefix: &str, all: &[Task]) {
         };
         comment(out, "  ", &task.doc);
         emit!(out, "  {}: {{ input: {prefix}{}; output: {output} }};", key(&task.name), task.input);
+    }
+    emit!(out, "}};");
+}
+
+fn streams(out: &mut String, prefix: &str, all: &[Stream]) {
+    if all.is_empty() {
+        return;
+    }
+    emit!(out, "\n/** The streams, each with an item as it is read, and as it is appended. */");
+    emit!(out, "export type {prefix}Streams = {{");
+    for stream in all {
+        let item = kind(prefix, &stream.item);
+        let input = kind(prefix, &stream.input);
+        comment(out, "  ", &stream.doc);
+        emit!(out, "  {}: {{ item: {item}; input: {input} }};", key(&stream.name));
     }
     emit!(out, "}};");
 }

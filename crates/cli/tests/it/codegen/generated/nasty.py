@@ -377,6 +377,28 @@ class DefaultContextInput(quorate.TaskInput):
     type: DefaultContextInputType
 
 
+DefaultContextItemRole: TypeAlias = Literal[
+    "agent",
+    "user",
+]
+"""The values of `streams.context[].role`."""
+
+
+class DefaultContextItem(TypedDict):
+    """The value of `streams.context[]`."""
+
+    role: DefaultContextItemRole
+    text: str
+
+
+class DefaultContextInput3(TypedDict):
+    """The value of `streams.context[]` in an append."""
+
+    role: NotRequired[DefaultContextItemRole]
+    """Default: `"user"`."""
+    text: str
+
+
 DefaultData: TypeAlias = (
     DefaultEvent2faData
     | DefaultContextData
@@ -396,6 +418,16 @@ CONTEXT_TASK: Final = quorate.TaskType[DefaultContextInput, object](
     "context", DefaultContextInput
 )
 """The task `context`."""
+
+CLASS_STREAM: Final = quorate.StreamType[int, int](
+    "class"
+)
+"""*/ \"\"\""""
+
+CONTEXT_STREAM: Final = quorate.StreamType[DefaultContextItem, DefaultContextInput3](
+    "context"
+)
+"""The stream `context`."""
 
 DEFAULT: Final[
     quorate.Machine[

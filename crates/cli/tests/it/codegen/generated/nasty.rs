@@ -107,6 +107,12 @@ impl quorate_client::TaskType for ContextTask {
     }
 }
 
+/// */ """ Its items have the type `i64`.
+pub const CLASS_STREAM: &str = "class";
+
+/// The stream `context`. Its items have the type `ContextItem`.
+pub const CONTEXT_STREAM: &str = "context";
+
 /// The values of `context._`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Context2 {
@@ -704,6 +710,44 @@ impl ContextInput {
             tier,
             time: time.into(),
             type_,
+        }
+    }
+}
+
+/// The values of `streams.context[].role`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ContextItemRole {
+    #[serde(rename = "agent")]
+    Agent,
+    #[serde(rename = "user")]
+    User,
+    /// A value of another version.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// The value of `streams.context[]`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ContextItem {
+    pub role: ContextItemRole,
+    pub text: String,
+}
+
+/// The value of `streams.context[]` in an append.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ContextInput3 {
+    /// Default: `"user"`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<ContextItemRole>,
+    pub text: String,
+}
+
+impl ContextInput3 {
+    /// Sets the required fields, and leaves out the others.
+    pub fn new(text: impl Into<String>) -> Self {
+        Self {
+            role: None,
+            text: text.into(),
         }
     }
 }

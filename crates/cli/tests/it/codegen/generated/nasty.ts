@@ -292,6 +292,22 @@ export type DefaultContextInput = {
   type: DefaultContextInputType;
 };
 
+/** The values of `streams.context[].role`. */
+export type DefaultContextItemRole = "agent" | "user";
+
+/** The value of `streams.context[]`. */
+export type DefaultContextItem = {
+  role: DefaultContextItemRole;
+  text: string;
+};
+
+/** The value of `streams.context[]` in an append. */
+export type DefaultContextInput3 = {
+  /** Default: `"user"`. */
+  role?: DefaultContextItemRole;
+  text: string;
+};
+
 /** The events, each with the data that it takes. */
 export type DefaultEvents = {
   "-": Record<string, unknown>;
@@ -321,6 +337,14 @@ export type DefaultTasks = {
   context: { input: DefaultContextInput; output: unknown };
 };
 
+/** The streams, each with an item as it is read, and as it is appended. */
+export type DefaultStreams = {
+  /** *\/ """ */
+  class: { item: number; input: number };
+  /** The stream `context`. */
+  context: { item: DefaultContextItem; input: DefaultContextInput3 };
+};
+
 /**
  * Ends a comment *\/ or a docstring """ early, in C:\new\x\N, \u{202e} and so on \
  * Pass this to a client in place of the machine's name.
@@ -332,4 +356,5 @@ export const defaultMachine: Machine<{
   context: DefaultContext;
   input: DefaultInput;
   tasks: DefaultTasks;
+  streams: DefaultStreams;
 }> = { name: "default" };

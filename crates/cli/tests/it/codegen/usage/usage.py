@@ -6,6 +6,8 @@ import quorate
 from approval import EXPENSE
 from empty import MACHINE1
 from nasty import (
+    CLASS_STREAM,
+    CONTEXT_STREAM,
     CONTEXT_TASK,
     DEFAULT,
     TASK2ND_TRY_TASK,
@@ -86,7 +88,14 @@ def invalid_worker(worker: quorate.AsyncWorker) -> None:
     worker.task(TASK2ND_TRY_TASK, lambda _: {"id": "", "size": "xl"})  # type: ignore
 
 
+def valid_streams(client: quorate.Client) -> None:
+    client.append(DEFAULT, "1", CONTEXT_STREAM, [{"text": "hi"}])
+    records = client.read_stream(DEFAULT, "1", CONTEXT_STREAM)
+    assert [record["item"]["role"] for record in records if "item" in record] == ["user"]
+
+
 def invalid(client: quorate.Client) -> None:
+    client.append(DEFAULT, "1", CLASS_STREAM, ["1"])  # type: ignore
     client.propose(DEFAULT, "1", "invoke.stopped")  # type: ignore
     client.propose(SUBSCRIPTION, "1", "card.updated", {"token": 1})  # type: ignore
     client.propose(SUBSCRIPTION, "1", "cancle")  # type: ignore
@@ -104,5 +113,6 @@ def invalid(client: quorate.Client) -> None:
 
 with quorate.Client() as connected:
     valid(connected)
+    valid_streams(connected)
     valid_worker(connected)
 print("done")

@@ -18,6 +18,9 @@ const { context } = await client.get(defaultMachine, "1");
 const qty: number | undefined = context.orders.a?.lines[0]?.qty;
 const unset: boolean | undefined = context.bool;
 if (qty !== 1 || unset !== undefined) throw new Error(JSON.stringify(context));
+await client.append(defaultMachine, "1", "context", [{ text: "hi" }]);
+const { records } = await client.readStreamPage(defaultMachine, "1", "context");
+if (records[0]?.item?.role !== "user") throw new Error(JSON.stringify(records));
 await client.propose(defaultMachine, "1", "invoice paid", { data: { lambda: "" } });
 await client.propose(defaultMachine, "1", "invoice.paid", { data: { cents: 1 } });
 await client.propose(defaultMachine, "1", "invoice.sent", { data: { id: "" } });
@@ -65,6 +68,8 @@ export async function invalid(): Promise<void> {
   client.worker(machine1).task("any", async () => {});
   // @ts-expect-error
   await client.propose(defaultMachine, "1", "invoke.stopped");
+  // @ts-expect-error
+  await client.append(defaultMachine, "1", "class", ["1"]);
   // @ts-expect-error
   await client.propose(subscription, "1", "cancle");
   // @ts-expect-error

@@ -78,7 +78,7 @@ interface RawState {
   description?: string;
   initial?: string;
   states?: Record<string, RawState>;
-  on?: Record<string, Many<RawTransition> | "ignore" | "defer">;
+  on?: Record<string, Many<RawTransition | "ignore"> | "defer">;
   invoke?: Many<RawInvocation>;
   always?: Many<RawTransition>;
   onDone?: Many<RawTransition>;
@@ -114,7 +114,8 @@ export function toChart(definition: object): Chart {
       read(child, childPath);
     }
     for (const [event, handler] of Object.entries(raw.on ?? {})) {
-      if (typeof handler !== "string") add(handler, event === STOPPED ? "task" : "event", event);
+      const alternatives = [handler ?? []].flat().filter((it) => typeof it !== "string");
+      add(alternatives, event === STOPPED ? "task" : "event", event);
     }
     for (const invocation of invocationsOf(raw)) {
       const name = invocation.name ?? workOf(invocation);

@@ -13,6 +13,7 @@ import { formatDuration } from "../format";
 import { Diagram } from "../map";
 import { IncidentDetails, WaitingDetails } from "./incidents/details";
 import { invocationsOf, Progress } from "./instance/Relations";
+import { Records } from "./instance/Streams";
 import { pathOf, Timeline } from "./instance/Timeline";
 import { SimulatedTask } from "./tasks/SimulatedTask";
 import { TaskDetails } from "./tasks/TaskDetails";
@@ -36,14 +37,15 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
   const [run, setRun] = useState<{ script: Script; result: Schemas["Simulated"] }>();
   const [actor, setActor] = useState("");
   const simulate = useMutation({
-    mutationFn: (script: Script) => client.machines.simulate(machine, script, { version }),
+    mutationFn: ({ context, steps }: Script) =>
+      client.machines.simulate(machine, { steps: [{ create: context }, ...steps] }, { version }),
     onSuccess: (result, script) => setRun({ script, result }),
   });
   const fields = contextFields(definition);
   const instance = run?.result.instance;
   const steps = run?.script.steps ?? [];
   const replay = (steps: Script["steps"]) => run && simulate.mutate({ ...run.script, steps });
-  const rejection = run?.result.rejections.find(({ step }) => (step ?? -1) === steps.length - 1);
+  const rejection = run?.result.rejections.find(({ step }) => step === steps.length);
   const timers = [instance, ...(run?.result.others ?? [])].flatMap((it) => it?.timers ?? []);
   const deadlines = timers.map(({ deadline_ms }) => deadline_ms);
   const untilTimer = Math.max(0, Math.min(...deadlines) - (run?.result.time_ms ?? 0));
@@ -114,7 +116,7 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
           )}
           {deadlines.length > 0 && (
             <div className="row">
-              <button type="button" onClick={() => replay([...steps, { advance_ms: untilTimer }])}>
+              <button type="button" onClick={() => replay([...steps, { skip: `${untilTimer}ms` }])}>
                 Skip {formatDuration(untilTimer)} to the next timer
               </button>
             </div>
@@ -169,6 +171,11 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
             isPending={simulate.isPending}
             onStep={(step) => replay([...steps, { ...step, machine: other.machine, id: other.id }])}
           />
+        ))}
+        {Object.entries(run?.result.streams ?? {}).map(([name, records]) => (
+          <Card key={name} title={`Stream ${name}`}>
+            <Records name={name} records={records} />
+          </Card>
         ))}
         {run && instance && (
           <Card title="Timeline">

@@ -30,6 +30,7 @@ import { Diagram } from "../../map";
 import { routes } from "../../routes";
 import { Explanation } from "./Explanation";
 import { Relations } from "./Relations";
+import { Streams } from "./Streams";
 import { pathOf, Timeline } from "./Timeline";
 import { Work } from "./Work";
 
@@ -108,6 +109,7 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
                 <Card title="Events">
                   {definition && <Events {...{ instance, definition, mayWrite }} />}
                 </Card>
+                <Streams instance={instance} />
                 <Card title="Timeline">
                   <Timeline {...{ instance, records, now }} />
                   {hasEarlier && (
@@ -214,7 +216,10 @@ function DeleteDialog({ instance, onClose }: { instance: Current; onClose: () =>
   return (
     <Dialog title={`Delete ${id}?`} onClose={onClose}>
       <Form label="Delete" onSubmit={({ reason }) => remove.mutate(reason, { onSuccess })}>
-        <p>The instance and its history are deleted. This cannot be undone.</p>
+        <p>
+          The instance and its history{instance.streams && " and streams"} are deleted. This cannot
+          be undone.
+        </p>
         {!final && (
           <Notice tone="warn">
             {state} is not a final state, so only an operator can delete it, with a reason.

@@ -77,8 +77,7 @@ impl Blocks {
         let length = length.expect("commands and contexts are small");
         block[start + 2..start + FRAME_HEADER_BYTES].copy_from_slice(&length.to_le_bytes());
 
-        let new_base = event.context.base().filter(|_| event.has_new_base);
-        let bytes = (block.len() - start) as u64 + new_base.map_or(0, |base| base.bytes);
+        let bytes = (block.len() - start) as u64 + event.added_base_bytes;
         self.next_ordinal += 1;
         self.open_bytes += bytes;
         self.opened_ms.get_or_insert(event.time_ms);

@@ -4,6 +4,10 @@
 //! is stored once under a key of its own, as a *base*, and events hold the fields that differ from
 //! it. Each event refers to the base directly, so reading one takes a single further lookup.
 //!
+//! A list, a string or a map that only grows would be repeated in every difference. So what it has
+//! gained is appended to the base instead, as one more JSON object. An event records how long the
+//! base was at its time, and ignores the rest (ADR 116).
+//!
 //! The differences grow as more fields change. Once those since a base add up to its size, the next
 //! event gets a new base. That event also *releases* the old base: when retention removes the
 //! event, no earlier one of the instance is needed any more, so the old base is deleted with it.
@@ -13,18 +17,22 @@ use std::sync::Arc;
 use quorate_definition::expr::Data;
 use quorate_definition::field;
 use quorate_definition::field::Field;
-use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::EventLog;
 use super::blocks::EventId;
+use crate::cost::LOOKUP_COST;
 use crate::storage::key::{Key, kind, text_of};
 use crate::storage::{Storage, broken_invariant};
 
 /// Enough for the JSON of most contexts, so that it is not copied while it grows.
 const TYPICAL_JSON_BYTES: usize = 512;
+/// A base stops growing at this multiple of the context's size, because each reader must parse it.
+/// It gets there through very small additions, or through fields that were cleared since.
+const MAX_BASE_RATIO: u64 = 4;
 
 /// The context after a change, as an event stores it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,8 +54,8 @@ pub(crate) enum StoredContext<'a> {
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Base {
     /// The event that has stored it.
-    event: EventId,
-    /// Its size as JSON.
+    pub(super) event: EventId,
+    /// Its size as JSON, with the additions up to the event that has this reference.
     pub(super) bytes: u64,
 }
 
@@ -55,7 +63,7 @@ pub(crate) struct Base {
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Baseline {
     pub(super) base: Base,
-    /// One bit for each field that has changed since.
+    /// One bit for each field that has changed since, other than by additions to the base.
     changed: u64,
     /// The size of all differences from it so far.
     difference_bytes: u64,
@@ -75,6 +83,51 @@ pub(crate) struct NewContext<'a> {
 impl Base {
     pub(super) fn key(self) -> Key {
         Key::new(kind::BASE_CONTEXT).number(self.event.0)
+    }
+
+    /// Reads the base as it was when this reference was made, unless retention has removed it.
+    pub(super) fn read(self, storage: &Storage) -> Option<Slice> {
+        let stored = storage.get(&self.key())?;
+        Some(match usize::try_from(self.bytes) {
+            Ok(bytes) if bytes < stored.len() => Slice::new(&stored[..bytes]),
+            Ok(_) | Err(_) => stored,
+        })
+    }
+
+    fn extend(
+        &mut self,
+        storage: &mut Storage,
+        fields: &[Field],
+        additions: &[Data],
+        meter: &Meter,
+    ) {
+        let stored = self.read(storage);
+        let stored = stored.unwrap_or_else(|| broken_invariant("a base context is missing"));
+        let mut json = stored.to_vec();
+        field::write_json(fields, additions, &mut json);
+        meter.charge(LOOKUP_COST + stored.len() / COPY_BYTES_PER_UNIT);
+        meter.charge((json.len() - stored.len()) / JSON_BYTES_PER_UNIT);
+        self.bytes = json.len() as u64;
+        storage.put(self.key(), Slice::new(&json));
+    }
+}
+
+impl Baseline {
+    /// Returns what each field adds to the base, or `Null`. The other fields that differ from
+    /// `previous` are marked as changed.
+    fn record_changes(&mut self, previous: &[Data], new: NewContext<'_>) -> Vec<Data> {
+        let has_room = self.base.bytes < MAX_BASE_RATIO * field::bytes(new.values) as u64;
+        let mut additions = vec![Data::Null; new.values.len()];
+        for (index, (old, value)) in previous.iter().zip(new.values).enumerate() {
+            if self.changed & (1 << index) != 0 || is_identical(old, value) {
+                continue;
+            }
+            match addition(old, value).filter(|_| has_room) {
+                Some(addition) => additions[index] = addition,
+                None => self.changed |= 1 << index,
+            }
+        }
+        additions
     }
 }
 
@@ -108,7 +161,7 @@ impl StoredContext<'_> {
             StoredContext::Whole(json) => Some(parse(json.as_bytes())),
             StoredContext::Difference { set, unset, .. } => {
                 let base = base.unwrap_or_else(|| broken_invariant("a base context is missing"));
-                let mut context = parse(base);
+                let mut context = parse_base(base);
                 context.retain(|name, _| !unset.contains(&name.as_str()));
                 context.extend(parse(set.as_bytes()));
                 context.sort_keys();
@@ -135,11 +188,15 @@ impl EventLog {
         json.reserve(TYPICAL_JSON_BYTES);
         let is_large = field::bytes(new.values) > storage.limits.max_whole_context_bytes;
         if is_large && let Some((mut current, previous)) = current.zip(new.previous) {
-            let unset = write_difference(&mut current.changed, previous, new, json);
+            let additions = current.record_changes(previous, new);
+            let unset = write_difference(current.changed, new, json);
             meter.charge(json.len() / JSON_BYTES_PER_UNIT);
             let unset_bytes: usize = unset.iter().map(|name| name.len()).sum();
             current.difference_bytes += (json.len() + unset_bytes) as u64;
             if current.difference_bytes < current.base.bytes {
+                if additions.iter().any(|addition| *addition != Data::Null) {
+                    current.base.extend(storage, new.fields, &additions, meter);
+                }
                 *baseline = Some(current);
                 return StoredContext::Difference { base: current.base, set: text_of(json), unset };
             }
@@ -157,21 +214,53 @@ impl EventLog {
     }
 }
 
-/// Adds the fields that differ from `previous` to `changed`. Writes all changed fields that are set
-/// to `json`, and returns the names of the others.
-fn write_difference<'a>(
-    changed: &mut u64,
-    previous: &[Data],
-    new: NewContext<'a>,
-    json: &mut Vec<u8>,
-) -> Vec<&'a str> {
+/// Returns what `new` has beyond `old`, if it has all of `old`.
+fn addition(old: &Data, new: &Data) -> Option<Data> {
+    match (old, new) {
+        (Data::String(old), Data::String(new)) => {
+            Some(Data::String(new.strip_prefix(&**old)?.into()))
+        }
+        (Data::List(old), Data::List(new)) => {
+            let (kept, added) = new.split_at_checked(old.len())?;
+            let has_all = old.iter().zip(kept).all(|(a, b)| is_identical(a, b));
+            has_all.then(|| Data::List(added.into()))
+        }
+        (Data::Map(old), Data::Map(new)) => {
+            let mut old = old.iter().peekable();
+            let added = new.iter().filter(|(key, value)| {
+                old.next_if(|entry| entry.0 == *key && is_identical(&entry.1, value)).is_none()
+            });
+            let added = Data::Map(added.cloned().collect());
+            old.next().is_none().then_some(added)
+        }
+        _ => None,
+    }
+}
+
+/// Parses a base, and applies its additions.
+fn parse_base(json: &[u8]) -> Map<String, Value> {
+    let mut objects = serde_json::Deserializer::from_slice(json)
+        .into_iter::<Map<String, Value>>()
+        .map(|object| object.unwrap_or_else(|_| broken_invariant("invalid base context")));
+    let mut context = objects.next().unwrap_or_default();
+    for (name, addition) in objects.flatten() {
+        match (context.get_mut(&name), addition) {
+            (Some(Value::String(text)), Value::String(added)) => text.push_str(&added),
+            (Some(Value::Array(items)), Value::Array(added)) => items.extend(added),
+            (Some(Value::Object(entries)), Value::Object(added)) => entries.extend(added),
+            _ => broken_invariant("an addition does not fit its base context"),
+        }
+    }
+    context.values_mut().filter_map(Value::as_object_mut).for_each(Map::sort_keys);
+    context
+}
+
+/// Writes the `changed` fields that are set to `json`, and returns the names of the others.
+fn write_difference<'a>(changed: u64, new: NewContext<'a>, json: &mut Vec<u8>) -> Vec<&'a str> {
     let mut set = vec![Data::Null; new.values.len()];
     let mut unset = Vec::new();
     for (index, value) in new.values.iter().enumerate() {
-        if !is_identical(&previous[index], value) {
-            *changed |= 1 << index;
-        }
-        if *changed & (1 << index) == 0 {
+        if changed & (1 << index) == 0 {
             continue;
         }
         if *value == Data::Null {

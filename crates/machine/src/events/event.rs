@@ -46,8 +46,8 @@ pub(crate) struct Event<'a> {
     kind: EventKind<'a>,
     #[serde(borrow)]
     pub(super) context: StoredContext<'a>,
-    /// Whether this event has stored the base of its context.
-    pub(super) has_new_base: bool,
+    /// How many bytes of the base of its context this event has stored.
+    pub(super) added_base_bytes: u64,
     /// The base that earlier events of the instance refer to, if this one does not.
     pub(super) released_base: Option<Base>,
     /// This comes last, so that it can gain fields.
@@ -184,7 +184,7 @@ impl<'a> Event<'a> {
             skip_pointer: None,
             kind,
             context: StoredContext::None,
-            has_new_base: false,
+            added_base_bytes: 0,
             released_base: None,
             details,
         }
@@ -219,7 +219,7 @@ impl<'a> Event<'a> {
 
     /// Reads the base of the event's context, if it has one that retention has not removed.
     pub(crate) fn read_base(&self, storage: &Storage) -> Option<Slice> {
-        storage.get(&self.context.base()?.key())
+        self.context.base()?.read(storage)
     }
 
     /// Converts the event for a client. `base` is the result of [`read_base`](Self::read_base).

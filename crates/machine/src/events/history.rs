@@ -80,7 +80,9 @@ impl History {
 
     /// What the history adds to the storage quota, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.event_bytes + self.rejection_bytes
+        // The current base stays even if the `history` limit drops the events that have stored it.
+        let base_bytes = self.baseline.map_or(0, |baseline| baseline.base.bytes);
+        self.event_bytes.max(base_bytes) + self.rejection_bytes
     }
 
     /// Whether the history has the event `id`, which is about an instance with the same id.
@@ -175,9 +177,14 @@ impl EventLog {
         let old_base = history.baseline.map(|baseline| baseline.base);
         event.context =
             self.store_context(storage, &mut history.baseline, context, &mut json, meter);
-        if event.context.base() != old_base {
-            event.released_base = old_base;
-            event.has_new_base = history.baseline.is_some();
+        match (old_base, event.context.base()) {
+            (Some(old), Some(new)) if old.event == new.event => {
+                event.added_base_bytes = new.bytes - old.bytes;
+            }
+            (old, new) => {
+                event.released_base = old;
+                event.added_base_bytes = new.map_or(0, |base| base.bytes);
+            }
         }
 
         let id = self.next_id();

@@ -14,11 +14,20 @@ const DOCUMENT: &str = r#"
     context.count = { type = "int", default = 0 }
     context.note = { type = "string", optional = true }
     context.zero = { type = "double", default = 0.0 }
+    context.lines = { type = "list", items.type = "string", default = [] }
+    context.tags = { type = "map", items = "int", default = {} }
+    events.extend.payload.body = { type = "string" }
+    events.push.payload.body = { type = "string" }
+    events.tag.payload.tags = { type = "map", items = "int" }
     events.write.payload.body = { type = "string" }
     events.annotate.payload.note = { type = "string", optional = true }
     [states.A.on]
     count.assign.count = "ctx.count + 1"
     write.assign.body = "event.body"
+    extend.assign.body = "ctx.body + event.body"
+    push.assign.lines = "ctx.lines + [event.body]"
+    restart.assign.lines = "['first']"
+    tag.assign.tags = "event.tags"
     annotate.assign.note = "event.note"
     negate.assign.zero = "-ctx.zero"
 "#;
@@ -48,6 +57,25 @@ fn a_small_change_to_a_large_context_adds_little_to_the_log() {
     assert!(average < 160, "{average} bytes for each transition");
 }
 
+/// Regression test: each event had the whole list, so 200 messages cost 103 times their size.
+#[test]
+fn a_field_that_grows_is_stored_and_charged_once_in_the_history() {
+    // The instance has one copy, the base another, and the data of the retained events a third.
+    for (event, history, copies) in [("push", 100, 3), ("extend", 100, 3), ("push", 1, 2)] {
+        let mut driver = Driver::new(Limits::default());
+        driver.define(&format!("history = {history}\n{DOCUMENT}"));
+        create(&mut driver);
+        let before = driver.registry.storage_usage().used_bytes;
+        let line = format!(r#"propose doc/1 {event} data={{"body":"{}"}}"#, "m".repeat(1_000));
+        for _ in 0..40 {
+            let reply = driver.line(&line);
+            assert!(reply.starts_with("A -"), "{reply}");
+        }
+        let average = (driver.registry.storage_usage().used_bytes - before) / 40;
+        assert!(average.abs_diff(copies * 1_000) < 200, "{event}, {history}: {average} bytes each");
+    }
+}
+
 /// Retention runs all the time, so a base that is deleted too early fails a read, and one that is
 /// never deleted remains at the end.
 #[test]
@@ -62,21 +90,32 @@ fn the_history_and_the_feed_have_whole_contexts_while_retention_removes_old_ones
         let current =
             |driver: &Driver| text(Some(driver.registry.instance("doc", "1").unwrap().context));
         let mut contexts = vec![String::new(), current(&driver)];
-        for _ in 0..300 {
+        for step in 0..300 {
             let body =
                 random.alphabetic().to_string().repeat([10, 1_100, 3_000][random.usize(..3)]);
-            let event = match random.u8(..10) {
+            let event = match random.u8(..15) {
                 0 => format!(r#"write data={{"body":"{body}"}}"#),
                 1 | 2 => {
                     format!(r#"annotate data={{"note":"{}"}}"#, "n".repeat(random.usize(..200)))
                 }
                 3 => "annotate".to_owned(),
                 4 => "negate".to_owned(),
+                5 => r#"extend data={"body":"é"}"#.to_owned(),
+                6 | 7 => format!(r#"push data={{"body":"{}"}}"#, &body[..10]),
+                8 => "restart".to_owned(),
+                9 | 10 => {
+                    let tags = ["{}", r#"{"b":1}"#, r#"{"a":1,"b":1}"#, r#"{"b":2,"c":1}"#];
+                    format!(r#"tag data={{"tags":{}}}"#, tags[random.usize(..4)])
+                }
                 _ => "count".to_owned(),
             };
             assert!(driver.line(&format!("propose doc/1 {event}")).starts_with("A -"));
             contexts.push(current(&driver));
             driver.fire_timeouts();
+            // Most events are still retained a few steps later, and reading them all is slow.
+            if step % 4 != 0 {
+                continue;
+            }
 
             let filter = EventFilter { id: Some("1".into()), ..EventFilter::default() };
             let start = driver.registry.feed_start(&filter).unwrap();

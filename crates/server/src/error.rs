@@ -263,6 +263,31 @@ impl From<QueryError> for ApiError {
                 "the definition has the names of the tasks; a task that has ended is only in the history of its instance".to_owned(),
                 None,
             ),
+            QueryError::StreamNotFound { .. } => (
+                ProblemCode::StreamNotFound,
+                "the instance lists its `streams`".to_owned(),
+                None,
+            ),
+            QueryError::OffsetExpired { first_offset, .. } => (
+                ProblemCode::Compacted,
+                format!("start from {first_offset} or from `oldest`, or raise the stream's `retention`"),
+                None,
+            ),
+            QueryError::OffsetBeyondEnd { next_offset, .. } => (
+                ProblemCode::InvalidArgument,
+                format!("start from {next_offset} to get only new records"),
+                None,
+            ),
+            QueryError::ForeignCursor => (
+                ProblemCode::Compacted,
+                "discard what you have read, and read the stream from its start".to_owned(),
+                None,
+            ),
+            QueryError::StreamImporting { .. } => (
+                ProblemCode::Refused,
+                "wait for the import to finish, or run it again if it was interrupted".to_owned(),
+                None,
+            ),
             QueryError::InvalidCursor => (
                 ProblemCode::InvalidArgument,
                 "pass the `cursor` of the previous page unchanged".to_owned(),

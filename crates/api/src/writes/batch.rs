@@ -1,6 +1,8 @@
 //! The lines of `POST /v1/proposals`: many proposals and creations in one request, each with a
 //! response of its own.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -8,10 +10,11 @@ use crate::header::TraceContext;
 use crate::outcome::{Outcome, ResponseFields};
 use crate::problem::{Problem, ProblemCode, WasApplied};
 use crate::proposal::Expect;
-use crate::task::CompleteTask;
+use crate::stream::{StreamExtent, StreamRecord};
+use crate::task::{CompleteTask, Lease};
 
-/// A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal, and with
-/// `complete` it completes a task; otherwise it creates an instance.
+/// A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal, with
+/// `stream` it appends, and with `complete` it completes a task; otherwise it creates an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -43,6 +46,10 @@ pub struct Mutation {
     /// For a creation, and operators only: imports the instance in this state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
+    /// For a creation with `state`: the `streams` of the exported instance. This reserves their
+    /// offsets, which later lines fill with `records`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub streams: BTreeMap<String, StreamExtent>,
     /// Operators only: this repeats what has happened in another system, so it sends no messages.
     /// `state` and `original_time_ms` imply it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -51,6 +58,18 @@ pub struct Mutation {
     /// since the Unix epoch. The history records it beside the log time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original_time_ms: Option<u64>,
+    /// The name of the stream to append to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<String>,
+    /// With `stream`: the items to append, all or none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub items: Option<Vec<Value>>,
+    /// With `stream`: the lease of the attempt that appends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<Lease>,
+    /// With `stream`, and operators only: exported records to import, instead of `items`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub records: Vec<StreamRecord>,
     /// Transactions only: completes a task. The step then has no other field but `machine`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete: Option<CompleteTask>,
@@ -109,7 +128,7 @@ pub struct BatchEnd {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged, try_from = "ResponseFields")]
 pub enum LineResult {
-    /// This line has an outcome: created, committed, ignored, deferred or rejected.
+    /// This line has an outcome: created, committed, ignored, deferred, appended or rejected.
     Outcome(Outcome),
     /// This line of the batch failed with an error. The other lines still get their own responses.
     Problem(Problem),

@@ -38,7 +38,7 @@ fn steps_without_request_ids<'de, D: Deserializer<'de>>(
 pub enum TransactionOutcome {
     /// All steps of the transaction were applied.
     Committed {
-        /// The outcome of each step: created, committed or ignored.
+        /// The outcome of each step: created, committed, ignored or appended.
         steps: Vec<Outcome>,
     },
     /// The transaction was rejected, and no step was applied.

@@ -12,12 +12,13 @@ use serde_json::Value;
 const UPDATE: &str = "cargo xtask generate";
 
 /// The tags of the operations with their headings, in the order of the page.
-const SECTIONS: [(&str, &str); 11] = [
+const SECTIONS: [(&str, &str); 12] = [
     ("machines", "Machines"),
     ("instances", "Instances"),
     ("proposals", "Proposals"),
     ("tasks", "Tasks"),
     ("incidents", "Incidents"),
+    ("streams", "Streams"),
     ("feed", "The feed and webhooks"),
     ("access", "Access"),
     ("cluster", "Cluster"),

@@ -13,6 +13,7 @@ use quorate_api::header::QUORATE_SIGNATURE;
 use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::Propose;
 use quorate_api::read::InstanceRead;
+use quorate_api::stream::Append;
 use quorate_api::task::{Poll, Renew, ReportTasks, WaitForCancellations};
 use quorate_api::transaction::Transaction;
 use quorate_api::wait::InstanceWait;
@@ -21,12 +22,14 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::convert::{parse_expect, parse_line, parse_object, parse_required_token, parse_token};
 use super::proto::quorate_server::Quorate;
+use super::streams::parse_items;
 use super::tasks::{parse_renewal, parse_report};
 use super::{error_trailers, proto as pb};
 use crate::error::{ApiError, Result};
 use crate::middleware::{Interruptible, single_header};
 use crate::service::{
-    BatchKind, BatchLine, InstanceFilter, Page, Read, RequestContext, Service, Subscription,
+    BatchKind, BatchLine, InstanceFilter, Page, Read, RequestContext, Service, StreamPath,
+    StreamStartParams, Subscription,
 };
 
 pub(super) struct GrpcApi(pub(super) Service);
@@ -120,6 +123,27 @@ impl Quorate for GrpcApi {
         let context = context.with_options(message.timeout, None)?;
         let steps = message.steps.into_iter().map(parse_line).collect::<Result<_>>()?;
         reply(self.0.transact(&context, Transaction { steps }).await?)
+    }
+
+    async fn append(&self, request: Request<pb::AppendRequest>) -> Reply<pb::Outcome> {
+        let (context, pb::AppendRequest { machine, id, stream, items, lease, timeout }) =
+            split(request)?;
+        let context = context.with_options(timeout, None)?;
+        let request =
+            Append { items: parse_items(&items)?, lease: parse_token(lease)?, records: Vec::new() };
+        reply(self.0.append_to_stream(&context, StreamPath { machine, id, stream }, request).await?)
+    }
+
+    async fn read_stream(&self, request: Request<pb::ReadStreamRequest>) -> Reply<pb::StreamPage> {
+        let (context, message) = split(request)?;
+        let pb::ReadStreamRequest { machine, id, stream, from, after, limit, wait, timeout } =
+            message;
+        let context = context.with_options(timeout, None)?;
+        let path = StreamPath { machine, id, stream };
+        let start = StreamStartParams { from, after };
+        reply(
+            self.0.read_stream(context, path, start, limit.map(i64::from), wait.as_deref()).await?,
+        )
     }
 
     async fn poll_tasks(&self, request: Request<pb::PollRequest>) -> Reply<pb::PollResponse> {
@@ -271,10 +295,11 @@ impl Quorate for GrpcApi {
     type WatchStream = Stream<pb::WatchResponse>;
 
     async fn watch(&self, request: Request<pb::WatchRequest>) -> Reply<Self::WatchStream> {
-        let (context, pb::WatchRequest { machine, id, state, incidents, from }) = split(request)?;
+        let (context, pb::WatchRequest { machine, id, state, incidents, from, without_context }) =
+            split(request)?;
         let filter = EventFilter { machine, id, state, incidents };
         let Subscription { items, interrupt } =
-            self.0.watch(context, filter, from.as_deref()).await?;
+            self.0.watch(context, filter, from.as_deref(), !without_context).await?;
         let mut response = Response::new(items.map_ok(Into::into).err_into().boxed());
         response.extensions_mut().insert(Interruptible { interrupt, last_frame: error_trailers });
         Ok(response)

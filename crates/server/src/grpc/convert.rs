@@ -18,6 +18,7 @@ use quorate_api::outcome::{
 use quorate_api::proposal::Expect;
 use quorate_api::read::{ReadResult, ReadResults};
 use quorate_api::signed::Proof;
+use quorate_api::stream::Appended;
 use quorate_api::token::TokenError;
 use quorate_api::transaction::TransactionOutcome;
 use quorate_api::wait::{Arrival, WaitOutcome};
@@ -25,6 +26,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::proto as pb;
+use super::streams::{convert_extents, parse_items};
 use super::tasks::parse_complete;
 use crate::error::{ApiError, Result};
 use crate::service::{WatchItem, parse_json};
@@ -90,6 +92,9 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         key,
         request,
         complete,
+        stream,
+        items,
+        lease,
     } = line;
     let context = parse_object("context", context)?;
     let data = parse_object("data", data)?;
@@ -108,6 +113,9 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         key,
         request,
         complete: complete.map(parse_complete).transpose()?,
+        stream,
+        items: Some(parse_items(&items)?).filter(|items| !items.is_empty()),
+        lease: parse_token(lease)?,
         ..Mutation::default()
     })
 }
@@ -193,6 +201,11 @@ impl From<Outcome> for pb::Outcome {
                 revision: Some(revision),
                 version: Some(version),
                 created,
+                ..outcome(label, index, term)
+            },
+            Outcome::Appended(Appended { offset, length, index, term }) => pb::Outcome {
+                offset: Some(offset),
+                length: Some(length),
                 ..outcome(label, index, term)
             },
             Outcome::Rejected(rejection) => rejection.into(),
@@ -390,6 +403,7 @@ impl From<Instance> for pb::Instance {
             changed_ms,
             index,
             etag,
+            streams,
         } = instance;
         let timer = |Timer { name, state, deadline_ms }| pb::Timer { name, state, deadline_ms };
         pb::Instance {
@@ -408,6 +422,7 @@ impl From<Instance> for pb::Instance {
             invocations: convert_all(invocations),
             incidents: convert_all(incidents),
             waiting: convert_all(waiting),
+            streams: convert_extents(streams),
             deferred: convert_all(deferred),
             deferred_count,
             created_ms,
@@ -449,6 +464,7 @@ impl From<ListPage> for pb::InstanceList {
                 changed_ms,
                 etag,
                 context,
+                streams,
             } = row;
             let etag = etag.to_string();
             let context = context.map(json_text);
@@ -462,6 +478,7 @@ impl From<ListPage> for pb::InstanceList {
                 changed_ms,
                 etag,
                 context,
+                streams: convert_extents(streams),
             }
         };
         let position = position.map(|position| position.to_string());

@@ -11,6 +11,7 @@ mod convert;
 mod relations;
 mod standard;
 mod status;
+mod streams;
 mod tasks;
 
 use std::convert::Infallible;

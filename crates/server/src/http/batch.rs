@@ -46,10 +46,12 @@ enum BatchResponseLine {
     End(BatchEnd),
 }
 
-/// Send many creations and proposals
+/// Send many creations, proposals and appends
 ///
 /// The request has one JSON object per line. The response has one line for each, in order, and then
 /// an end line. The status is 200 even if the batch is cut short, so check the end line.
+///
+/// Each line needs the role `proposer`, except for an append with a lease.
 #[utoipa::path(
     post, path = "/v1/proposals", tag = "proposals",
     params(
@@ -59,7 +61,7 @@ enum BatchResponseLine {
     ),
     request_body(content = Mutation, content_type = "application/x-ndjson"),
     responses((status = 200, description = "The schema describes one line.", body = BatchResponseLine, content_type = "application/x-ndjson")),
-    extensions(("x-role" = json!("proposer")), ("x-grpc" = json!(["ProposeAll"]))),
+    extensions(("x-role" = json!("worker")), ("x-grpc" = json!(["ProposeAll"]))),
 )]
 async fn propose_batch(
     State(service): State<Service>,

@@ -24,7 +24,9 @@ mod proposals;
 mod response;
 mod shared;
 mod storage;
+mod streams;
 mod tasks;
+mod test_clock;
 mod time_zones;
 mod watch;
 mod webhooks;
@@ -56,6 +58,7 @@ fn routes() -> OpenApiRouter<Service> {
         .merge(proposals::routes())
         .merge(batch::routes())
         .merge(shared::routes())
+        .merge(streams::routes())
         .merge(tasks::routes())
         .merge(incidents::routes())
         .merge(watch::routes())
@@ -63,6 +66,7 @@ fn routes() -> OpenApiRouter<Service> {
         .merge(cluster::routes())
         .merge(storage::routes())
         .merge(time_zones::routes())
+        .merge(test_clock::routes())
         .merge(principals::routes())
         .merge(admin::routes())
         .merge(probes::routes())

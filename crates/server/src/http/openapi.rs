@@ -188,7 +188,7 @@ impl IntoResponses for Rejections {
         let content = ContentBuilder::new().schema(Some(schema)).build();
         let statuses = [
             ("403", "The caller lacks a role, or the signature is invalid"),
-            ("404", "The machine, the instance or the task does not exist"),
+            ("404", "The machine, the instance, the stream or the task does not exist"),
             ("409", "The command conflicts with the definition or the current state"),
             ("413", "The request is too large"),
         ];
@@ -252,6 +252,8 @@ fn remove_fallbacks(schemas: &mut Value) {
     for (name, list, tag) in [
         ("HistoryKind", "oneOf", "/properties/outcome/enum/0"),
         ("StepKind", "oneOf", "/properties/step/enum/0"),
+        ("AttemptEnd", "enum", ""),
+        ("StreamEndReason", "enum", ""),
         ("WebhookState", "enum", ""),
         ("FindingSeverity", "enum", ""),
     ] {

@@ -24,7 +24,7 @@ use crate::middleware::{Interruptible, single_header};
 use crate::service::{RequestContext, Service, WatchItem};
 
 /// How long a browser waits before it reconnects.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default().routes(routes!(watch)).routes(routes!(list_events))
@@ -45,6 +45,9 @@ struct WatchParams {
     /// Where to start: after a position, at `oldest`, or at an RFC 3339 time in UTC. By default,
     /// only new events are sent.
     from: Option<String>,
+    /// With `false`, events have no `context`, which can be much larger than the change.
+    #[param(default = true)]
+    context: Option<bool>,
 }
 
 /// Watch changes
@@ -66,11 +69,11 @@ async fn watch(
     Query(query): Query<WatchParams>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    let WatchParams { machine, id, state, incidents, from } = query;
+    let WatchParams { machine, id, state, incidents, from, context: with_context } = query;
     let from =
         single_header(&headers, "last-event-id")?.filter(|id| !id.is_empty()).or(from.as_deref());
-    let subscription =
-        service.watch(context, EventFilter { machine, id, state, incidents }, from).await?;
+    let filter = EventFilter { machine, id, state, incidents };
+    let subscription = service.watch(context, filter, from, with_context.unwrap_or(true)).await?;
     let events = subscription.items.enumerate().map(|(index, item)| {
         let event = if index == 0 {
             sse::Event::default().retry(RETRY_DELAY)

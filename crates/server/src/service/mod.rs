@@ -3,6 +3,7 @@
 //!
 //! - `machines`: definitions, diagrams, simulations and migrations
 //! - `instances`: creating, reading and changing instances
+//! - `streams`: appending to the streams of instances, and reading them
 //! - `tasks`: the calls of workers, and the administration of tasks
 //! - `incidents`: work that has failed or is waiting
 //! - `feed`: watches and webhooks
@@ -15,6 +16,7 @@ mod incidents;
 mod instances;
 mod machines;
 mod request;
+mod streams;
 mod tasks;
 
 use std::sync::Arc;
@@ -29,7 +31,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::admin::metadata::published_backup;
-use self::admin::{metadata, monitoring, watermark};
+use self::admin::{metadata, monitoring, test_clock, watermark};
 pub(crate) use self::feed::watch::WatchItem;
 pub(crate) use self::instances::InstanceFilter;
 pub(crate) use self::instances::batch::{BatchKind, BatchLine};
@@ -42,6 +44,7 @@ pub(crate) use self::request::context::{
 pub(crate) use self::request::interrupt::Interrupt;
 pub(crate) use self::request::read::{Consistency, Page, Read, now_ms};
 use self::request::{interrupt, read_rounds};
+pub(crate) use self::streams::{StreamPath, StreamStartParams};
 pub(crate) use self::tasks::{TaskObserver, completion, parse_json_value};
 use crate::auth::{AuditLog, Authenticator, oidc};
 use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
@@ -93,6 +96,7 @@ pub(crate) struct ServiceState {
     scrapes: FairSemaphore,
     apply_time: Arc<ApplyTime>,
     interrupts: interrupt::Interrupts,
+    stream_waiters: Arc<streams::StreamWaiters>,
     pub(crate) tasks: tasks::Tasks,
     /// The state of the continuous backup, as far as this node knows. `None` without a `backup.url`.
     pub(crate) backup: watch::Sender<Option<BackupStatus>>,
@@ -147,6 +151,7 @@ impl Service {
             scrapes: FairSemaphore::new(1),
             apply_time,
             interrupts: interrupt::Interrupts::default(),
+            stream_waiters: Arc::clone(&task_observer.stream_waiters),
             tasks: tasks::Tasks::new(task_observer),
             backup: watch::Sender::new(config.backup.url.as_ref().map(|_| BackupStatus::default())),
             samples: monitoring::Samples::default(),
@@ -159,6 +164,7 @@ impl Service {
         }
         service.spawn(tasks::dispatch(service.clone()));
         service.spawn(metadata::publish(service.clone()));
+        service.spawn(test_clock::enforce_mode(service.clone(), config.test_clock_start_ms));
         service.spawn(watermark::monitor(service.clone()));
         service.spawn(monitoring::sample(service.clone()));
         service

@@ -15,5 +15,6 @@ mod revocation;
 mod signatures;
 mod start;
 mod storage;
+mod streams;
 pub(crate) mod support;
 mod tasks;

@@ -78,7 +78,7 @@ pub struct SignedRequest {
     pub timeout: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// One request on the `ProposeAll` stream. If `event` or `to` is set, it proposes a transition. If
-/// neither is set, it creates the instance.
+/// `stream` is set, it appends. Otherwise it creates the instance.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Line {
     #[prost(string, tag = "1")]
@@ -114,9 +114,16 @@ pub struct Line {
     /// Transactions only: completes a task. The step then has no other field but `machine`.
     #[prost(message, optional, tag = "13")]
     pub complete: ::core::option::Option<CompleteTask>,
+    /// As in `AppendRequest`.
+    #[prost(string, optional, tag = "15")]
+    pub stream: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "16")]
+    pub items: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "17")]
+    pub lease: ::core::option::Option<::prost::alloc::string::String>,
 }
-/// The response to a write. `outcome` is `created`, `committed`, `ignored`, `deferred`, `rejected`
-/// or `deleted`. In `ProposeAll`, a response without an outcome is an error with `code`,
+/// The response to a write. `outcome` is `created`, `committed`, `ignored`, `deferred`, `appended`,
+/// `rejected` or `deleted`. In `ProposeAll`, a response without an outcome is an error with `code`,
 /// `detail`, `hint` and `applied`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Outcome {
@@ -171,6 +178,11 @@ pub struct Outcome {
     /// For a forced transition: the names of the tasks that it has started.
     #[prost(string, repeated, tag = "27")]
     pub started_tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For an append: the offset of its first item, and the number of items ever appended.
+    #[prost(uint64, optional, tag = "28")]
+    pub offset: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "29")]
+    pub length: ::core::option::Option<u64>,
 }
 /// A step of a proposal through the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -786,6 +798,11 @@ pub struct Instance {
     /// The oldest 20 pieces of its work that are waiting.
     #[prost(message, repeated, tag = "22")]
     pub waiting: ::prost::alloc::vec::Vec<WaitingWork>,
+    #[prost(btree_map = "string, message", tag = "23")]
+    pub streams: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        StreamExtent,
+    >,
 }
 /// Work that has failed in a way that its definition does not handle. If the caller may not read
 /// its machine, `instance` and `name` are empty, and the code of `error` is `redacted`.
@@ -1015,7 +1032,7 @@ pub struct InstanceList {
 }
 /// Nested message and enum types in `InstanceList`.
 pub mod instance_list {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Row {
         #[prost(string, tag = "1")]
         pub id: ::prost::alloc::string::String,
@@ -1036,6 +1053,11 @@ pub mod instance_list {
         pub context: ::core::option::Option<::prost::alloc::string::String>,
         #[prost(uint64, tag = "9")]
         pub created_ms: u64,
+        #[prost(btree_map = "string, message", tag = "10")]
+        pub streams: ::prost::alloc::collections::BTreeMap<
+            ::prost::alloc::string::String,
+            super::StreamExtent,
+        >,
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1225,6 +1247,9 @@ pub struct WatchRequest {
     /// Only the events about incidents. It cannot be combined with `state`.
     #[prost(bool, tag = "5")]
     pub incidents: bool,
+    /// Leaves out the contexts, which can be much larger than the changes.
+    #[prost(bool, tag = "6")]
+    pub without_context: bool,
 }
 /// One message of the `Watch` stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1327,6 +1352,125 @@ pub struct RecentEvents {
 pub struct Session {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendRequest {
+    #[prost(string, tag = "1")]
+    pub machine: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub stream: ::prost::alloc::string::String,
+    /// 1 to 1,000 values of the stream's type.
+    #[prost(string, repeated, tag = "4")]
+    pub items: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For a handler: the lease of its attempt, which the items then name.
+    #[prost(string, optional, tag = "5")]
+    pub lease: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub timeout: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadStreamRequest {
+    #[prost(string, tag = "1")]
+    pub machine: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub stream: ::prost::alloc::string::String,
+    /// The offset of the first record, or `oldest` for the first that has not expired. Default: 0.
+    #[prost(string, optional, tag = "4")]
+    pub from: ::core::option::Option<::prost::alloc::string::String>,
+    /// Instead of `from`: the `cursor` of the previous page.
+    #[prost(string, optional, tag = "5")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// From 1 to 1,000 (the default).
+    #[prost(uint32, optional, tag = "6")]
+    pub limit: ::core::option::Option<u32>,
+    /// How long to wait for a record or the end. After that, the page is empty.
+    #[prost(string, optional, tag = "7")]
+    pub wait: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "8")]
+    pub timeout: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Consecutive records of a stream.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StreamPage {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<StreamRecord>,
+    #[prost(string, tag = "2")]
+    pub cursor: ::prost::alloc::string::String,
+    /// Whether further records can be read at once.
+    #[prost(bool, tag = "3")]
+    pub more: bool,
+    /// As in `StreamExtent`.
+    #[prost(uint64, tag = "4")]
+    pub first_offset: u64,
+    #[prost(uint64, tag = "5")]
+    pub next_offset: u64,
+    #[prost(uint64, tag = "6")]
+    pub length: u64,
+    /// Set if the stream has ended, and no record follows this page.
+    #[prost(message, optional, tag = "7")]
+    pub end: ::core::option::Option<stream_page::End>,
+}
+/// Nested message and enum types in `StreamPage`.
+pub mod stream_page {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct End {
+        /// `final`, or `removed` if the instance's version no longer declares the stream.
+        #[prost(string, tag = "1")]
+        pub reason: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub state: ::prost::alloc::string::String,
+        /// The `error` of the final state.
+        #[prost(string, optional, tag = "3")]
+        pub error: ::core::option::Option<::prost::alloc::string::String>,
+    }
+}
+/// A record has either `item` or `ended`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamRecord {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    #[prost(string, optional, tag = "3")]
+    pub item: ::core::option::Option<::prost::alloc::string::String>,
+    /// The attempt that has appended the item, or that has ended.
+    #[prost(message, optional, tag = "4")]
+    pub attempt: ::core::option::Option<stream_record::Attempt>,
+    /// `completed`, `failed`, `timed_out`, `lease_expired`, `released` or `cancelled`.
+    #[prost(string, optional, tag = "5")]
+    pub ended: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `StreamRecord`.
+pub mod stream_record {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Attempt {
+        #[prost(string, tag = "1")]
+        pub task: ::prost::alloc::string::String,
+        #[prost(string, tag = "2")]
+        pub task_id: ::prost::alloc::string::String,
+        #[prost(uint32, tag = "3")]
+        pub number: u32,
+        /// The offset of the attempt's first item, which identifies the attempt within the stream.
+        #[prost(uint64, tag = "4")]
+        pub first_offset: u64,
+    }
+}
+/// Which records a stream has.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StreamExtent {
+    /// The offset of the oldest record that has not expired.
+    #[prost(uint64, tag = "1")]
+    pub first_offset: u64,
+    /// The offset that the next record will get.
+    #[prost(uint64, tag = "2")]
+    pub next_offset: u64,
+    /// The number of items that were ever appended. The ends of attempts do not count.
+    #[prost(uint64, tag = "3")]
+    pub length: u64,
 }
 /// Generated client implementations.
 pub mod quorate_client {
@@ -1520,6 +1664,49 @@ pub mod quorate_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.v1.Quorate", "Transact"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Appends items to a stream of an instance, all or none.
+        pub async fn append(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppendRequest>,
+        ) -> std::result::Result<tonic::Response<super::Outcome>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Quorate/Append",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Quorate", "Append"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns one page of a stream. To follow it, repeat with `after` and `wait` until there is `end`.
+        pub async fn read_stream(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadStreamRequest>,
+        ) -> std::result::Result<tonic::Response<super::StreamPage>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Quorate/ReadStream",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Quorate", "ReadStream"));
             self.inner.unary(req, path, codec).await
         }
         /// Reports the outcomes of tasks and leases new ones, in one log entry.
@@ -1935,6 +2122,16 @@ pub mod quorate_server {
             &self,
             request: tonic::Request<super::Transaction>,
         ) -> std::result::Result<tonic::Response<super::Outcome>, tonic::Status>;
+        /// Appends items to a stream of an instance, all or none.
+        async fn append(
+            &self,
+            request: tonic::Request<super::AppendRequest>,
+        ) -> std::result::Result<tonic::Response<super::Outcome>, tonic::Status>;
+        /// Returns one page of a stream. To follow it, repeat with `after` and `wait` until there is `end`.
+        async fn read_stream(
+            &self,
+            request: tonic::Request<super::ReadStreamRequest>,
+        ) -> std::result::Result<tonic::Response<super::StreamPage>, tonic::Status>;
         /// Reports the outcomes of tasks and leases new ones, in one log entry.
         async fn poll_tasks(
             &self,
@@ -2308,6 +2505,94 @@ pub mod quorate_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TransactSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Quorate/Append" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendSvc<T: Quorate>(pub Arc<T>);
+                    impl<T: Quorate> tonic::server::UnaryService<super::AppendRequest>
+                    for AppendSvc<T> {
+                        type Response = super::Outcome;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppendRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Quorate>::append(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Quorate/ReadStream" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadStreamSvc<T: Quorate>(pub Arc<T>);
+                    impl<
+                        T: Quorate,
+                    > tonic::server::UnaryService<super::ReadStreamRequest>
+                    for ReadStreamSvc<T> {
+                        type Response = super::StreamPage;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadStreamRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Quorate>::read_stream(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadStreamSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

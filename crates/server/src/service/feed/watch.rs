@@ -14,7 +14,7 @@ use crate::service::request::read::page_len;
 use crate::service::{RequestContext, Service, Subscription};
 
 /// Shorter than the idle timeouts of common proxies.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+pub(in crate::service) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) enum WatchItem {
     Event(Box<Event>),
@@ -27,6 +27,7 @@ struct Watcher {
     context: RequestContext,
     reader: Reader,
     heartbeats: Interval,
+    with_context: bool,
 }
 
 impl Service {
@@ -39,6 +40,7 @@ impl Service {
         context: RequestContext,
         filter: EventFilter,
         from: Option<&str>,
+        with_context: bool,
     ) -> Result<Subscription<WatchItem>> {
         self.authorize_feed(&context, &filter)?;
         check_satisfiable(&filter)?;
@@ -58,7 +60,7 @@ impl Service {
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         heartbeats.reset();
         let first = stream::iter([Ok(WatchItem::Heartbeat(reader.position()))]);
-        let watcher = Watcher { context, reader, heartbeats };
+        let watcher = Watcher { context, reader, heartbeats, with_context };
         let rest = stream::try_unfold(watcher, |mut watcher| async move {
             Ok(Some((watcher.next().await?, watcher)))
         });
@@ -116,7 +118,11 @@ impl Watcher {
                 event = self.reader.next() => {
                     let event = event?;
                     if self.context.has_role(Role::Reader, &event.machine) {
-                        return Ok(WatchItem::Event(Box::new(decode_event(&event)?)));
+                        let mut event = decode_event(&event)?;
+                        if !self.with_context {
+                            event.record.context = None;
+                        }
+                        return Ok(WatchItem::Event(Box::new(event)));
                     }
                 }
             }

@@ -174,7 +174,8 @@ impl Responder {
 
 impl Service {
     pub(crate) fn open_batch(&self, context: RequestContext, kind: BatchKind) -> Result<Batch> {
-        self.authorize(&context, Role::Proposer)?;
+        // Handlers share requests for their appends. Each line is authorized too.
+        self.authorize(&context, Role::Worker)?;
         if context.write.request_id.is_some() {
             return Err(ApiError::invalid_argument(
                 "a batch takes request ids in its lines, not in the headers",
@@ -279,7 +280,8 @@ impl Batch {
         let request_id =
             parse_request_id(mutation.key.take().as_deref(), mutation.request.take().as_deref())?;
         let request_id = request_id.map(|id| self.context.scope_request_id(id));
-        let is_creation = mutation.event.is_none() && mutation.to.is_none();
+        let is_creation =
+            mutation.event.is_none() && mutation.to.is_none() && mutation.stream.is_none();
         if is_creation && mutation.id.is_empty() && std::mem::take(&mut mutation.generate_id) {
             mutation.id = super::generate_id(&mutation.machine, request_id.as_ref())?;
         }

@@ -1,5 +1,7 @@
 //! Single proposals, signed proposals, transactions, and the sessions that make retries safe.
 
+use std::mem::take;
+
 use quorate::{ProposeError, Step, StepKind};
 use quorate_api::access::Role;
 use quorate_api::batch::Mutation;
@@ -9,13 +11,15 @@ use quorate_api::outcome::{self, ExplainStep, ProposalResponse};
 use quorate_api::problem::ProblemCode;
 use quorate_api::proposal::Propose;
 use quorate_api::signed::{SignedText, from_hex};
+use quorate_api::stream::Append;
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 use quorate_machine::{CheckError, Command, ProposeCommand, Reply, SignedProposal};
 
 use crate::error::{ApiError, Result};
 use crate::service::request::write::{WriteOptions, accepted_outcome};
+use crate::service::streams::invalid_request;
 use crate::service::tasks::task_command;
-use crate::service::{RequestContext, Service, parse_json};
+use crate::service::{RequestContext, Service, StreamPath, parse_json};
 
 const SIGNING_HINT: &str = "sign with `quorate propose --sign KEYFILE`, or see the header `Quorate-Signature` in /openapi.json";
 
@@ -142,7 +146,7 @@ impl Service {
         let Some(complete) = step.complete.take() else {
             return self.mutation_command(context, step);
         };
-        let machine = std::mem::take(&mut step.machine);
+        let machine = take(&mut step.machine);
         self.authorize_machine(context, Role::Worker, &machine)?;
         if step != Mutation::default() {
             return Err(ApiError::invalid_argument(
@@ -153,12 +157,37 @@ impl Service {
         Ok(task_command(&machine, complete.into()))
     }
 
-    /// Authorizes a creation or a proposal in a transaction or a batch, and converts it to a command.
+    /// Converts a line or a step from which `stream` was taken.
+    fn append_line_command(
+        &self,
+        context: &RequestContext,
+        stream: String,
+        mut line: Mutation,
+    ) -> Result<Command> {
+        let path = StreamPath { machine: take(&mut line.machine), id: take(&mut line.id), stream };
+        let request = Append {
+            items: line.items.take().unwrap_or_default(),
+            lease: line.lease.take(),
+            records: take(&mut line.records),
+        };
+        if line != Mutation::default() {
+            return Err(ApiError::invalid_argument(
+                "an append consists only of `machine`, `id`, `stream`, `items` and `lease`",
+                "to append together with a proposal, make them two steps of a transaction",
+            ));
+        }
+        self.append_command(context, path, request)
+    }
+
+    /// Authorizes a line of a batch or a step of a transaction, and converts it to a command.
     pub(in crate::service) fn mutation_command(
         &self,
         context: &RequestContext,
-        mutation: Mutation,
+        mut mutation: Mutation,
     ) -> Result<Command> {
+        if let Some(stream) = mutation.stream.take() {
+            return self.append_line_command(context, stream, mutation);
+        }
         let Mutation {
             machine,
             id,
@@ -171,6 +200,11 @@ impl Service {
             state,
             imported,
             original_time_ms,
+            streams,
+            stream: _,
+            items,
+            lease,
+            records,
             complete,
             key,
             request,
@@ -183,6 +217,14 @@ impl Service {
         if complete.is_some() {
             let hint = "use a transaction, or `POST /v1/machines/{machine}/tasks/report`";
             return Err(ApiError::invalid_argument("a batch cannot complete a task", hint));
+        }
+        if items.is_some() || lease.is_some() || !records.is_empty() {
+            let detail = "`items`, `lease` and `records` are only for an append";
+            return Err(ApiError::invalid_argument(detail, "set `stream` to the stream's name"));
+        }
+        if !streams.is_empty() && state.is_none() {
+            let detail = "only a creation with `state` can have `streams`";
+            return Err(ApiError::invalid_argument(detail, "use `stream` and `items` to append"));
         }
         if generate_id {
             let detail = "`generate_id` is only for a creation in a batch that has no `id`";
@@ -214,6 +256,7 @@ impl Service {
             }
             let fields = super::encode_context(fields);
             let command = Command::creation(machine, id, fields, state, original_time_ms);
+            let command = command.with_streams(streams).map_err(invalid_request)?;
             return self.authorize_import(context, command.imported_if(imported));
         }
         if state.is_some() {

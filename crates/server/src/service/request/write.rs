@@ -265,6 +265,7 @@ pub(in crate::service) fn accepted_outcome(reply: Reply) -> Result<Outcome> {
         Reply::Created(created) => Ok(Outcome::Created(created.into())),
         Reply::Committed(committed) => Ok(Outcome::Committed(committed.into())),
         Reply::Ignored(ignored) => Ok(Outcome::Ignored(ignored.into())),
+        Reply::Appended(appended) => Ok(Outcome::Appended(appended)),
         Reply::Deferred(deferred) => Ok(Outcome::Deferred(deferred.into())),
         _ => Err(ApiError::unexpected_reply()),
     }
@@ -277,7 +278,9 @@ pub(in crate::service) fn validate(command: &Command) -> Result<Option<Rejection
         Err(error @ CheckError::TooLarge { .. }) => {
             Ok(Some(Rejection::new(RejectionCode::TooLarge, error.to_string())))
         }
-        Err(CheckError::Malformed { detail }) if matches!(command, Command::Task(_)) => {
+        Err(CheckError::Malformed { detail })
+            if matches!(command, Command::Task(_) | Command::Append(_)) =>
+        {
             Err(ApiError::invalid_argument(
                 detail,
                 "correct this field; /openapi.json describes the request",

@@ -15,6 +15,8 @@ use quorate_machine::task::TaskReply;
 use quorate_machine::{Registry, Reply, StateObserver, View};
 use tokio::sync::{Notify, oneshot};
 
+use crate::service::streams::StreamWaiters;
+
 #[derive(Default)]
 pub(crate) struct TaskObserver {
     /// Tells [`dispatch`](super::dispatch) that the state or the waiters have changed.
@@ -25,6 +27,7 @@ pub(crate) struct TaskObserver {
     polls: Mutex<HashMap<RequestId, Vec<Subscriber>>>,
     /// The number of purges, for the readers of the feed. A registry has only one observer.
     pub(in crate::service) purges: Arc<AtomicU64>,
+    pub(in crate::service) stream_waiters: Arc<StreamWaiters>,
 }
 
 struct Subscriber {
@@ -76,6 +79,14 @@ impl StateObserver for TaskObserver {
         if let Ok(Ok(leased)) = catch_unwind(AssertUnwindSafe(read)) {
             let _ = tasks.send(leased);
         }
+    }
+
+    fn stream_changed(&self, machine: &str, id: &str) {
+        self.stream_waiters.wake(machine, id);
+    }
+
+    fn replaced(&self) {
+        self.stream_waiters.wake_all();
     }
 
     fn changed(&self) {

@@ -17,6 +17,7 @@ machine = "job"
 version = 1
 initial = "A"
 context.n = { type = "int", default = 0 }
+streams.log.items.type = "int"
 states.A.on = { go = "B", noise = "ignore" }
 states.B.type = "final"
 states.C = {}
@@ -165,6 +166,8 @@ async fn each_response_matches_the_schema_of_its_status() {
         (201, post(&job("/instances"), r#"{"id":"1","context":{"n":3}}"#)),
         (201, post(&job("/instances"), r#"{"id":"2"}"#)),
         (409, post(&job("/instances"), r#"{"id":"2"}"#)),
+        (200, post(&job("/instances/1/streams/log"), r#"{"items":[1]}"#)),
+        (404, post(&job("/instances/1/streams/lag"), r#"{"items":[1]}"#)),
         (404, post("/v1/machines/none/instances", "{}")),
         (400, post(&job("/instances"), "{")),
         (415, get(&job("/instances")).method("POST").body("{}")),
@@ -182,6 +185,8 @@ async fn each_response_matches_the_schema_of_its_status() {
         (413, post(&job("/instances/2/proposals"), &large.to_string())),
         (200, get(&job("/instances/1?consistency=stale"))),
         (404, get(&job("/instances/9"))),
+        (200, get(&job("/instances/1/streams/log"))),
+        (404, get(&job("/instances/1/streams/lag/events"))),
         (200, get(&job("/instances?limit=1"))),
         (200, get(&job("/instances/1/history"))),
         (200, get(&job("/instances/2/history"))),
@@ -250,6 +255,8 @@ async fn each_response_matches_the_schema_of_its_status() {
         (200, get("/v1/cluster/metrics?after_ms=1")),
         (409, post("/v1/cluster/init", "")),
         (200, post("/v1/cluster/transfer", r#"{"to":1}"#)),
+        (409, get("/v1/test-clock")),
+        (409, post("/v1/test-clock/advance", r#"{"to_ms":4102444800000}"#)),
         (200, get("/v1/cluster/pause")),
         (200, post("/v1/cluster/resume", "")),
         (200, post("/v1/cluster/confirm-time", &json!({"time_ms": now_ms}).to_string())),

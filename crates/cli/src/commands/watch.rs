@@ -24,6 +24,9 @@ pub(crate) struct WatchArgs {
     /// Only show incidents, and what operators do with them
     #[arg(long, conflicts_with = "state")]
     incidents: bool,
+    /// Leave out the contexts, which can be much larger than the changes
+    #[arg(long)]
+    no_context: bool,
     /// Start after a feed position, at `oldest`, or at a UTC time such as 2026-01-31T08:00:00Z
     /// [default: now]
     #[arg(long, value_name = "START")]
@@ -31,7 +34,7 @@ pub(crate) struct WatchArgs {
 }
 
 pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, CliError> {
-    let WatchArgs { target, state, incidents, from } = args;
+    let WatchArgs { target, state, incidents, no_context, from } = args;
     let EventFilter { machine, id, state, incidents } =
         filter(target.as_deref(), state, incidents)?;
     let mut request = match machine.clone() {
@@ -46,6 +49,9 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
     }
     if incidents {
         request = request.incidents();
+    }
+    if no_context {
+        request = request.without_context();
     }
     if let Some(from) = from {
         request = request.from(from);

@@ -106,7 +106,13 @@ async fn call_handler(
         return Err(TaskError::release(Duration::ZERO));
     }
     match run.handlers.get(&task.task) {
-        Some(handler) => handler(&run.machine, task, held).await,
+        Some(handler) => {
+            let result = handler(&run, task, Arc::clone(&held)).await;
+            if result.as_ref().err().is_none_or(TaskError::is_work_done) {
+                run.finish_appends(&held).await?;
+            }
+            result
+        }
         None => Err(TaskError::unexpected(
             "no_handler",
             format!("the worker has no handler for {}", task.task),

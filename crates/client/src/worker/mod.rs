@@ -4,6 +4,7 @@
 //! more loops for each machine, which renew leases and wait for cancellations. `attempt` sees one
 //! handler through, and `task` has the types that a handler sees.
 
+pub(crate) mod appends;
 mod attempt;
 mod dispatch;
 mod exchange;

@@ -8,14 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_api::stream::Appended;
 use quorate_api::task::{self, Lease, LeasedTask, MAX_PROGRESS_BYTES, Report, TaskId, error_code};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::leases::HeldLease;
-use super::{json_bytes, truncate};
-use crate::ClientError;
+use super::{MachineRun, json_bytes, truncate};
+use crate::request::ResponseFuture;
+use crate::{Client, ClientError};
 
 /// The server keeps less of each text of an error. This limit only makes the report fit a request.
 const MAX_TEXT_BYTES: usize = 32 << 10;
@@ -47,6 +49,7 @@ pub struct Task<I = Map<String, Value>> {
     /// The last [progress](Self::progress) of an earlier attempt, from which this one can resume.
     pub last_progress: Option<Value>,
     held: Arc<HeldLease>,
+    client: Client,
 }
 
 impl<I> Task<I> {
@@ -65,6 +68,27 @@ impl<I> Task<I> {
         }
         self.held.set_progress(progress);
         Ok(())
+    }
+
+    /// Appends items to a stream of the task's instance. They name this attempt, and readers learn
+    /// how it ends. Appends are stored once, in the order in which they are awaited. During an outage
+    /// or above the quota, they keep trying until the attempt is cancelled.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Client::append`]; `lease_lost` if the attempt has ended, has timed out or was
+    /// cancelled. Once an append has failed, or was dropped in flight, the attempt's items have a gap.
+    /// So later appends fail too, and if the handler still succeeds, the attempt fails with the code
+    /// `append_failed`. Only a cancelled task then reports its output.
+    #[must_use = "an append does nothing until it is awaited"]
+    pub fn append(
+        &self,
+        stream: &str,
+        items: impl IntoIterator<Item = impl Serialize>,
+    ) -> ResponseFuture<Appended> {
+        let request = self.client.append(&self.machine, &self.instance, stream, items);
+        let held = Arc::clone(&self.held);
+        Box::pin(held.append(request))
     }
 
     /// Whether the attempt is [cancelled](Self::cancelled). Check this in blocking work.
@@ -171,6 +195,11 @@ impl TaskError {
         TaskError::failure(error_code::OUTPUT_INVALID, message, true)
     }
 
+    /// Whether the cluster may take this for a completion.
+    pub(super) fn is_work_done(&self) -> bool {
+        matches!(&self.kind, Kind::Failure { error, .. } if error.code == error_code::OUTPUT_INVALID)
+    }
+
     /// The error of a handler that has ended after its timeout. It is then most likely a reaction to
     /// the signal, unless it is permanent.
     pub(super) fn after_timeout(self) -> TaskError {
@@ -251,9 +280,9 @@ impl Display for TaskError {
     }
 }
 
-/// The user's handler without its types. The first argument is the name of the machine.
+/// The user's handler without its types.
 pub(super) type Handler = Arc<
-    dyn Fn(&str, LeasedTask, Arc<HeldLease>) -> BoxFuture<'static, Result<Value, TaskError>>
+    dyn Fn(&MachineRun, LeasedTask, Arc<HeldLease>) -> BoxFuture<'static, Result<Value, TaskError>>
         + Send
         + Sync,
 >;
@@ -266,8 +295,8 @@ where
     Fut: Future<Output = Result<Returned, TaskError>> + Send + 'static,
     Returned: Into<Output>,
 {
-    Arc::new(move |machine, leased, held| {
-        let running = typed(machine, leased, held).map(&handler);
+    Arc::new(move |run, leased, held| {
+        let running = typed(run, leased, held).map(&handler);
         Box::pin(async move {
             let output: Output = running?.await?.into();
             serde_json::to_value(output).map_err(TaskError::output_invalid)
@@ -276,7 +305,7 @@ where
 }
 
 fn typed<I: DeserializeOwned>(
-    machine: &str,
+    run: &MachineRun,
     leased: LeasedTask,
     held: Arc<HeldLease>,
 ) -> Result<Task<I>, TaskError> {
@@ -290,7 +319,7 @@ fn typed<I: DeserializeOwned>(
     Ok(Task {
         id: leased.id,
         name: leased.task,
-        machine: machine.to_owned(),
+        machine: run.machine.clone(),
         instance: leased.instance,
         version: leased.version,
         key: leased.key,
@@ -300,6 +329,7 @@ fn typed<I: DeserializeOwned>(
         lease: leased.lease,
         last_progress: leased.progress,
         held,
+        client: run.worker.client.clone(),
     })
 }
 

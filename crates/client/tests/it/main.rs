@@ -9,6 +9,7 @@ mod guide;
 mod openapi;
 mod requests;
 mod sharing;
+mod streams;
 mod support;
 mod test_cluster;
 mod trace;

@@ -25,6 +25,8 @@ async fn call_hand_written_methods(client: &Client) {
         client.live(),
         client.ready(),
         client.cluster(),
+        client.test_clock().now(),
+        client.test_clock().advance_to(std::time::UNIX_EPOCH),
         client.events(&body(json!({})), 1),
         client.simulate("m", None, &body(json!({}))),
         client.machines().all(),
@@ -61,6 +63,8 @@ async fn call_hand_written_methods(client: &Client) {
         client.abandon("m", "1"),
         client.wait("m", "1"),
         client.watch_all(),
+        client.append("m", "1", "s", [1]),
+        client.read_stream("m", "1", "s"),
         client.add_key(&mut key),
         client.parked_events("h").all(),
     );
@@ -82,8 +86,10 @@ async fn every_operation_has_a_method() {
     let seen = fake.seen();
     let mut missing = BTreeSet::new();
     let paths = document["paths"].as_object().unwrap();
-    // The console is for browsers, and even a single wait uses `/v1/waits`.
-    let is_needed = |path: &str| !path.starts_with("/ui") && !path.ends_with("/wait");
+    // The console and the events of a stream are for browsers, and even a single wait uses `/v1/waits`.
+    let is_needed = |path: &str| {
+        !path.starts_with("/ui") && !path.ends_with("/wait") && !path.ends_with("{stream}/events")
+    };
     for (path, item) in paths.iter().filter(|(path, _)| is_needed(path)) {
         for (method, operation) in item.as_object().unwrap() {
             let matches = |request: &String| {

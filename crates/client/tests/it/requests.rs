@@ -109,7 +109,7 @@ async fn a_batch_fails_if_any_line_does() {
     };
     let error = client.transact(steps("ship")).await.unwrap_err();
     assert!(matches!(error, ClientError::Rejected { step: Some(1), .. }), "{error}");
-    assert_eq!(client.transact(steps("pay")).await.unwrap()[1].state(), "Paid");
+    assert_eq!(client.transact(steps("pay")).await.unwrap()[1].state(), Some("Paid"));
     assert_eq!(client.count("order").await.unwrap().total, 2);
 }
 

@@ -232,7 +232,9 @@ async fn a_repeated_write_and_wait_sees_a_state_that_was_passed() {
     assert_eq!(propose("start").state("Running").await.unwrap().write.revision, 2);
     let error = propose("stop").state("Typo").await.unwrap_err();
     assert_eq!((error.kind(), error.applied()), (ErrorKind::InvalidArgument, WasApplied::Yes));
-    assert!(matches!(error, ClientError::WaitFailed { write, .. } if write.state() == "Stopped"));
+    assert!(
+        matches!(error, ClientError::WaitFailed { write, .. } if write.state() == Some("Stopped"))
+    );
 
     let again = create().state("Running").await.unwrap();
     assert_eq!(again.write, first.write);

@@ -235,6 +235,6 @@ async fn a_task_can_be_driven_without_a_worker() {
         client.transact([next, Write::complete_task("job", lease, json!({ "n": 1 }))])
     };
     assert_eq!(complete(first.lease).await.unwrap_err().kind(), ErrorKind::LeaseLost);
-    assert_eq!(complete(second.lease).await.unwrap()[1].state(), "Done");
+    assert_eq!(complete(second.lease).await.unwrap()[1].state(), Some("Done"));
     assert_eq!(client.get_task("job", first.id).await.unwrap_err().kind(), ErrorKind::NotFound);
 }

@@ -114,8 +114,8 @@ impl Traffic {
         let results = propose_each(client, &lines).await?;
         for (line, result) in lines.into_iter().zip(results) {
             if let Ok(accepted) = result
-                && let Some(wait) =
-                    self.model.wait_in(accepted.state(), line.original_time_ms.is_some())
+                && let Some(state) = accepted.state()
+                && let Some(wait) = self.model.wait_in(state, line.original_time_ms.is_some())
             {
                 self.waiting.push(Waiting { id: line.id, wait, since_ms: line.original_time_ms });
             }

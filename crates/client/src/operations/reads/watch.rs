@@ -39,6 +39,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 pub struct Watch {
     client: Client,
     filter: EventFilter,
+    with_context: bool,
     /// Where the next connection starts. It becomes a position with the first message.
     from: Option<Start>,
     stream: Option<Incoming>,
@@ -64,7 +65,13 @@ impl Client {
     /// [common errors](Client#errors).
     pub fn watch<M: Machine>(&self, machine: M) -> Subscribe<M> {
         let filter = EventFilter { machine: Some(machine.name().into()), ..EventFilter::default() };
-        Subscribe { draft: Draft::new(self, ""), filter, from: None, types: PhantomData }
+        Subscribe {
+            draft: Draft::new(self, ""),
+            filter,
+            with_context: true,
+            from: None,
+            types: PhantomData,
+        }
     }
 
     /// Watches the changes of all machines that the caller may read.
@@ -103,6 +110,7 @@ impl Client {
 pub struct Subscribe<M> {
     draft: Draft,
     filter: EventFilter,
+    with_context: bool,
     from: Option<Start>,
     types: Types<M>,
 }
@@ -126,6 +134,12 @@ impl<M: Machine> Subscribe<M> {
         self
     }
 
+    /// Leaves out the contexts, which can be much larger than the changes.
+    pub fn without_context(mut self) -> Self {
+        self.with_context = false;
+        self
+    }
+
     /// Starts after a [`Position`], or at another [`Start`]. Default: now.
     pub fn from(mut self, from: impl Into<Start>) -> Self {
         self.from = Some(from.into());
@@ -142,6 +156,7 @@ impl<M> IntoFuture for Subscribe<M> {
         let watch = Watch {
             client: self.draft.client,
             filter: self.filter,
+            with_context: self.with_context,
             from: self.from,
             stream: None,
             endpoint: None,
@@ -267,6 +282,7 @@ impl Watch {
             .query("id", self.filter.id.as_ref())
             .query("state", self.filter.state.as_ref())
             .query("incidents", self.filter.incidents.then_some(true))
+            .query("context", (!self.with_context).then_some(false))
             .query("from", self.from)
             .without_timeout();
         let since = *self.connecting_since.get_or_insert_with(Instant::now);

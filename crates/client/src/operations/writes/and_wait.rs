@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_api::outcome::Created;
+use quorate_api::token::Etag;
 use quorate_api::wait::{Arrival, WaitOutcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -90,7 +91,9 @@ impl<M: Machine> IntoFuture for WriteAndWait<Create<M>, M::State, M::Context> {
     type IntoFuture = ResponseFuture<Waited<Created, M::State, M::Context>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(run(self.write.into_future(), self.wait, |it| Accepted::Created(it.clone())))
+        Box::pin(run(self.write.into_future(), self.wait, |it| {
+            (Accepted::Created(it.clone()), it.etag)
+        }))
     }
 }
 
@@ -99,14 +102,14 @@ impl<M: Machine> IntoFuture for WriteAndWait<Propose<M>, M::State, M::Context> {
     type IntoFuture = ResponseFuture<Waited<Proposed<M::State>, M::State, M::Context>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(run(self.write.into_future(), self.wait, |it| it.outcome.clone()))
+        Box::pin(run(self.write.into_future(), self.wait, |it| (it.outcome.clone(), it.etag)))
     }
 }
 
 async fn run<W, S, C>(
     write: ResponseFuture<W>,
     mut wait: Wait<S, C>,
-    outcome_of: fn(&W) -> Accepted,
+    outcome_of: fn(&W) -> (Accepted, Etag),
 ) -> Result<Waited<W, S, C>, ClientError>
 where
     S: Serialize + DeserializeOwned + Send + 'static,
@@ -114,11 +117,11 @@ where
 {
     wait.draft.check()?;
     let write = write.await?;
-    let accepted = outcome_of(&write);
+    let (accepted, etag) = outcome_of(&write);
     if let Accepted::Created(created) = &accepted {
         wait.id.clone_from(&created.id);
     }
-    match wait.since(accepted.etag()).await {
+    match wait.since(etag).await {
         Ok(outcome) => Ok(Waited { write, outcome }),
         Err(error) => {
             Err(ClientError::WaitFailed { write: Box::new(accepted), error: Box::new(error) })

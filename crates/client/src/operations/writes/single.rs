@@ -12,6 +12,7 @@ use quorate_api::outcome::{
 use quorate_api::problem::WasApplied;
 use quorate_api::proposal::{self, Expect};
 use quorate_api::relations::{Abandoned, Abandonment};
+use quorate_api::stream::Appended;
 use quorate_api::token::Etag;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -36,31 +37,45 @@ pub enum Accepted {
     Ignored(Ignored),
     /// The state defers the event, so the instance keeps it for a later state.
     Deferred(Deferred),
+    /// The items were appended to a stream.
+    Appended(Appended),
 }
 
 impl Accepted {
-    /// The path of the instance's state after the write.
-    pub fn state(&self) -> &str {
-        self.instance().0
+    /// The path of the instance's state after the write. `None` for an append.
+    pub fn state(&self) -> Option<&str> {
+        self.instance().map(|(state, ..)| state)
     }
 
-    /// The revision of the instance after the write.
-    pub fn revision(&self) -> u64 {
-        self.instance().1
+    /// The revision of the instance after the write. `None` for an append.
+    pub fn revision(&self) -> Option<u64> {
+        self.instance().map(|(_, revision, _)| revision)
     }
 
-    /// The etag of the instance after the write.
-    pub fn etag(&self) -> Etag {
-        self.instance().2
+    /// The etag of the instance after the write. `None` for an append.
+    pub fn etag(&self) -> Option<Etag> {
+        self.instance().map(|(.., etag)| etag)
     }
 
-    fn instance(&self) -> (&str, u64, Etag) {
+    fn instance(&self) -> Option<(&str, u64, Etag)> {
         match self {
             Accepted::Created(Created { state, revision, etag, .. })
             | Accepted::Committed(Committed { to: state, revision, etag, .. })
             | Accepted::Deferred(Deferred { state, revision, etag, .. })
-            | Accepted::Ignored(Ignored { state, revision, etag, .. }) => (state, *revision, *etag),
+            | Accepted::Ignored(Ignored { state, revision, etag, .. }) => {
+                Some((state, *revision, *etag))
+            }
+            Accepted::Appended(_) => None,
         }
+    }
+}
+
+/// The error for an outcome that belongs to another kind of write.
+pub(super) fn unexpected_outcome(write: &str, accepted: Accepted) -> ClientError {
+    ClientError::InvalidResponse {
+        endpoint: "the cluster".to_owned(),
+        detail: format!("{write} was {}", Outcome::from(accepted).label()),
+        applied: WasApplied::Unknown,
     }
 }
 
@@ -74,6 +89,7 @@ impl TryFrom<Outcome> for Accepted {
             Outcome::Committed(committed) => Ok(Accepted::Committed(committed)),
             Outcome::Ignored(ignored) => Ok(Accepted::Ignored(ignored)),
             Outcome::Deferred(deferred) => Ok(Accepted::Deferred(deferred)),
+            Outcome::Appended(appended) => Ok(Accepted::Appended(appended)),
             Outcome::Rejected(rejection) => Err(rejection.into()),
         }
     }
@@ -86,6 +102,7 @@ impl From<Accepted> for Outcome {
             Accepted::Committed(committed) => Outcome::Committed(committed),
             Accepted::Ignored(ignored) => Outcome::Ignored(ignored),
             Accepted::Deferred(deferred) => Outcome::Deferred(deferred),
+            Accepted::Appended(appended) => Outcome::Appended(appended),
         }
     }
 }
@@ -269,17 +286,12 @@ async fn create(draft: Draft, body: CreateInstance) -> Result<Created, ClientErr
     let operation = Operation::post(&["v1", "machines", &draft.machine, "instances"]);
     let operation = draft.prepare(operation.json(&body)?)?;
     let fields = line::CreationFields { generate_id: body.id.is_none(), body };
-    match line::send(&draft, operation, Some(fields)).await? {
-        Outcome::Created(created) => Ok(created),
-        Outcome::Rejected(rejection) => Err(rejection.into()),
-        other @ (Outcome::Committed(_) | Outcome::Ignored(_) | Outcome::Deferred(_)) => {
-            Err(ClientError::InvalidResponse {
-                endpoint: "the cluster".to_owned(),
-                detail: format!("a creation was {}", other.label()),
-                applied: WasApplied::Unknown,
-            })
-        }
-    }
+    let outcome: Outcome = line::send(&draft, operation, Some(fields)).await?;
+    let accepted = Accepted::try_from(outcome)?;
+    let Accepted::Created(created) = accepted else {
+        return Err(unexpected_outcome("a creation", accepted));
+    };
+    Ok(created)
 }
 
 /// A proposal; [`Client::propose`] has its errors.
@@ -430,9 +442,11 @@ async fn propose<S: DeserializeOwned>(
 ) -> Result<Proposed<S>, ClientError> {
     let ProposalResponse { outcome, explain, .. } = line::send(&draft, operation?, fields).await?;
     let outcome = Accepted::try_from(outcome)?;
-    let state =
-        convert(outcome.state()).map_err(|error| ClientError::mismatch(&error, WasApplied::Yes))?;
-    Ok(Proposed { state, revision: outcome.revision(), etag: outcome.etag(), outcome, explain })
+    let Some((state, revision, etag)) = outcome.instance() else {
+        return Err(unexpected_outcome("a proposal", outcome));
+    };
+    let state = convert(state).map_err(|error| ClientError::mismatch(&error, WasApplied::Yes))?;
+    Ok(Proposed { state, revision, etag, outcome, explain })
 }
 
 /// A deletion; [`Client::delete`] and [`Client::delete_machine`] have its errors.

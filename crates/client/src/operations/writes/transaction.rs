@@ -11,9 +11,11 @@ use quorate_api::transaction::{Transaction, TransactionOutcome};
 use ring::digest::{SHA256, digest};
 use serde::Serialize;
 
+use super::append::{Append, AppendFields};
 use super::single::{Create, Propose};
 use crate::http::Operation;
 use crate::operations::draft::{Draft, RequestId, ResponseFuture, random_key};
+use crate::worker::appends::settle_appends;
 use crate::{Accepted, Client, ClientError, Machine};
 
 /// The pause before a transaction that completes a task is sent again.
@@ -23,9 +25,9 @@ const LINE: &str = "a line of a batch or a transaction";
 
 /// A line of a batch, or a step of a transaction.
 ///
-/// Convert it from the request that [`Client::create`] or [`Client::propose`] returns, instead of
-/// awaiting that. Such a request cannot be forced, signed or explained, and cannot have an actor,
-/// an age or a trace; the batch or the transaction then fails with
+/// Convert it from the request that [`Client::create`], [`Client::propose`] or [`Client::append`]
+/// returns, instead of awaiting that. Such a request cannot be forced, signed or explained, and
+/// cannot have an actor, an age or a trace; the batch or the transaction then fails with
 /// [`ClientError::InvalidArgument`].
 #[derive(Debug)]
 #[must_use = "a write does nothing until it is sent"]
@@ -38,6 +40,9 @@ impl Write {
     /// A step of a [transaction](Client::transact) that completes a task, so that its `onDone` is
     /// taken together with the other steps or not at all. The transaction is rejected with
     /// `lease_lost` if the lease has ended. A batch cannot have such a line.
+    ///
+    /// The transaction first waits for the attempt's [appends](crate::Task::append). If one has
+    /// failed, it is not sent, and fails with [`ClientError::InvalidArgument`].
     pub fn complete_task(machine: impl Machine, lease: Lease, output: impl Serialize) -> Write {
         let line = match serde_json::to_value(output) {
             Ok(output) => Ok(Mutation {
@@ -134,6 +139,19 @@ impl<M> From<Propose<M>> for Write {
     }
 }
 
+impl From<Append> for Write {
+    fn from(Append { draft, fields: AppendFields { id, stream, body } }: Append) -> Write {
+        let line = Mutation {
+            id,
+            stream: Some(stream),
+            items: Some(body.items),
+            lease: body.lease,
+            ..Mutation::default()
+        };
+        Write::new(draft, line)
+    }
+}
+
 /// Transactions.
 impl Client {
     /// Applies several creations and proposals atomically, and returns the outcome of each.
@@ -157,7 +175,7 @@ impl Client {
     /// let stop = client.propose("lifecycle", "old", "stop");
     /// let replace = client.create("lifecycle", ()).id("new");
     /// let steps = client.transact([Write::from(stop), Write::from(replace)]).await?;
-    /// assert_eq!(steps[0].state(), "Stopped");
+    /// assert_eq!(steps[0].state(), Some("Stopped"));
     /// # Ok(()) }
     /// ```
     pub fn transact(&self, steps: impl IntoIterator<Item = impl Into<Write>>) -> Transact {
@@ -193,6 +211,14 @@ impl IntoFuture for Transact {
                 })
             });
             let transaction = Transaction { steps: steps.collect::<Result<_, _>>()? };
+            for step in &transaction.steps {
+                if let Some(complete) = &step.complete
+                    && let Err(error) = settle_appends(complete.lease).await
+                {
+                    let detail = format!("the task cannot complete after a failed append: {error}");
+                    return Err(ClientError::InvalidArgument(detail));
+                }
+            }
             // An error would fail an attempt whose work is done. A caller's key keeps its rejection.
             let may_wait = draft.request_id.is_none()
                 && transaction.steps.iter().any(|step| step.complete.is_some());

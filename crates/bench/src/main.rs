@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 
-use crate::capacity::{orders, replies, scaling, timers};
+use crate::capacity::{orders, replies, scaling, timers, transcript};
 use crate::harness::{embedded, node, server};
 use crate::throughput::{children, compare, connector, floor, live, reads};
 
@@ -70,6 +70,8 @@ enum Benchmark {
     Orders(orders::OrdersArgs),
     /// Memory and restart time with millions of pending timeouts, and latency while many expire
     Timers(timers::TimersArgs),
+    /// What a growing transcript costs in quota, for a reader, and in the time of an append
+    Transcript(transcript::TranscriptArgs),
     /// Throughput of transitions in batches on many live instances
     Live(live::LiveArgs),
     /// The CPU time of each thread, and the throughput that it allows with more cores
@@ -158,6 +160,9 @@ fn main() -> Result<()> {
         }
         Benchmark::Timers(args) => {
             in_temp_dir(&args.cluster.dir, |dir| timers::measure(&args, dir))
+        }
+        Benchmark::Transcript(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| transcript::measure(&args, dir))
         }
         Benchmark::Live(args) => in_temp_dir(&args.cluster.dir, |dir| live::measure(&args, dir)),
         Benchmark::Scaling(args) => {

@@ -4,6 +4,7 @@ pub(crate) mod orders;
 pub(crate) mod replies;
 pub(crate) mod scaling;
 pub(crate) mod timers;
+pub(crate) mod transcript;
 
 use anyhow::Result;
 

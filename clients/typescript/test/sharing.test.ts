@@ -124,7 +124,7 @@ test("only a backlog opens more than two requests, and its bytes are bounded", a
   const create = async (count: number, note = "") => {
     times(count, () =>
       client
-        .create(machine, { context: { note }, signal })
+        .create(machine, { context: { note }, signal, timeoutMs: Number.POSITIVE_INFINITY })
         .catch((error) => codes.push(error.code)),
     );
     await setImmediate();

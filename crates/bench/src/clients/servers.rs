@@ -161,7 +161,8 @@ impl Servers {
 }
 
 async fn count_tokens(address: &str) -> Result<u64> {
-    const LIST: &str = "/v1/machines/answer/instances?limit=1000";
+    // A list has the streams only together with the contexts.
+    const LIST: &str = "/v1/machines/answer/instances?limit=1000&context=true";
 
     let mut tokens = 0;
     let mut path = LIST.to_owned();

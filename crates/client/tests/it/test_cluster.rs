@@ -72,7 +72,7 @@ async fn timers_and_handlers_take_turns_while_the_clock_advances() {
     clock.clone().wait_for_tasks(false).advance(DAY).await.unwrap();
     assert_eq!(clock.now().await.unwrap(), start + 2 * DAY);
     let backwards = clock.advance_to(start).await.unwrap_err();
-    assert!(backwards.to_string().contains("cannot move"), "{backwards}");
+    assert!(backwards.to_string().contains("back from 2020-01-03T"), "{backwards}");
 
     let work = |_: Task<_>| async { Ok::<_, TaskError>(serde_json::json!({})) };
     let worker = client.worker("daily").task("work", work);

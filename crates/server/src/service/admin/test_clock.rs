@@ -1,6 +1,6 @@
 //! Starts, reads and advances the test clock (ADR 118). No request can start it.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_api::access::Role;
 use quorate_api::history::MAX_ORIGINAL_TIME_MS;
@@ -50,12 +50,7 @@ impl Service {
 
         let waits_for_tasks = wait_for_tasks.unwrap_or(true);
         let mut clock = self.read_test_clock(&context, waits_for_tasks).await?.value;
-        if !(clock.time_ms..=MAX_ORIGINAL_TIME_MS).contains(&to_ms) {
-            return Err(ApiError::invalid_argument(
-                format!("the test clock cannot move from {} to {to_ms}", clock.time_ms),
-                "it only moves forward, up to the year 9999; times are Unix times in milliseconds",
-            ));
-        }
+        check_target(clock.time_ms, to_ms)?;
         let patience = context.timeout.map_or(Duration::MAX, |timeout| timeout / 2);
         let deadline = Instant::now() + patience.min(MAX_ADVANCE_TIME);
         while clock.time_ms < to_ms || clock.pending.is_some() {
@@ -95,6 +90,21 @@ impl Service {
             })
         })
     }
+}
+
+fn check_target(now_ms: u64, to_ms: u64) -> Result<()> {
+    if to_ms > MAX_ORIGINAL_TIME_MS {
+        let detail = "the test clock cannot move beyond the year 9999";
+        return Err(ApiError::invalid_argument(detail, "to_ms is a Unix time in milliseconds"));
+    }
+    if to_ms < now_ms {
+        let date = |ms| humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms));
+        return Err(ApiError::invalid_argument(
+            format!("the test clock cannot move back from {} to {}", date(now_ms), date(to_ms)),
+            "choose a later time, or start the clock earlier",
+        ));
+    }
+    Ok(())
 }
 
 /// Starts the test clock at `start_ms`, if that is set. Stops the node if its data has the other kind

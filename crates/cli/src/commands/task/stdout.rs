@@ -30,7 +30,7 @@ pub(super) struct Stdout<'a> {
     output: Vec<u8>,
     pending: Pending,
     has_appended: bool,
-    has_lost_lease: bool,
+    may_be_cancelled: bool,
     /// The first failure. Nothing is appended after it, so the stream has no gap.
     error: Option<String>,
 }
@@ -52,7 +52,7 @@ impl<'a> Stdout<'a> {
             output: Vec::new(),
             pending: Pending::default(),
             has_appended: false,
-            has_lost_lease: false,
+            may_be_cancelled: false,
             error: None,
         }
     }
@@ -83,9 +83,9 @@ impl<'a> Stdout<'a> {
             self.end_line().await;
             self.flush().await;
         }
-        // The machine may need the output of a cancelled task to undo its work. Whether the lease
-        // was lost in that way, the client's worker finds out.
-        self.error.filter(|_| !self.has_lost_lease).map_or(Ok(self.output), Err)
+        // The machine may need the output of a cancelled task to undo its work. The worker of the
+        // client finds out whether it was cancelled, and fails the attempt otherwise.
+        self.error.filter(|_| !self.may_be_cancelled).map_or(Ok(self.output), Err)
     }
 
     async fn end_line(&mut self) {
@@ -129,7 +129,8 @@ impl<'a> Stdout<'a> {
             && !items.is_empty()
             && let Err(error) = self.task.append(&stream, &items).await
         {
-            self.has_lost_lease = error.kind() == ErrorKind::LeaseLost;
+            self.may_be_cancelled =
+                error.kind() == ErrorKind::LeaseLost || self.task.is_cancelled();
             let items = excerpt(&Value::Array(items).to_string());
             self.fail(format!("cannot append {items} to `{stream}`: {error}"));
         }

@@ -170,7 +170,7 @@ fn items_that_are_small_but_costly_to_check_are_exported_in_several_rows() {
         format!("{{ type = 'object', fields = {{ {} }} }}", fields.collect::<Vec<_>>().join(", "));
     let stream = format!("streams.rows.items = {{ type = 'list', items = {object} }}");
     write(chat.dir.path(), "wide.toml", CHAT.replace("chat", "wide") + &stream);
-    write(chat.dir.path(), "items", format!("{}\n", json!(vec![json!({}); 20])).repeat(700));
+    write(chat.dir.path(), "items", format!("{}\n", json!(vec![json!({}); 60])).repeat(230));
     chat.sh("quorate apply wide.toml && quorate create wide/1").check(0, &[]);
     for _ in 0..2 {
         chat.sh("quorate stream append wide/1 rows < items").check(0, &[]);

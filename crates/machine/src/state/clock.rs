@@ -45,7 +45,7 @@ impl Registry {
         if self.pending_work(false).is_some() {
             return Some(clock.log_ms);
         }
-        self.db.tasks.wake_for_leases_ms(self.db.limits())
+        self.db.tasks.wake_for_leases_ms(self.db.limits()).filter(|_| !self.is_paused())
     }
 
     pub(super) fn move_clock(&mut self, entry: &Context, command: ClockCommand) -> TableOutcome {

@@ -79,8 +79,6 @@ pub(crate) struct Ledger {
     /// How far the feed has been read.
     position: Option<LogPosition>,
     now_ms: u64,
-    /// The latest time so far, which a restore does not set back.
-    latest_ms: u64,
     /// The number of commands and timer entries so far.
     step: u64,
     instances: BTreeMap<Address, Account>,
@@ -306,10 +304,12 @@ impl Ledger {
     fn begin(&mut self, entry: &Context) {
         if entry.timestamp_ms < self.now_ms {
             self.deferred.has_time_gone_back = true;
-            self.instances.values_mut().for_each(|it| it.steps.excuse_stopped());
+            for account in self.instances.values_mut() {
+                account.steps.excuse_stopped();
+                account.streams.note_time_reset();
+            }
         }
         self.now_ms = entry.timestamp_ms;
-        self.latest_ms = self.latest_ms.max(self.now_ms);
         self.step += 1;
     }
 

@@ -50,6 +50,8 @@ struct Stream {
     attempts: BTreeMap<Lease, u64>,
     /// The offsets below this one belong to an import. The reader starts here.
     imported_end: u64,
+    /// The records below this offset have seen the time go back, so their times do not tell their age.
+    undated_end: u64,
     cursor: Option<StreamCursor>,
     /// Those that have been read, and had not expired at the last read.
     records: VecDeque<StreamRecord>,
@@ -94,6 +96,10 @@ impl Streams {
         self.0.values_mut().for_each(|it| it.has_changed = true);
     }
 
+    pub(super) fn note_time_reset(&mut self) {
+        self.0.values_mut().for_each(|it| it.undated_end = it.next_offset());
+    }
+
     pub(super) fn allow_misfits(&mut self) {
         self.0.values_mut().for_each(|it| it.may_misfit |= it.length > 0);
     }
@@ -118,7 +124,8 @@ impl Stream {
         let has_expired = first_offset > self.first_offset;
         if has_expired {
             let newest = self.records.iter().find(|it| it.offset + 1 == first_offset);
-            let time_ms = newest.map_or(0, |it| it.time_ms);
+            let time_ms =
+                newest.filter(|it| it.offset >= self.undated_end).map_or(0, |it| it.time_ms);
             self.records.retain(|it| it.offset >= first_offset);
             self.first_offset = first_offset;
             let is_due = self.retentions.iter().any(|it| {
@@ -277,7 +284,7 @@ impl Ledger {
         stream.has_changed = false;
         stream.cursor = Some(page.cursor);
         stream.records.extend(page.records);
-        if stream.expire(page.first_offset, self.latest_ms)? {
+        if stream.expire(page.first_offset, self.now_ms)? {
             self.count(Counter::RecordExpired);
         }
         Ok(())
@@ -429,7 +436,8 @@ fn check_imported(view: &View, (machine, id): &Address, name: &str, stream: &Str
         let page = view.read_stream(machine, id, name, StreamStart::Offset(offset), 1);
         let is_right = match &page {
             Ok(page) => {
-                page.records.first().is_some_and(|it| it.item == Some(imported_item(offset)))
+                let item = page.records.first().and_then(|it| it.item.as_ref());
+                item.is_some_and(|it| it["text"] == imported_item(offset)["text"])
             }
             Err(error) => {
                 matches!(

@@ -6,7 +6,6 @@ mod streams;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Seek, Write};
-use std::sync::Arc;
 
 use quorate_api::history::{HistoryKind, HistoryList, HistoryRecord};
 use quorate_api::instance::{InstanceSummary, ListPage};
@@ -14,11 +13,11 @@ use quorate_api::status_codes::Exit;
 use quorate_api::text::escape_lines;
 use quorate_client::request::List;
 use quorate_client::{Client, ClientError};
-use quorate_machine::{Definition, Kind, MAX_DATA_BYTES};
+use quorate_machine::{Kind, MAX_DATA_BYTES};
 use serde_json::{Map, Value, json};
 
 use self::open_work::Omissions;
-use crate::context::{Context, all_definitions, parse_definition};
+use crate::context::{Context, all_definitions};
 use crate::error::CliError;
 use crate::output::pages::PAGE_LEN;
 use crate::output::stderr::warn;
@@ -105,8 +104,6 @@ struct Exporter<'a> {
     /// For each version, the fields that have another type in the newest one. An entry is removed
     /// once the user has been warned.
     retyped_fields: BTreeMap<u64, Vec<String>>,
-    /// The newest version, once an instance with streams has needed it.
-    definition: Option<Arc<Definition>>,
     /// The number of exported instances whose context is too large for an import.
     oversized: u64,
     /// The output that has not been written yet.
@@ -134,7 +131,6 @@ pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit,
         fields: BTreeSet::new(),
         json_fields: BTreeMap::new(),
         retyped_fields: BTreeMap::new(),
-        definition: None,
         oversized: 0,
         text: String::new(),
         spool: tempfile::tempfile().map_err(|error| spool_failure(&error))?,
@@ -234,15 +230,6 @@ impl Exporter<'_> {
         }
     }
 
-    async fn definition(&mut self) -> Result<Arc<Definition>, CliError> {
-        if let Some(definition) = &self.definition {
-            return Ok(Arc::clone(definition));
-        }
-        let found = self.client.machine(&self.args.machine).await;
-        let definition = parse_definition(&found.map_err(|error| self.failure(error))?)?;
-        Ok(Arc::clone(self.definition.insert(definition)))
-    }
-
     /// Adds the row of an instance, followed by the records of its streams.
     async fn instance(&mut self, row: InstanceSummary) -> Result<(), CliError> {
         if !self.args.covers(row.changed_ms) {
@@ -261,8 +248,7 @@ impl Exporter<'_> {
                 return Err(CliError::new(Exit::Rejected, what)
                     .hint("use --format jsonl, or add --leave-out streams"));
             }
-            let definition = self.definition().await?;
-            let Some(read) = streams::read(self.client, &definition, &row).await? else {
+            let Some(read) = streams::read(self.client, machine, &row).await? else {
                 return Ok(());
             };
             copied = Some(read);

@@ -10,7 +10,6 @@ use quorate_api::stream::{
     AttemptEnd, MAX_APPEND_ITEMS, MAX_ITEM_BYTES, StreamExtent, StreamRecord,
 };
 use quorate_client::Client;
-use quorate_machine::{CHECK_BUDGET, Definition, Meter};
 use serde_json::json;
 use tempfile::SpooledTempFile;
 
@@ -22,8 +21,6 @@ use crate::output::pages::PAGE_LEN;
 pub(super) const KIND: &str = "streams";
 /// Longer streams wait in a file.
 const MAX_MEMORY_BYTES: usize = 8 << 20;
-/// The work of checking the items of one line. It leaves room for a later version with more fields.
-const LINE_BUDGET: usize = CHECK_BUDGET / 2;
 
 /// The streams of one instance. They are read before its row is written, because the row must say
 /// exactly which records follow.
@@ -41,22 +38,15 @@ pub(super) fn in_use(row: &InstanceSummary) -> impl Iterator<Item = (&String, &S
 /// and context. Returns `None` if it has been deleted since.
 pub(super) async fn read(
     client: &Client,
-    definition: &Definition,
+    machine: &str,
     row: &InstanceSummary,
 ) -> Result<Option<Streams>, CliError> {
     let mut extents = BTreeMap::new();
     let mut file = SpooledTempFile::new(MAX_MEMORY_BYTES);
     for (stream, listed) in in_use(row) {
-        let mut lines = Lines {
-            file: &mut file,
-            id: &row.id,
-            stream,
-            definition,
-            meter: Meter::new(LINE_BUDGET),
-            records: Vec::new(),
-            bytes: 0,
-        };
-        let Some(extent) = copy(client, definition.name(), *listed, &mut lines).await? else {
+        let mut lines =
+            Lines { file: &mut file, id: &row.id, stream, records: Vec::new(), bytes: 0 };
+        let Some(extent) = copy(client, machine, *listed, &mut lines).await? else {
             return Ok(None);
         };
         extents.insert(stream.clone(), extent);
@@ -133,10 +123,6 @@ struct Lines<'a> {
     file: &'a mut SpooledTempFile,
     id: &'a str,
     stream: &'a str,
-    /// The newest version, against which an import checks the items.
-    definition: &'a Definition,
-    /// The work of that check for `records`.
-    meter: Meter,
     records: Vec<String>,
     bytes: usize,
 }
@@ -144,16 +130,8 @@ struct Lines<'a> {
 impl Lines<'_> {
     fn push(&mut self, record: &StreamRecord) -> Result<(), CliError> {
         let text = serde_json::to_string(record).expect("a record is JSON");
-        if self.records.len() == MAX_APPEND_ITEMS
-            || self.bytes + text.len() > MAX_ITEM_BYTES
-            || self.meter.is_exhausted()
-        {
+        if self.records.len() == MAX_APPEND_ITEMS || self.bytes + text.len() > MAX_ITEM_BYTES {
             self.flush()?;
-        }
-        if let Some((stream, item)) = self.definition.stream(self.stream).zip(record.item.as_ref())
-        {
-            // An item of an older version is exported even if it does not fit.
-            let _ = stream.read_item(&item.to_string(), &self.meter);
         }
         self.bytes += text.len();
         self.records.push(text);
@@ -165,7 +143,6 @@ impl Lines<'_> {
             return Ok(());
         }
         self.bytes = 0;
-        self.meter = Meter::new(LINE_BUDGET);
         let id = json!(self.id);
         let stream = json!(self.stream);
         let records = std::mem::take(&mut self.records).join(",");

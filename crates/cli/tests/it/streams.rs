@@ -161,21 +161,3 @@ fn an_export_has_the_streams_and_an_import_needs_all_their_records() {
     }
     assert_eq!(chat.contents("copy/2 tokens"), json!([-71, "cancelled"]));
 }
-
-#[test]
-fn items_that_are_small_but_costly_to_check_are_exported_in_several_rows() {
-    let chat = Fixture::start();
-    let fields = (0..50).map(|n| format!("f{n} = {{ type = 'int', optional = true }}"));
-    let object =
-        format!("{{ type = 'object', fields = {{ {} }} }}", fields.collect::<Vec<_>>().join(", "));
-    let stream = format!("streams.rows.items = {{ type = 'list', items = {object} }}");
-    write(chat.dir.path(), "wide.toml", CHAT.replace("chat", "wide") + &stream);
-    write(chat.dir.path(), "items", format!("{}\n", json!(vec![json!({}); 60])).repeat(230));
-    chat.sh("quorate apply wide.toml && quorate create wide/1").check(0, &[]);
-    for _ in 0..2 {
-        chat.sh("quorate stream append wide/1 rows < items").check(0, &[]);
-    }
-    chat.sh("quorate export wide --leave-out all --format jsonl > all.jsonl").check(0, &[]);
-    let report = chat.sh("quorate import all.jsonl --machine wide --dry-run -o json").json();
-    assert!(report["rows"].as_u64() > Some(2) && report["rejected"] == 0, "{report}");
-}

@@ -248,8 +248,9 @@ fn format_reply(bytes: &Bytes) -> String {
 mod tests {
     use super::*;
 
-    /// Seeds that hit the rarest counters. If a change makes them miss, the test only takes longer.
-    const RARE_SEEDS: [u64; 3] = [39, 43, 88];
+    /// Seeds that hit the rarest counters. If a change makes them miss, the test only takes longer,
+    /// and its output shows which seeds to list instead.
+    const RARE_SEEDS: [u64; 4] = [32, 59, 62, 71];
     /// Where the search for the missing counters gives up.
     const MAX_SEED: u64 = 400;
 
@@ -290,6 +291,9 @@ mod tests {
             let counters =
                 run_without_cluster(seed).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
             missing.retain(|name| !counters.contains_key(name));
+            if seed >= seeds {
+                println!("missing after seed {seed}: {missing:?}");
+            }
         }
         assert_eq!(missing, [""; 0]);
     }

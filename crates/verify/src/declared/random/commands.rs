@@ -16,7 +16,7 @@ use quorate_sim::rng::Rng;
 
 use super::chart::{CANCEL, Chart, FINISH, STREAM, TASKS, lineage};
 use super::data::{CONDITIONS, Context, DECLINED, Field, Guard, MAX_TRIES};
-use super::generate::{DONE, FAILED, Version, flow_limits};
+use super::generate::{DONE, FAILED, SENT_EVENTS, Version, flow_limits};
 use super::model::Model;
 use super::observe::WORKERS;
 use super::{CLIENT_IDS, Catalog, IDS, Key, MACHINES, pick};
@@ -97,6 +97,9 @@ impl Client {
             return self.repair(machine, incidents, model);
         }
         if let Some(command) = self.force_child(model) {
+            return command;
+        }
+        if let Some(command) = self.provoke_deferred_wait(model) {
             return command;
         }
         if let Some(command) = self.append_as_worker(machine, model) {
@@ -329,7 +332,21 @@ impl Client {
         let mut tasks = model.task_summaries();
         tasks.retain(|it| it.instance.machine == machine && it.lease.is_some());
         let task = self.rng.pick(&tasks)?;
+        // By chance alone, an instance hardly ever ends while a fan-out is appending.
+        let is_fan_out =
+            tasks.iter().filter(|it| it.instance == task.instance && it.task == task.task).count()
+                > 1;
+        if is_fan_out && model.has_open_attempt(task.instance) && self.rng.chance(300) {
+            let end = Trigger::Force(DONE.to_owned());
+            return Some(Command::Propose(plain_proposal(task.instance, end)));
+        }
         self.rng.chance(300).then(|| self.append(task.instance, task.lease))
+    }
+
+    /// By chance alone, hundreds of seeds can pass without a deferred event that meets a full state.
+    fn provoke_deferred_wait(&mut self, model: &Model) -> Option<Command> {
+        let (key, trigger) = SENT_EVENTS.iter().find_map(|event| model.step_towards_wait(event))?;
+        self.rng.chance(100).then(|| Command::Propose(plain_proposal(key, trigger)))
     }
 
     fn task_command(&mut self, machine: &'static str, model: &Model) -> Command {

@@ -33,7 +33,7 @@ const KEYS: [(&str, u64); 7] = [
 ];
 
 /// The events of messages.
-const SENT_EVENTS: [&str; 3] = ["start", "next", FINISH];
+pub(super) const SENT_EVENTS: [&str; 3] = ["start", "next", FINISH];
 
 /// The names of invocations that a new version may exchange.
 const NAME_PAIRS: [[&str; 2]; 4] =

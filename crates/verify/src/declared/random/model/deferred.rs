@@ -1,7 +1,7 @@
 //! Deferred events, as `docs/reference/messages.md` describes them.
 
 use quorate_api::incident::{WaitReason, WorkKind};
-use quorate_machine::RejectionCode;
+use quorate_machine::{RejectionCode, Trigger};
 
 use super::blocked::Work;
 use super::coverage::{DEFERRED_DROPPED, DEFERRED_FULL, DEFERRED_RELEASED};
@@ -66,6 +66,30 @@ impl Instance {
 }
 
 impl Model {
+    /// Finds the next proposal on the way to a deferred event that must wait: first the event, and then
+    /// a state in which that event leads into a full one.
+    pub(in crate::declared::random) fn step_towards_wait(
+        &self,
+        event: &str,
+    ) -> Option<(Key, Trigger)> {
+        let defers = |it: &Instance| {
+            matches!(it.chart.handlers(&it.leaf, event).first(), Some((_, Handler::Defer)))
+        };
+        self.instances.iter().filter(|(_, it)| defers(it)).find_map(|(key, instance)| {
+            let mut leaves = instance.chart.states.iter().filter(|(_, it)| it.initial.is_none());
+            let (leaf, _) = leaves.find(|(leaf, _)| {
+                let moved = Instance { leaf: (*leaf).clone(), ..instance.clone() };
+                matches!(self.select(&moved, event, None), Err(RejectionCode::LimitReached))
+            })?;
+            let trigger = if instance.deferred.names().iter().any(|name| name == event) {
+                Trigger::Force(leaf.clone())
+            } else {
+                Trigger::Event(event.to_owned())
+            };
+            Some((*key, trigger))
+        })
+    }
+
     pub(super) fn defer(
         &mut self,
         key: Key,

@@ -49,6 +49,12 @@ impl Model {
         })
     }
 
+    /// Whether an attempt has appended to the stream of an instance, and has not ended.
+    pub(in crate::declared::random) fn has_open_attempt(&self, key: Key) -> bool {
+        let stream = self.instances.get(&key).and_then(|it| self.streams.get(&it.address()));
+        stream.is_some_and(|it| !it.attempts.is_empty())
+    }
+
     pub(super) fn append(&mut self, command: &AppendCommand) -> Outcome {
         let key = Key::new(&command.machine, &command.id);
         self.newest(key.machine)?;

@@ -32,6 +32,9 @@ pub(super) struct Message {
     rejection: Option<RejectionCode>,
     /// An incident holds up nothing, so it has lost its place in the order.
     was_incident: bool,
+    /// The sequence number of its last retry that had to queue. One revision can send messages that
+    /// look alike, and retries change their order.
+    requeued: Option<u64>,
     /// Whether it was deferred in an instance that is deleted. The receiver's machine then hands it
     /// back to the sender's, at a time that no step shows.
     pub(super) is_dropped: bool,
@@ -46,6 +49,7 @@ impl Message {
             runs: Vec::new(),
             rejection: None,
             was_incident: false,
+            requeued: None,
             is_dropped: false,
         }
     }
@@ -124,9 +128,14 @@ impl Model {
             it.envelope == chosen.envelope && it.rejection.is_some() == is_rejected
         });
         twins
-            .map(|(number, _)| Work::Message(*number))
-            .filter(|work| !self.is_incident(work) && self.is_waiting(work) == chosen.is_blocked)
-            .min_by_key(|work| self.blocked.get(work).map(|it| (it.tried_ms, it.progress)))
+            .map(|(number, it)| (Work::Message(*number), it.requeued))
+            .filter(|(work, _)| {
+                !self.is_incident(work) && self.is_waiting(work) == chosen.is_blocked
+            })
+            .min_by_key(|(work, requeued)| {
+                (self.blocked.get(work).map(|it| (it.tried_ms, it.progress)), *requeued)
+            })
+            .map(|(work, _)| work)
     }
 
     /// Retries a message that is an incident. It may have to queue behind one that waits.
@@ -136,6 +145,8 @@ impl Model {
             self.forward(number);
         } else {
             self.blocked.remove(&Work::Message(number));
+            let sequence = self.next_sequence();
+            self.messages.get_mut(&number).expect("it is an incident").requeued = Some(sequence);
         }
     }
 

@@ -11,23 +11,18 @@
 
 mod admin;
 mod batch;
-mod cluster;
 mod console;
 mod extract;
 mod incidents;
 mod instances;
 mod machines;
 pub(crate) mod openapi;
-mod principals;
 mod probes;
 mod proposals;
 mod response;
 mod shared;
-mod storage;
 mod streams;
 mod tasks;
-mod test_clock;
-mod time_zones;
 mod watch;
 mod webhooks;
 
@@ -63,11 +58,6 @@ fn routes() -> OpenApiRouter<Service> {
         .merge(incidents::routes())
         .merge(watch::routes())
         .merge(webhooks::routes())
-        .merge(cluster::routes())
-        .merge(storage::routes())
-        .merge(time_zones::routes())
-        .merge(test_clock::routes())
-        .merge(principals::routes())
         .merge(admin::routes())
         .merge(probes::routes())
         .merge(console::routes())

@@ -9,9 +9,9 @@ use quorate_api::signed::AddKey;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::extract::common::{ReadParams, Timeout, WriteHeaders};
-use super::extract::{Json, NamePath, Path};
 use crate::error::Result;
+use crate::http::extract::common::{ReadParams, Timeout, WriteHeaders};
+use crate::http::extract::{Json, NamePath, Path};
 use crate::service::{Read, RequestContext, Service};
 
 pub(super) fn routes() -> OpenApiRouter<Service> {

@@ -10,9 +10,9 @@ use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::extract::Json;
-use super::response;
 use crate::error::Result;
+use crate::http::extract::Json;
+use crate::http::response;
 use crate::middleware::Interruptible;
 use crate::service::{RequestContext, Service};
 use crate::telemetry::OPENMETRICS;

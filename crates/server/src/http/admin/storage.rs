@@ -5,9 +5,9 @@ use quorate_api::storage::{MaintenanceStarted, StorageChange, StorageUsage};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::extract::Json;
-use super::extract::common::{ReadParams, Timeout, WriteHeaders};
 use crate::error::Result;
+use crate::http::extract::Json;
+use crate::http::extract::common::{ReadParams, Timeout, WriteHeaders};
 use crate::service::{Read, RequestContext, Service};
 
 pub(super) fn routes() -> OpenApiRouter<Service> {

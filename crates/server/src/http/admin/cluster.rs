@@ -12,9 +12,9 @@ use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::extract::common::{ReadParams, Timeout, WriteHeaders};
-use super::extract::{Json, Path, Query};
 use crate::error::Result;
+use crate::http::extract::common::{ReadParams, Timeout, WriteHeaders};
+use crate::http::extract::{Json, Path, Query};
 use crate::service::{Read, RequestContext, Service};
 
 pub(super) fn routes() -> OpenApiRouter<Service> {

@@ -2,8 +2,9 @@
 //! [`StateMachine`](quorate_replica::state_machine::StateMachine).
 //!
 //! The [`Registry`] holds every [`Definition`] and its instances. A [`Command`] changes it and
-//! yields a [`Reply`]. The crate is deterministic: its only clock is the timestamp of the log
-//! entry, and it reaches the disk only through a [`Store`](quorate_store::Store).
+//! yields a [`Reply`]. The crate is deterministic: its time is the timestamp of the log entry,
+//! or a test clock that commands move, and it reaches the disk only through a
+//! [`Store`](quorate_store::Store).
 //!
 //! Each feature is one module, which owns its keys, records, commands and queries. A module uses
 //! only those above it in this table, and `cargo xtask tidy` checks that.

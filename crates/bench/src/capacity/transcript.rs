@@ -42,6 +42,7 @@ events.append.payload.text.type = "string"
 events.assign.payload.text.type = "string"
 states.Open.on.append.append.transcript = "event.text"
 states.Open.on.assign.assign.messages = "ctx.messages + [event.text]"
+states.Open.on.notify = "Open"
 states.Open.on.close = "Closed"
 states.Closed.type = "final"
 "#;
@@ -50,14 +51,15 @@ states.Closed.type = "final"
 #[derive(Copy, Clone, PartialEq, Eq)]
 enum Writer {
     Caller,
+    /// An append, together with an event that has no data.
+    Transaction,
     Transition,
     Assignment,
 }
 
 struct Chat {
     connection: Connection,
-    /// The path of the machine's instances.
-    instances: String,
+    machine: String,
     writer: Writer,
 }
 
@@ -68,6 +70,7 @@ pub(crate) fn measure(args: &TranscriptArgs, dir: &Path) -> Result<()> {
         println!("{:28}  items  quota  pages    SSE  first ms  last ms  ratio", "");
         let rows = [
             ("direct appends", Writer::Caller, "", args.items),
+            ("appends in transactions", Writer::Transaction, "", args.items),
             ("transitions", Writer::Transition, "", args.items),
             ("transitions, history = 100", Writer::Transition, "history = 100", args.items),
             ("a list in the context", Writer::Assignment, "", args.items.min(MAX_CONTEXT_ITEMS)),
@@ -76,8 +79,7 @@ pub(crate) fn measure(args: &TranscriptArgs, dir: &Path) -> Result<()> {
             let machine = format!("chat{number}");
             cluster.define(&machine, &format!("machine = '{machine}'\n{history}{CHAT}")).await?;
             let connection = Connection::open(&cluster.leader().await?.address).await?;
-            let instances = format!("/v1/machines/{machine}/instances");
-            println!("{label:28} {}", Chat { connection, instances, writer }.run(items).await?);
+            println!("{label:28} {}", Chat { connection, machine, writer }.run(items).await?);
         }
         Ok(())
     })
@@ -129,14 +131,27 @@ impl Chat {
             text += &format!("{:x}", quorate_client::random_id());
         }
         text.truncate(ITEM_BYTES);
-        let proposal = |event| ("proposals", json!({ "event": event, "data": { "text": text } }));
+        let machine = &self.machine;
+        let instance = format!("/v1/machines/{machine}/instances/{id}");
+        let proposal = |event| {
+            (format!("{instance}/proposals"), json!({ "event": event, "data": { "text": text } }))
+        };
         let (path, body) = match self.writer {
-            Writer::Caller => ("streams/transcript", json!({ "items": [text] })),
+            Writer::Caller => {
+                (format!("{instance}/streams/transcript"), json!({ "items": [text] }))
+            }
+            Writer::Transaction => {
+                let steps = json!([
+                    { "machine": machine, "id": id, "stream": "transcript", "items": [text] },
+                    { "machine": machine, "id": id, "event": "notify" },
+                ]);
+                ("/v1/transactions".to_owned(), json!({ "steps": steps }))
+            }
             Writer::Transition => proposal("append"),
             Writer::Assignment => proposal("assign"),
         };
         let sent = Instant::now();
-        self.post(&format!("/{id}/{path}"), &body).await?;
+        self.connection.send(Method::POST, &path, JSON, body.to_string().into()).await?;
         Ok(sent.elapsed().as_micros().try_into()?)
     }
 
@@ -165,6 +180,7 @@ impl Chat {
     }
 
     async fn send(&mut self, method: Method, path: &str, body: Bytes) -> Result<Bytes> {
-        self.connection.send(method, &format!("{}{path}", self.instances), JSON, body).await
+        let path = format!("/v1/machines/{}/instances{path}", self.machine);
+        self.connection.send(method, &path, JSON, body).await
     }
 }

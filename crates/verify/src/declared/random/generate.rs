@@ -426,12 +426,17 @@ impl Generator<'_> {
         } else if !key.ends_with('*') && self.rng.chance(self.defers_per_mille) {
             Handler::Defer
         } else {
-            let transitions = self.transitions(chart, Some(key));
-            if transitions.iter().all(|it| it.guard.is_some()) && self.rng.chance(400) {
-                Handler::TakeOrIgnore(transitions)
-            } else {
-                Handler::Take(transitions)
-            }
+            self.transition_handler(chart, Some(key))
+        }
+    }
+
+    /// A list of transitions, which may end in `"ignore"`.
+    fn transition_handler(&mut self, chart: &Chart, key: Option<&str>) -> Handler {
+        let transitions = self.transitions(chart, key);
+        if transitions.iter().all(|it| it.guard.is_some()) && self.rng.chance(400) {
+            Handler::TakeOrIgnore(transitions)
+        } else {
+            Handler::Take(transitions)
         }
     }
 
@@ -483,7 +488,7 @@ impl Generator<'_> {
             let handler = if self.rng.chance(300) {
                 Handler::Ignore
             } else {
-                Handler::Take(self.transitions(chart, None))
+                self.transition_handler(chart, None)
             };
             state.on.insert(REJECTED, handler);
         }

@@ -241,8 +241,11 @@ impl Model {
                 None
             }
             Ok(None) => {
-                let ignores = |path: &str| {
-                    matches!(sender.chart.states[path].on.get(REJECTED), Some(Handler::Ignore))
+                let ignores = |path: &str| match sender.chart.states[path].on.get(REJECTED) {
+                    Some(Handler::Ignore) => true,
+                    // An instance that has ended has not tried the guards.
+                    Some(Handler::TakeOrIgnore(_)) => !sender.has_ended(),
+                    _ => false,
                 };
                 unhandled.filter(|_| !lineage(&sender.leaf).chain([ROOT]).any(ignores))
             }

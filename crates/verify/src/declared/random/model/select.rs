@@ -63,10 +63,13 @@ impl Model {
         event: &str,
         payload: u64,
     ) -> Result<Option<Macrostep>, RejectionCode> {
-        let handlers = instance.chart.handlers(&instance.leaf, event).into_iter();
-        let lists: Vec<_> = handlers
-            .map_while(|(source, handler)| Some((source, handler.transitions()?)))
-            .collect();
+        let mut lists = Vec::new();
+        for (source, handler) in instance.chart.handlers(&instance.leaf, event) {
+            lists.extend(handler.transitions().map(|transitions| (source, transitions)));
+            if !matches!(handler, Handler::Take(_)) {
+                break;
+            }
+        }
         self.decide(instance, &lists, payload, false)
     }
 

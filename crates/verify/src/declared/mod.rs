@@ -44,6 +44,34 @@ pub fn world(seed: u64, profile: Profile, trace: TraceMode) -> World {
     World::with_profile(seed, profile, trace).with_extension(DeclaredMachines::new(seed))
 }
 
+/// Applies random commands to one registry, and returns the coverage counters.
+///
+/// # Errors
+/// The first difference between the registry and the reference model.
+pub fn run_without_cluster(seed: u64) -> Result<BTreeMap<&'static str, u64>, Violation> {
+    let rng = &mut Rng::new(seed);
+    let mut client = random::Client::new(Rng::stream(seed, "commands"));
+    let mut machines = DeclaredMachines::new(seed);
+    let mut machine = machines.new_machine();
+    machine.tune(rng);
+    let mut now_ms = 1_000;
+    for index in 1..500 {
+        let max_pause_ms = if rng.chance(30) { 2_000 } else { 60 };
+        now_ms += rng.below(max_pause_ms);
+        let context = Context::new(EntryId::new(1, index), now_ms).with_epoch(index / 128);
+        if machine.wake_at_ms().is_some_and(|at_ms| at_ms <= now_ms) && rng.chance(400) {
+            machine.wake(&context);
+        } else {
+            let command = machines.generated.next_command(&mut client);
+            let mut encoded = Vec::new();
+            command.encode(&mut encoded);
+            client.on_reply(&command, &decode(&machine.apply(&context, &encoded.into())));
+        }
+        machines.on_applied(&*machine)?;
+    }
+    Ok(machines.counters())
+}
+
 #[derive(Debug)]
 struct DeclaredMachines {
     seed: u64,
@@ -242,59 +270,4 @@ fn format_command(bytes: &Bytes) -> String {
 
 fn format_reply(bytes: &Bytes) -> String {
     random::reply_text(&decode(bytes))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Seeds that hit the rarest counters. If a change makes them miss, the test only takes longer,
-    /// and its output shows which seeds to list instead.
-    const RARE_SEEDS: [u64; 4] = [32, 59, 62, 71];
-    /// Where the search for the missing counters gives up.
-    const MAX_SEED: u64 = 400;
-
-    /// Applies random commands to one registry, and returns the coverage counters.
-    fn run_without_cluster(seed: u64) -> Result<BTreeMap<&'static str, u64>, Violation> {
-        let rng = &mut Rng::new(seed);
-        let mut client = random::Client::new(Rng::stream(seed, "commands"));
-        let mut machines = DeclaredMachines::new(seed);
-        let mut machine = machines.new_machine();
-        machine.tune(rng);
-        let mut now_ms = 1_000;
-        for index in 1..500 {
-            let max_pause_ms = if rng.chance(30) { 2_000 } else { 60 };
-            now_ms += rng.below(max_pause_ms);
-            let context = Context::new(EntryId::new(1, index), now_ms).with_epoch(index / 128);
-            if machine.wake_at_ms().is_some_and(|at_ms| at_ms <= now_ms) && rng.chance(400) {
-                machine.wake(&context);
-            } else {
-                let command = machines.generated.next_command(&mut client);
-                let mut encoded = Vec::new();
-                command.encode(&mut encoded);
-                client.on_reply(&command, &decode(&machine.apply(&context, &encoded.into())));
-            }
-            machines.on_applied(&*machine)?;
-        }
-        Ok(machines.counters())
-    }
-
-    /// Without a cluster, many more definitions fit into a test. `MODEL_SEEDS` sets their number.
-    #[test]
-    fn one_registry_matches_the_model_and_every_counter_is_hit() {
-        let seeds = std::env::var("MODEL_SEEDS").map_or(29, |seeds| seeds.parse().unwrap());
-        let mut missing = COUNTERS.to_vec();
-        for seed in (1..=seeds).chain(RARE_SEEDS).chain(seeds + 1..=MAX_SEED) {
-            if seed > seeds && missing.is_empty() {
-                break;
-            }
-            let counters =
-                run_without_cluster(seed).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
-            missing.retain(|name| !counters.contains_key(name));
-            if seed >= seeds {
-                println!("missing after seed {seed}: {missing:?}");
-            }
-        }
-        assert_eq!(missing, [""; 0]);
-    }
 }

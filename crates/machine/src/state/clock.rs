@@ -2,12 +2,17 @@
 
 use std::borrow::Cow;
 
+use quorate_api::storage::StorageChange;
 use quorate_replica::state_machine::{Context, StateMachine};
 
 use super::registry::Registry;
 use super::view::View;
 use crate::error::TableOutcome;
 use crate::test_clock::{ClockCommand, PendingWork, TestClock};
+
+/// Watches and webhooks run in real time, so an advance must not age events out of the feed before they
+/// are read. This is 200 years, which is further than the clock can move.
+const FEED_MAX_AGE_MS: u64 = 200 * 31_557_600_000;
 
 impl View {
     /// The time of the test clock in milliseconds since the Unix epoch, if there is such a clock.
@@ -50,7 +55,14 @@ impl Registry {
 
     pub(super) fn move_clock(&mut self, entry: &Context, command: ClockCommand) -> TableOutcome {
         let now_ms = match (command, self.test_time_ms()) {
-            (ClockCommand::Start { time_ms }, None) if self.is_unused() => time_ms,
+            (ClockCommand::Start { time_ms }, None) if self.is_unused() => {
+                let feed_max_age_ms = Some(FEED_MAX_AGE_MS);
+                self.view
+                    .db
+                    .quota
+                    .configure(StorageChange { feed_max_age_ms, ..Default::default() });
+                time_ms
+            }
             (_, None) => return TableOutcome::Unknown,
             (ClockCommand::Step { until_ms, waits_for_tasks }, Some(now_ms))
                 if self.pending_work(waits_for_tasks).is_none() =>

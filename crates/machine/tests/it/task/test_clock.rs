@@ -1,6 +1,6 @@
 //! The test clock. Here `wait` lets real time pass, and `advance` moves the test clock.
 
-use quorate_machine::{ClockCommand, Command, Limits, PendingWork};
+use quorate_machine::{ClockCommand, Command, EventFilter, Limits, PendingWork};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::json;
 
@@ -63,6 +63,17 @@ fn each_timer_fires_at_its_own_time_and_only_when_the_clock_is_advanced() {
         assert_eq!(summary(&jobs.driver.apply(&START)), "Done");
         assert_eq!(advance(&mut jobs, 1, true), 7 * HOUR_MS);
     }
+}
+
+#[test]
+fn an_advance_takes_no_events_from_a_reader_of_the_feed() {
+    let mut jobs =
+        start_at(HOUR_MS, "states.A.after.tick = { every = '30d', assign.n = 'ctx.n + 1' }");
+    jobs.add("a");
+    let position = jobs.driver.registry.feed_end().unwrap().log;
+    assert_eq!(advance(&mut jobs, 100 * 24, true), 100 * 24 * HOUR_MS);
+    let page = jobs.driver.registry.feed_after(position, &EventFilter::default(), 9).unwrap();
+    assert_eq!(page.events.len(), 3);
 }
 
 #[test]

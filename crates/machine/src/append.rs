@@ -52,6 +52,21 @@ impl Apply<'_> {
         self.streams_mut().import(key, offset, records).map_err(reject)
     }
 
+    /// Ends the leases of a restored cluster that may have been used to append. The restore has undone
+    /// whatever they appended after the backup, so their attempts could complete with a gap (ADR 107).
+    ///
+    /// This takes one entry however many leases there are, but nothing waits for a paused cluster.
+    pub(crate) fn revoke_leases_of_writers(&mut self) {
+        let machines = self.db.catalog.machines();
+        let with_streams: Vec<String> = machines
+            .filter(|machine| machine.versions().any(|it| !it.definition.streams().is_empty()))
+            .map(|machine| machine.name().to_owned())
+            .collect();
+        for machine in with_streams {
+            self.tasks_mut().revoke_leases(&machine);
+        }
+    }
+
     fn find_header(&self, machine: &str, id: &str) -> Applied<InstanceHeader> {
         let found = self.db.catalog.get(machine);
         let header = found.and_then(|machine| self.db.load_header(machine, id, self.meter));

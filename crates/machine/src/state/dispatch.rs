@@ -110,6 +110,7 @@ impl Registry {
             Command::Resume { machine } => table_reply(entry, self.resume(&machine)),
             Command::PauseCluster => {
                 self.view.db.suspensions.is_cluster_paused = true;
+                self.with_apply(entry, meter, |apply| apply.revoke_leases_of_writers());
                 table_reply(entry, TableOutcome::Done)
             }
             Command::ResumeCluster => table_reply(entry, self.resume_cluster()),

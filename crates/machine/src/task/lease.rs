@@ -3,13 +3,14 @@
 //! During an outage no worker can renew, so afterwards each lease has its whole length again. Only
 //! the time of that is stored, so the cost does not depend on the number of leases.
 
-use quorate_api::task::LeaseStatus;
+use quorate_api::task::{LeaseStatus, TaskStatus};
 
 use super::command::Renewal;
 use super::keys::{Part, QueueId};
 use super::record::{LeaseTerms, Phase, Task};
 use super::reply::RenewalResult;
-use super::{TaskWriter, Tasks};
+use super::{TaskWriter, Tasks, keys};
+use crate::storage::key::last_number;
 
 impl Task {
     pub(super) fn terms_mut(&mut self) -> &mut LeaseTerms {
@@ -60,6 +61,26 @@ impl TaskWriter<'_> {
         let must_stop = old.is_cancelling() || has_timed_out;
         let status = if must_stop { LeaseStatus::Cancelled } else { LeaseStatus::Held };
         RenewalResult { status, expires_in_ms }
+    }
+
+    /// Ends the leases of a machine's running tasks at once. The tasks then expire as usual.
+    pub(crate) fn revoke_leases(&mut self, machine: &str) {
+        let queues = self.tasks.of_machine(machine).map(|(id, _)| id);
+        let mut numbers = Vec::new();
+        for id in queues {
+            let prefix = keys::status(id, TaskStatus::Running);
+            numbers.extend(self.storage.scan(&prefix).map(|(entry, _)| last_number(&entry)));
+        }
+        for number in numbers {
+            let old = self.read().indexed_task(number);
+            let mut new = old.clone();
+            let terms = new.terms_mut();
+            terms.expires_ms = self.tasks.lease_now_ms();
+            // Otherwise the end of an outage would extend the lease.
+            terms.lease_ms = 0;
+            self.tasks.queue_mut(old.queue).shortest_lease_ms = 0;
+            self.write_task(Some(&old), Some(&new));
+        }
     }
 
     /// Takes a task that is due according to its index. If an outage has extended its lease, this

@@ -38,6 +38,7 @@ use std::sync::Arc;
 use quorate_api::incident::{Incident, IncidentFilter, WaitingWork, WorkKind};
 use quorate_api::instance::Instance;
 use quorate_api::stream::StreamCursor;
+use quorate_api::task::Lease;
 use quorate_definition::Handler;
 use quorate_machine::{Command, Definition, LogPosition, Registry, Remedy, Reply, StateId, View};
 use quorate_replica::state_machine::Context;
@@ -94,6 +95,8 @@ pub(crate) struct Ledger {
     migration: migration::Migration,
     /// Where the reader of each deleted instance has stopped.
     orphaned_cursors: BTreeMap<Address, StreamCursor>,
+    /// The attempts that were appending at the last restore, which may have undone some of their items.
+    restored_leases: Vec<Lease>,
     /// The previews of the current command, if it is a retry.
     previews: Vec<arguments::Preview>,
     /// Whether an operator has overridden a refusal or a warning, so that work may fail on its types.

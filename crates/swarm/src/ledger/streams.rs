@@ -193,11 +193,20 @@ impl Ledger {
                     && run.parent == address(&append.machine, &append.id)
             });
             ensure!(is_valid, FENCED, "an append was accepted without it: {append:?}");
+            ensure!(
+                !self.restored_leases.contains(&lease),
+                FENCED,
+                "an attempt goes on after a restore: {append:?}"
+            );
         }
         Ok(())
     }
 
     pub(super) fn note_appends(&mut self, command: &Command, reply: &Reply) {
+        if matches!(command, Command::PauseCluster) {
+            self.restored_leases =
+                self.all_streams().flat_map(|(_, _, it)| it.attempts.keys().copied()).collect();
+        }
         for (append, appended) in accepted_appends(command, reply) {
             let account = self.account(&address(&append.machine, &append.id));
             let stream = account.streams.0.get_mut(&append.stream).expect("it is declared");

@@ -246,6 +246,35 @@ fn a_cursor_continues_neither_in_rewritten_history_nor_in_another_instance() {
 }
 
 #[test]
+fn an_attempt_neither_appends_nor_completes_after_a_restore() {
+    // In the second case, the backup does not show that the attempt appends at all.
+    for (before_backup, expected) in
+        [(Some("do"), "do@0 (lease_expired)@0 stop@2"), (None, "stop@0")]
+    {
+        let mut jobs = with_instance("");
+        let lease = jobs.start();
+        if let Some(word) = before_backup {
+            jobs.append(word, Some(lease));
+        }
+        let backup = jobs.snapshot();
+        jobs.append("not", Some(lease));
+
+        jobs.driver.registry.restore(&mut &backup[..]).unwrap();
+        jobs.driver.epoch += 1;
+        jobs.audited(&Command::PauseCluster);
+        jobs.audited(&Command::ResumeCluster);
+        assert_starts(&jobs.append("pay", Some(lease)), "lease_lost");
+        assert_eq!(jobs.complete(lease), "lease_lost");
+
+        jobs.wait(0);
+        jobs.wait(60_000);
+        let next = jobs.start();
+        jobs.append("stop", Some(next));
+        assert_eq!(jobs.log(), expected);
+    }
+}
+
+#[test]
 fn a_purge_removes_records_in_steps_and_its_compaction_waits_for_them() {
     let mut jobs = Jobs::with_limits(&chart(""), Limits { sweep_budget: 1, ..Limits::default() });
     let empty = jobs.quota_used();

@@ -9,13 +9,14 @@ use quorate_api::status_codes::Exit;
 use quorate_api::stream::{
     AttemptEnd, MAX_APPEND_ITEMS, MAX_ITEM_BYTES, StreamExtent, StreamRecord,
 };
-use quorate_client::Client;
+use quorate_client::{Client, ClientError};
 use serde_json::json;
 use tempfile::SpooledTempFile;
 
 use super::spool_failure;
 use crate::error::CliError;
 use crate::output::pages::PAGE_LEN;
+use crate::output::stderr::warn;
 
 /// The name of streams in `--leave-out`.
 pub(super) const KIND: &str = "streams";
@@ -49,10 +50,34 @@ pub(super) async fn read(
         let Some(extent) = copy(client, machine, *listed, &mut lines).await? else {
             return Ok(None);
         };
+        if extent.first_offset > listed.first_offset {
+            warn(&format!(
+                "the stream {stream} of {machine}/{} lacks the offsets {} to {}, which have expired during the export",
+                row.id,
+                listed.first_offset,
+                extent.first_offset - 1
+            ));
+        }
         extents.insert(stream.clone(), extent);
+    }
+    // The first read of a stream has no cursor that would tie it to the listed instance.
+    match client.get(machine, &row.id).await {
+        Ok(instance) if instance.created_ms == row.created_ms => {}
+        Ok(_) => return Err(replaced(machine, &row.id)),
+        Err(error) if is_deleted(&error) => return Ok(None),
+        Err(error) => return Err(CliError::from_read(error, machine)),
     }
     file.rewind().map_err(|error| spool_failure(&error))?;
     Ok(Some(Streams { extents, lines: file }))
+}
+
+fn is_deleted(error: &ClientError) -> bool {
+    error.problem().is_some_and(|it| it.code == ProblemCode::InstanceNotFound)
+}
+
+fn replaced(machine: &str, id: &str) -> CliError {
+    let what = format!("{machine}/{id} was replaced during the export; nothing was written");
+    CliError::new(Exit::Error, what).hint("run the export again")
 }
 
 /// Copies one stream, and returns the extent of the copy.
@@ -74,16 +99,11 @@ async fn copy(
         };
         let page = match request.await {
             Ok(page) => page,
-            Err(error)
-                if error.problem().is_some_and(|it| it.code == ProblemCode::InstanceNotFound) =>
-            {
-                return Ok(None);
-            }
+            Err(error) if is_deleted(&error) => return Ok(None),
             Err(error) => return Err(CliError::from_read(error, machine).context(failure)),
         };
         if page.next_offset < extent.next_offset {
-            let what = format!("{failure}: the instance was replaced; nothing was written");
-            return Err(CliError::new(Exit::Error, what).hint("run the export again"));
+            return Err(replaced(machine, lines.id));
         }
         if cursor.is_none() {
             // Records may have expired since the list.

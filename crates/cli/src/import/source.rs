@@ -30,7 +30,7 @@ pub(crate) const MAX_ROW_BYTES: u64 = 1024 * 1024;
 /// The size of a read from the file, in bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
 /// How the file of rejected rows shows a line of JSON.
-const JSON_COLUMNS: [&str; 7] = ["id", "event", "to", "state", "time", "data", "context"];
+const JSON_COLUMNS: [&str; 2] = ["id", "json"];
 
 /// A file to import, and how to read it.
 #[derive(Clone, Debug)]
@@ -277,14 +277,8 @@ impl Rows<'_> {
         let original_time_ms = time.as_ref().map(|time| options.original_time_ms(time)).transpose();
         let names = [row.event, row.to, row.state];
         let [event, to, state] = names.each_ref().map(|name| options.name(name.as_ref()?));
-        let objects = [row.data, row.context].map(|it| it.filter(|it| !it.is_empty()));
-        let mut texts = objects.each_ref().map(|it| serde_json::to_string(it.as_ref()?).ok());
-        if row.stream.is_some() {
-            // The file of rejected rows shows the records under `data`.
-            texts[0] = Some(text.to_owned());
-        }
-        let cells = [Some(row.id.clone())].into_iter().chain(names).chain([time]).chain(texts);
-        let [data, context] = objects;
+        let [data, context] = [row.data, row.context].map(|it| it.filter(|it| !it.is_empty()));
+        let cells = vec![row.id.clone(), text.to_owned()];
         let original_time_ms = original_time_ms.map_err(invalid)?;
         let fields = Mutation {
             id: row.id,
@@ -299,7 +293,7 @@ impl Rows<'_> {
             records: row.records,
             ..Mutation::default()
         };
-        Ok(Some((fields, cells.map(Option::unwrap_or_default).collect())))
+        Ok(Some((fields, cells)))
     }
 }
 

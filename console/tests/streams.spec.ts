@@ -1,3 +1,6 @@
+import { once } from "node:events";
+import { type AddressInfo, connect, createServer, type Socket } from "node:net";
+import { pipeline } from "node:stream";
 import { toChart } from "../src/map/chart";
 import { routes } from "../src/routes";
 import { click, expect, expectAccessible, skipToRefresh, test } from "./support";
@@ -60,6 +63,38 @@ test("a stream is followed to its end, paged, and simulated", async ({ page, clu
   await page.goto(cluster.url(routes.simulator("chat")));
   await click(page, "Start");
   await expect(page.getByRole("region", { name: "Stream transcript" })).toContainText("Hello");
+});
+
+test("an EventSource that is cut off gets each record once", async ({ context, cluster }) => {
+  const { client } = cluster;
+  await client.apply("relay", { ...CHAT, machine: "relay" });
+  await client.create("relay", { id: "r" });
+  const node = new URL(cluster.url(routes.instance("relay", "r")));
+  const sockets: Socket[] = [];
+  const proxy = createServer((socket) => {
+    sockets.push(socket);
+    pipeline(socket, connect(Number(node.port), node.hostname), socket, () => {});
+  });
+  await once(proxy.listen(0, "127.0.0.1").unref(), "listening");
+
+  // The usual page would take a broken connection for an error of the console.
+  const page = await context.newPage();
+  const { port } = proxy.address() as AddressInfo;
+  await page.goto(`http://127.0.0.1:${port}/v1/machines/relay/instances/r`);
+  const seen = await page.evaluateHandle(() => {
+    const events: string[] = [];
+    const source = new EventSource(`${location.href}/streams/tokens/events?from=0`);
+    source.onmessage = ({ data }) => events.push(JSON.parse(data).item);
+    source.addEventListener("end", ({ data }) => events.push(JSON.parse(data).state));
+    source.onerror = () => source.readyState === EventSource.CLOSED && events.push("closed");
+    return events;
+  });
+  await client.append("relay", "r", "tokens", ["a", "b"]);
+  await expect.poll(() => seen.jsonValue()).toEqual(["a", "b"]);
+  for (const socket of sockets) socket.destroy();
+  await client.append("relay", "r", "tokens", ["c"]);
+  await client.propose("relay", "r", "close");
+  await expect.poll(() => seen.jsonValue()).toEqual(["a", "b", "c", "Failed", "closed"]);
 });
 
 test('"ignore" at the end of a list is no transition', () => {

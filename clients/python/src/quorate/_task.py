@@ -169,7 +169,10 @@ class Task(Generic[TaskInputT]):
         The appends of an attempt are stored in the order of the calls, and before its outcome, even
         if the handler does not await them.
         """
-        loop = asyncio.get_running_loop()
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            raise RuntimeError("outside a coroutine, use `task.append` instead") from None
         return asyncio.wrap_future(self._append(stream_name(stream), items), loop=loop)
 
     def _append(self, stream: str, items: object) -> Future[int | None]:

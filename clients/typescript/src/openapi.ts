@@ -1891,7 +1891,7 @@ export interface components {
             lease?: components["schemas"]["Lease"] | null;
             /**
              * @description Operators only, instead of `items` and `lease`: exported records with consecutive offsets,
-             *     which the import of the instance has reserved. Those that are stored already are skipped.
+             *     which the import of the instance has reserved. If that had a session, use the same one.
              */
             records?: components["schemas"]["StreamRecord"][];
         };

@@ -50,7 +50,7 @@ pub struct Append {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<Lease>,
     /// Operators only, instead of `items` and `lease`: exported records with consecutive offsets,
-    /// which the import of the instance has reserved. Those that are stored already are skipped.
+    /// which the import of the instance has reserved. If that had a session, use the same one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub records: Vec<StreamRecord>,
 }

@@ -285,7 +285,7 @@ impl From<QueryError> for ApiError {
             ),
             QueryError::StreamImporting { .. } => (
                 ProblemCode::Refused,
-                "wait for the import to finish, or run it again if it was interrupted".to_owned(),
+                "wait for the import to finish, or resume it with the same file and options".to_owned(),
                 None,
             ),
             QueryError::InvalidCursor => (

@@ -7374,7 +7374,7 @@ class Append(TypedDict):
     records: NotRequired[list[StreamRecord]]
     """
     Operators only, instead of `items` and `lease`: exported records with consecutive offsets,
-    which the import of the instance has reserved. Those that are stored already are skipped.
+    which the import of the instance has reserved. If that had a session, use the same one.
     """
 
 

@@ -1,5 +1,9 @@
 //! Streams in `quorate stream`, `task run`, `export` and `import`.
 
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::thread;
+
 use quorate_e2e::process::Daemon;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -50,6 +54,37 @@ impl Fixture {
     fn work(&self, script: &str) -> Run {
         write(self.dir.path(), "work.sh", script);
         self.sh("quorate task run chat/reply --max-tasks 1 -- sh work.sh")
+    }
+
+    /// Exports through a proxy that runs `script` before it passes on the list of instances.
+    fn export_around(&self, script: &'static str) -> Run {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let proxy = listener.local_addr().expect("an address").to_string();
+        let (dir, node) = (self.dir.path().to_owned(), self.dev.endpoints.clone());
+        let forward = move |mut client: TcpStream| -> io::Result<()> {
+            let mut server = TcpStream::connect(node.trim_start_matches("http://"))?;
+            let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            let mut buffer = [0; 8192];
+            while let len @ 1.. = server.read(&mut buffer)? {
+                if String::from_utf8_lossy(&buffer[..len]).contains(r#""instances":["#) {
+                    shell(script, &dir, &node).check(0, &[]);
+                }
+                client.write_all(&buffer[..len])?;
+            }
+            Ok(())
+        };
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let forward = forward.clone();
+                thread::spawn(move || forward(client));
+            }
+        });
+        shell(
+            "quorate export chat --leave-out all --format jsonl --timeout 1m",
+            self.dir.path(),
+            &proxy,
+        )
     }
 
     fn read(&self, arguments: &str) -> Value {
@@ -160,4 +195,37 @@ fn an_export_has_the_streams_and_an_import_needs_all_their_records() {
         }
     }
     assert_eq!(chat.contents("copy/2 tokens"), json!([-71, "cancelled"]));
+}
+
+#[test]
+fn an_export_notices_what_happens_to_a_stream_after_its_instance_was_listed() {
+    let chat = Fixture::start();
+    chat.sh("quorate stream append chat/1 notes 1 2 3").check(0, &[]);
+    chat.export_around("quorate stream append chat/1 notes 4 5")
+        .check(0, &["err:lacks the offsets 0 to 1"]);
+    let replace = "quorate propose chat/1 close && quorate delete chat/1 && quorate create chat/1 \
+                   && seq 5 | quorate stream append chat/1 notes";
+    chat.export_around(replace).check(1, &["err:chat/1 was replaced"]);
+}
+
+#[test]
+fn the_records_of_a_rejected_instance_are_rejected_with_it() {
+    let chat = Fixture::start();
+    let rows = |item: u64| {
+        let extent = json!({ "first_offset": 0, "next_offset": 1, "length": 1 });
+        let instance = json!({ "id": "2", "state": "Closed", "streams": { "tokens": extent } });
+        let record = json!({ "offset": 0, "time_ms": 1, "item": item });
+        format!("{instance}\n{}\n", json!({ "id": "2", "stream": "tokens", "records": [record] }))
+    };
+    write(chat.dir.path(), "twice.jsonl", rows(7) + &rows(8));
+    for (flags, rejected) in [("--dry-run", 2), ("", 2), ("--attempt 2 ", 4)] {
+        let import =
+            format!("quorate import --machine chat --tasks start twice.jsonl -o json {flags}");
+        assert_eq!(chat.sh(&import).json()["rejected"], rejected, "{flags}");
+    }
+    assert_eq!(chat.contents("chat/2 tokens"), json!([7]));
+    let mut rejected =
+        csv::Reader::from_path(chat.dir.path().join("twice.jsonl.rejected.csv")).unwrap();
+    let lines: String = rejected.records().map(|row| row.unwrap()[3].to_owned() + "\n").collect();
+    assert_eq!(lines, rows(7) + &rows(8));
 }

@@ -326,7 +326,9 @@ pub enum Reason {
     AppendOverBudget,
     /// The lease of an append is for a task of another instance.
     LeaseOfOtherInstance,
-    /// Imported records would leave a gap, or go beyond what the import of their instance has reserved.
+    /// Imported records come from another session than the one that has created their instance.
+    ReservedByOtherImport,
+    /// Imported records are not the next of those that the import of their instance has reserved.
     OffsetsNotReserved {
         /// The offsets that are still to be imported.
         missing: Range<u64>,
@@ -504,6 +506,7 @@ impl Reason {
             | Reason::DataLoss { .. }
             | Reason::RulesMissing { .. }
             | Reason::ItemsChanged
+            | Reason::ReservedByOtherImport
             | Reason::OffsetsNotReserved { .. }
             | Reason::StreamTypeChanged { .. }
             | Reason::StreamInUse { .. }
@@ -747,6 +750,10 @@ impl std::fmt::Display for Reason {
             }
             Reason::AppendOverBudget => f.write_str("the items exceed the cost limit; append fewer at a time"),
             Reason::LeaseOfOtherInstance => f.write_str("the lease is for a task of another instance"),
+            Reason::ReservedByOtherImport => f.write_str(
+                "the stream is incomplete, and awaits the records of another import; resume that one with the \
+                 same file and options, or delete the instance",
+            ),
             Reason::OffsetsNotReserved { missing } if missing.is_empty() => f.write_str(
                 "the stream awaits no records; only the import of an instance can reserve offsets, with `streams`",
             ),

@@ -148,7 +148,7 @@ pub enum ImportCommand {
         /// When the event happened, if that is known.
         original_time_ms: Option<u64>,
     },
-    /// Fills the next reserved offsets of a stream, and skips those that are filled already. The
+    /// Fills the next reserved offsets of a stream, in the session that has reserved them. The
     /// items must fit the stream's type, if the version of the instance declares the stream.
     Records {
         /// The machine's name.

@@ -28,6 +28,9 @@ pub(crate) struct Head {
     pub(crate) extent: StreamExtent,
     /// The offsets that an import has reserved, and has yet to fill.
     pub(super) missing: Range<u64>,
+    /// The session of that import, if it has one. No other may fill them, because it could be meant
+    /// for an earlier instance with the same id.
+    pub(super) import_session: Option<u128>,
     /// How many of the stored records are items.
     pub(super) stored_items: u64,
     /// The logical size of the stored records.

@@ -2,6 +2,7 @@
 
 use quorate_api::stream::{Appended, AttemptEnd, StreamAttempt, StreamExtent};
 use quorate_definition::Definition;
+use quorate_replica::request::RequestId;
 
 use super::StreamWriter;
 use super::head::{Head, StreamKey};
@@ -69,11 +70,19 @@ impl StreamWriter<'_> {
         extent: StreamExtent,
     ) {
         let missing = extent.first_offset..extent.next_offset;
-        let head = Head { extent, missing, ..self.new_head(definition, key.name) };
+        let import_session = self.session();
+        let head = Head { extent, missing, import_session, ..self.new_head(definition, key.name) };
         self.write_head(key, None, Some(&head));
     }
 
-    /// Fills reserved offsets, and skips those that are filled already.
+    fn session(&self) -> Option<u128> {
+        match self.entry.request_id.as_ref()? {
+            RequestId::Session { session, .. } => Some(*session),
+            RequestId::Key(_) => None,
+        }
+    }
+
+    /// Fills the next reserved offsets.
     pub(crate) fn import(
         &mut self,
         key: StreamKey<'_>,
@@ -82,16 +91,17 @@ impl StreamWriter<'_> {
     ) -> Result<Appended, Reason> {
         let old = self.read_head(key);
         let mut head = old.clone().unwrap_or_default();
-        if first > head.missing.start || first + records.len() as u64 > head.missing.end {
+        if !head.missing.is_empty() && head.import_session != self.session() {
+            return Err(Reason::ReservedByOtherImport);
+        }
+        if first != head.missing.start || first + records.len() as u64 > head.missing.end {
             return Err(Reason::OffsetsNotReserved { missing: head.missing });
         }
         for (offset, mut record) in (first..).zip(records) {
-            if offset == head.missing.start {
-                // A time in the future would keep all later records from expiring.
-                record.time_ms = record.time_ms.min(self.entry.timestamp_ms);
-                self.insert(&mut head, offset, &record);
-                head.missing.start += 1;
-            }
+            // A time in the future would keep all later records from expiring.
+            record.time_ms = record.time_ms.min(self.entry.timestamp_ms);
+            self.insert(&mut head, offset, &record);
+            head.missing.start += 1;
         }
         self.write_head(key, old.as_ref(), Some(&head));
         Ok(self.appended(&head, first))

@@ -505,7 +505,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "1a4ebb3b4de8962fc792f4dee177a2ff2ce93875fca909e0e7dfed19109152d6",
+        "98608ca5ed1f49d28ccdd8aece0725b6f88e0b17bb3d078a771325693010d707",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

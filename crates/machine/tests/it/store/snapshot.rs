@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "f3bed4d2c82bc9958f9cbe494b24dc9581144618af1a96a9341ce86ed3809fb7",
+        "feb0b290520ab325239b09a56e5487f9e8afa7b77f64b3e90f3df07c59ad17bd",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -270,7 +270,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "88ccfef8d69caadf62f982fd607bb359c101b4e1a4f8bb14420172f58af8485c",
+        "a07a977b8736f8d1f0eadecdde56bdab9791211665a86d6de478ea6a2651372c",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

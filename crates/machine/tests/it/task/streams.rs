@@ -9,6 +9,7 @@ use quorate_machine::{
     Command, DefineCommand, Limits, MigrateCommand, QueryError, Reply, StateObserver, StreamStart,
     View,
 };
+use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::{Value, json};
 
@@ -363,6 +364,8 @@ fn records_from_before_a_reset_of_the_time_do_not_keep_later_ones_from_expiring(
 #[test]
 fn imported_records_come_before_what_is_appended_meanwhile() {
     let mut jobs = Jobs::new(&chart(""));
+    let in_session = |session| Some(RequestId::Session { session, sequence: 1, acknowledged: 0 });
+    jobs.driver.request_id = in_session(1);
     let extent = json!({ "first_offset": 5, "next_offset": 7, "length": 6 });
     let creation = Command::creation("m".into(), "a".into(), None, Some("A".into()), None);
     jobs.audited(&creation.with_streams(read(json!({ "log": extent, "old": extent }))).unwrap());
@@ -385,7 +388,11 @@ fn imported_records_come_before_what_is_appended_meanwhile() {
         Err(QueryError::StreamImporting { offset: 6 })
     );
     assert_starts(&jobs.audited(&import(&[6, 7])), "conflict");
-    jobs.audited(&import(&[5, 6]));
+    assert_starts(&jobs.audited(&import(&[5, 6])), "conflict");
+    jobs.driver.request_id = in_session(2);
+    assert!(jobs.audited(&import(&[6])).contains("another import"));
+    jobs.driver.request_id = in_session(1);
+    jobs.audited(&import(&[6]));
     assert_eq!(jobs.log(), "5 6 bye [Final Cancelled]");
 
     jobs.delete("a");

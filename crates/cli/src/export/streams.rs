@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Seek, Write};
 
+use quorate_api::history::HistoryKind;
 use quorate_api::instance::InstanceSummary;
 use quorate_api::problem::ProblemCode;
 use quorate_api::status_codes::Exit;
@@ -61,14 +62,32 @@ pub(super) async fn read(
         extents.insert(stream.clone(), extent);
     }
     // The first read of a stream has no cursor that would tie it to the listed instance.
-    match client.get(machine, &row.id).await {
-        Ok(instance) if instance.created_ms == row.created_ms => {}
-        Ok(_) => return Err(replaced(machine, &row.id)),
+    match is_replaced(client, machine, row).await {
+        Ok(false) => {}
+        Ok(true) => return Err(replaced(machine, &row.id)),
         Err(error) if is_deleted(&error) => return Ok(None),
         Err(error) => return Err(CliError::from_read(error, machine)),
     }
     file.rewind().map_err(|error| spool_failure(&error))?;
     Ok(Some(Streams { extents, lines: file }))
+}
+
+/// Whether the id of a listed instance now belongs to another one.
+async fn is_replaced(
+    client: &Client,
+    machine: &str,
+    row: &InstanceSummary,
+) -> Result<bool, ClientError> {
+    let instance = client.get(machine, &row.id).await?;
+    if instance.etag == row.etag {
+        return Ok(false);
+    }
+    // An import or a test clock can give both the same time, and a history can lack its creation.
+    let oldest = client.history(machine, &row.id).page_size(1).page(None).await?;
+    let is_created_later = oldest.records.iter().any(|record| {
+        matches!(record.kind, HistoryKind::Created { .. }) && record.index > row.etag.0.log.index
+    });
+    Ok(is_created_later || instance.created_ms != row.created_ms)
 }
 
 fn is_deleted(error: &ClientError) -> bool {

@@ -34,8 +34,12 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Fixture {
+        Fixture::start_with(&[])
+    }
+
+    fn start_with(flags: &[&str]) -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
-        let fixture = Fixture { dev: Dev::start(1, &dir.path().join("data")), dir };
+        let fixture = Fixture { dev: Dev::start_with(1, &dir.path().join("data"), flags), dir };
         write(fixture.dir.path(), "chat.toml", CHAT);
         fixture.sh("quorate apply chat.toml && quorate create chat/1").check(0, &[]);
         fixture
@@ -199,11 +203,12 @@ fn an_export_has_the_streams_and_an_import_needs_all_their_records() {
 
 #[test]
 fn an_export_notices_what_happens_to_a_stream_after_its_instance_was_listed() {
-    let chat = Fixture::start();
+    // On this clock, the replacement has the same creation time.
+    let chat = Fixture::start_with(&["--test-clock=2025-01-01T00:00:00Z"]);
     chat.sh("quorate stream append chat/1 notes 1 2 3").check(0, &[]);
-    chat.export_around("quorate stream append chat/1 notes 4 5")
+    chat.export_around("quorate stream append chat/1 notes 4 5 && quorate propose chat/1 close")
         .check(0, &["err:lacks the offsets 0 to 1"]);
-    let replace = "quorate propose chat/1 close && quorate delete chat/1 && quorate create chat/1 \
+    let replace = "quorate delete chat/1 && quorate create chat/1 \
                    && seq 5 | quorate stream append chat/1 notes";
     chat.export_around(replace).check(1, &["err:chat/1 was replaced"]);
 }

@@ -620,7 +620,9 @@ fn debug_text<C: Codec + fmt::Debug>(bytes: &Bytes) -> String {
 fn command_to_repeat(seed: u64) -> String {
     let package = std::env::var("CARGO_PKG_NAME")
         .map_or_else(|_| String::new(), |name| format!(" -p {name}"));
-    let release = if cfg!(debug_assertions) { "" } else { " --release" };
+    // Debug assertions do not tell, because a profile can turn them off for this crate alone.
+    let program = std::env::current_exe().unwrap_or_default();
+    let release = if program.iter().any(|part| part == "release") { " --release" } else { "" };
     match std::thread::current().name() {
         None | Some("main") => format!("{SEED_VARIABLE}={seed} cargo run{release}{package}"),
         Some(test) => {

@@ -285,7 +285,8 @@ impl From<QueryError> for ApiError {
             ),
             QueryError::StreamImporting { .. } => (
                 ProblemCode::Refused,
-                "wait for the import to finish, or resume it with the same file and options".to_owned(),
+                "wait for the import to finish, resume it with the same file and options, or delete \
+                 the instance and import it again".to_owned(),
                 None,
             ),
             QueryError::InvalidCursor => (

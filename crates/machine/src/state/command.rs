@@ -144,6 +144,7 @@ pub enum Command {
     },
     /// Suspends all machines and housekeeping. It is the first command of a restored cluster, whose open
     /// work may have been done since the backup. See [`View::is_paused`](crate::View::is_paused).
+    /// It also ends the leases of running tasks in machines that have streams.
     PauseCluster,
     /// Ends that pause. The outcome is [`Unknown`](crate::TableOutcome::Unknown) if there is none.
     ResumeCluster,

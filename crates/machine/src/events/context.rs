@@ -12,6 +12,7 @@
 //! event gets a new base. That event also *releases* the old base: when retention removes the
 //! event, no earlier one of the instance is needed any more, so the old base is deleted with it.
 
+use std::fmt;
 use std::sync::Arc;
 
 use quorate_definition::expr::Data;
@@ -19,7 +20,8 @@ use quorate_definition::field;
 use quorate_definition::field::Field;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
 use quorate_store::Slice;
-use serde::{Deserialize, Serialize};
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
 use super::EventLog;
@@ -237,12 +239,37 @@ fn addition(old: &Data, new: &Data) -> Option<Data> {
     }
 }
 
+/// The members of a JSON object. A base can have thousands of additions with one short member each,
+/// and a map would allocate hundreds of bytes for each of them.
+struct Members(Vec<(String, Value)>);
+
+impl<'de> Deserialize<'de> for Members {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Members, D::Error> {
+        deserializer.deserialize_map(Members(Vec::with_capacity(1)))
+    }
+}
+
+impl<'de> Visitor<'de> for Members {
+    type Value = Members;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Members, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}
+
 /// Parses a base, and applies its additions.
 fn parse_base(json: &[u8]) -> Map<String, Value> {
     let mut objects = serde_json::Deserializer::from_slice(json)
-        .into_iter::<Map<String, Value>>()
-        .map(|object| object.unwrap_or_else(|_| broken_invariant("invalid base context")));
-    let mut context = objects.next().unwrap_or_default();
+        .into_iter::<Members>()
+        .map(|object| object.unwrap_or_else(|_| broken_invariant("invalid base context")).0);
+    let mut context = Map::from_iter(objects.next().unwrap_or_default());
     for (name, addition) in objects.flatten() {
         match (context.get_mut(&name), addition) {
             (Some(Value::String(text)), Value::String(added)) => text.push_str(&added),

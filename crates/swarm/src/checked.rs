@@ -1,6 +1,7 @@
 //! A registry that checks what must always be true, whatever the definitions and commands are.
 
 use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use crate::clock;
 use crate::definitions::MACHINES;
 use crate::dry_run::Applied;
 use crate::ledger::Ledger;
+use crate::run::{Cost, Measure};
 use crate::setup::Setup;
 use crate::twin::{Twin, check_as_transaction};
 
@@ -47,6 +49,9 @@ pub(crate) struct Checked {
     /// The entry that was applied last.
     pub(crate) last: Context,
     pub(crate) ledger: Option<Ledger>,
+    /// What the registry has spent on the last command or timer entry.
+    pub(crate) last_cost: Cost,
+    measure: Option<Measure>,
     twin: Option<Box<Twin>>,
     store: MemoryStore,
     limits: Limits,
@@ -91,6 +96,8 @@ impl Checked {
             registry: open(&store, limits),
             last,
             ledger: None,
+            last_cost: Cost::default(),
+            measure: None,
             twin: None,
             store,
             limits: limits.clone(),
@@ -98,8 +105,9 @@ impl Checked {
     }
 
     /// Creates a registry with the ledger and the twin that `setup` asks for.
-    pub(crate) fn for_setup(setup: &Setup) -> Checked {
+    pub(crate) fn for_setup(setup: &Setup, measure: Option<Measure>) -> Checked {
         Checked {
+            measure,
             ledger: setup.has_ledger.then(Ledger::default),
             twin: setup.twin.map(|variant| Twin::new(variant, setup).into()),
             ..Checked::new(&setup.limits)
@@ -126,7 +134,7 @@ impl Checked {
         }
 
         let transitions = self.registry.activity().transitions;
-        let reply = apply(&mut self.registry, &entry, decode(&encode(command)));
+        let reply = self.measured(|registry| apply(registry, &entry, decode(&encode(command))));
         if self.registry.is_paused() {
             self.check_stands_still(transitions, &reply)?;
         }
@@ -178,13 +186,25 @@ impl Checked {
     }
 
     pub(crate) fn wake(&mut self, entry: Context) -> Result<(), Violation> {
-        self.registry.wake(&entry);
+        self.measured(|registry| registry.wake(&entry));
         assert_eq!(self.registry.interrupted_work(), None, "all work that begins also ends");
         self.last = entry;
         if let Some(ledger) = &mut self.ledger {
             ledger.after_wake(&self.registry, &self.last)?;
         }
         self.twin.as_mut().map_or(Ok(()), |twin| twin.checked.wake(self.last.clone()))
+    }
+
+    /// Measures the registry alone. The twin repeats its work, and the ledger reads all that it has
+    /// written, but a node does neither while it applies an entry.
+    fn measured<T>(&mut self, mut work: impl FnMut(&mut Registry) -> T) -> T {
+        let registry = &mut self.registry;
+        let Some(measure) = self.measure else { return work(registry) };
+        let mut result = None;
+        // A measurement must end in order, so a panic is caught inside it.
+        self.last_cost =
+            measure(&mut || result = Some(catch_unwind(AssertUnwindSafe(|| work(registry)))));
+        result.expect("`measure` runs the work").unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     pub(crate) fn suspend(&mut self, work: &str) {

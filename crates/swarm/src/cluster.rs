@@ -70,7 +70,7 @@ pub fn world(seed: u64, mut profile: Profile, trace: TraceMode) -> World {
     // The nodes are the twins here.
     let setup = Setup { twin: None, ..Setup::draw(seed, Scale::Small) };
     let swarm = Swarm {
-        reference: Checked::for_setup(&setup),
+        reference: Checked::for_setup(&setup, None),
         setup,
         clients: Clients::default(),
         results: BTreeMap::new(),

@@ -110,10 +110,10 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn new(setup: &Setup) -> Run<'_> {
+    fn new(setup: &Setup, measure: Measure) -> Run<'_> {
         Run {
             setup,
-            checked: Checked::for_setup(setup),
+            checked: Checked::for_setup(setup, Some(measure)),
             clients: Clients::default(),
             is_entry_open: false,
         }
@@ -158,7 +158,7 @@ impl Runner {
         let wakes_per_mille = pick(rng, &[50, 200, 400]);
         let mean_pause_ms = pick(rng, &[3, 20, 100]);
 
-        let mut run = Run::new(&setup);
+        let mut run = Run::new(&setup, self.measure);
         let mut steps = Vec::new();
         let mut time_ms = START_MS;
         let result = catch_panic(|| {
@@ -194,7 +194,7 @@ impl Runner {
 
     /// Takes the given steps, and returns their failure, if they have one.
     pub(crate) fn replay(&mut self, setup: Setup, mut steps: Vec<Step>) -> Option<Failure> {
-        let mut run = Run::new(&setup);
+        let mut run = Run::new(&setup, self.measure);
         let (last, violation) = steps.iter().enumerate().find_map(|(number, step)| {
             Some((number, catch_panic(|| self.take(&mut run, step)).err()?))
         })?;
@@ -223,7 +223,8 @@ impl Runner {
             }
             Action::Wake => {
                 if checked.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= time_ms) {
-                    self.bounded(|| checked.wake(checked.next_entry(time_ms)))??;
+                    checked.wake(checked.next_entry(time_ms))?;
+                    self.check_cost(checked.last_cost)?;
                 }
             }
             Action::Checkpoint => checked.checkpoint(),
@@ -262,7 +263,8 @@ impl Runner {
         } else {
             self.note(|| format!("    {:.600}", format!("{command:?}")));
         }
-        let reply = self.bounded(|| run.checked.apply(entry, &command))??;
+        let reply = run.checked.apply(entry, &command)?;
+        self.check_cost(run.checked.last_cost)?;
         self.note(|| format!("    -> {:.300}", format!("{reply:?}")));
         self.coverage.count_reply(intent.kind, &reply, &editor.edits);
         run.clients.on_reply(command, reply);
@@ -270,13 +272,8 @@ impl Runner {
         Ok(())
     }
 
-    /// Runs the work of one command or timer entry, and checks what it has cost.
-    fn bounded<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Violation> {
-        let mut work = Some(work);
-        let mut result = None;
-        // A measurement must end in order, so a panic is caught inside it.
-        let cost =
-            (self.measure)(&mut || result = work.take().map(|work| catch_panic(|| Ok(work()))));
+    /// Checks what one command or timer entry has cost.
+    fn check_cost(&mut self, cost: Cost) -> Result<(), Violation> {
         self.max_cost.peak_bytes = self.max_cost.peak_bytes.max(cost.peak_bytes);
         self.max_cost.allocated_bytes = self.max_cost.allocated_bytes.max(cost.allocated_bytes);
         if cost.peak_bytes > MAX_COST.peak_bytes || cost.allocated_bytes > MAX_COST.allocated_bytes
@@ -284,7 +281,7 @@ impl Runner {
             let rule = "the work and memory of one entry are bounded";
             return Err(Violation::safety(rule, format!("too expensive: {cost:?}")));
         }
-        result.expect("`measure` runs the work")
+        Ok(())
     }
 
     fn note(&mut self, line: impl FnOnce() -> String) {

@@ -74,8 +74,10 @@ impl BlockedWriter<'_> {
         let round = &mut self.work.machines.get_mut(machine)?.round;
         if round.next == 0 {
             let has_rested = round.changes.replace(self.work.changes) == Some(self.work.changes);
-            round.rest_ms =
-                if has_rested { round.rest_ms.saturating_mul(2) } else { FIRST_REST_MS };
+            // Above the quota, rests are cut short, and must not grow all the same.
+            let rested_ms = self.now_ms.saturating_sub(round.paused_ms).min(round.rest_ms);
+            let doubled_ms = if has_rested { rested_ms.saturating_mul(2) } else { 0 };
+            round.rest_ms = doubled_ms.max(FIRST_REST_MS);
             round.last = self.work.last_number;
         }
         let key = |number| records_of(machine, Status::Waiting).number(number);

@@ -54,7 +54,7 @@ impl Database {
         }
     }
 
-    fn used_bytes(&self) -> u64 {
+    pub(crate) fn used_bytes(&self) -> u64 {
         self.quota.data_bytes() + self.catalog.stored_bytes()
     }
 

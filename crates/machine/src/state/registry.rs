@@ -298,7 +298,12 @@ impl Registry {
             return self.view.db.events.postpone_clean_up();
         }
         let outer = self.view.db.suspensions.begin_housekeeping();
+        let used_bytes = self.db.used_bytes();
         work(&mut self.view);
+        // Work may wait for the room that expired or deleted records have taken.
+        if self.db.used_bytes() < used_bytes {
+            self.view.db.blocked.note_change();
+        }
         self.view.db.suspensions.end_work(outer);
     }
 }

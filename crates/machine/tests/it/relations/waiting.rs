@@ -166,6 +166,27 @@ fn a_message_does_not_wait_for_the_room_that_only_its_delivery_frees() {
 }
 
 #[test]
+fn work_that_waits_for_the_quota_goes_on_when_records_expire() {
+    let chart = r#"
+        streams.log = { items = "string", retention.maxAge = "3550s" }
+        states.A.on.go.send = { machine = "room", id = "'r'", event = "note", create = true }
+    "#;
+    let mut machines = Machines::new(&[("room", ROOM), ("m", chart)]);
+    machines.create("m/p", json!({}));
+    machines.driver.set_quota(machines.used_bytes() + 5_000);
+    let body = serde_json::from_value(json!({ "items": ["x".repeat(10_000)] })).unwrap();
+    machines.apply(&Command::append("m".into(), "p".into(), "log".into(), body).unwrap());
+    machines.propose("m/p go");
+    (0..59).for_each(|_| _ = machines.wait(60_000));
+    assert_eq!(machines.waiting("m"), "p message note: quota");
+
+    // No command follows, and the rest between two rounds of retries has not ended.
+    machines.wait(30_000);
+    assert_eq!(machines.waiting("m"), "");
+    assert_eq!(machines.field("room/r", "notes"), 1);
+}
+
+#[test]
 fn above_the_quota_a_repeating_timer_does_not_starve_a_message() {
     let room = format!("{ROOM}after.tick = {{ every = '1s', assign.notes = 'ctx.notes' }}");
     let mut machines = Machines::new(&[("room", &room), ("guest", GUEST)]);

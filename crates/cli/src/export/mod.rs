@@ -71,7 +71,8 @@ pub(crate) struct ExportArgs {
     #[arg(long, requires = "history")]
     rejections: bool,
     /// Export instances although they have these kinds of open work, which an import would repeat
-    /// or lose, e.g. `timers,tasks` or `all`; `streams` leaves out the records of streams
+    /// or lose, e.g. `timers,tasks` or `all`; `streams` leaves out the records of streams, and
+    /// `expired` those that expire before their stream is copied
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     leave_out: Vec<String>,
 }
@@ -248,7 +249,7 @@ impl Exporter<'_> {
                 return Err(CliError::new(Exit::Rejected, what)
                     .hint("use --format jsonl, or add --leave-out streams"));
             }
-            let Some(read) = streams::read(self.client, machine, &row).await? else {
+            let Some(read) = streams::read(self.client, self.args, &row).await? else {
                 return Ok(());
             };
             copied = Some(read);

@@ -14,13 +14,15 @@ use quorate_client::{Client, ClientError};
 use serde_json::json;
 use tempfile::SpooledTempFile;
 
-use super::spool_failure;
+use super::{ExportArgs, spool_failure};
 use crate::error::CliError;
 use crate::output::pages::PAGE_LEN;
-use crate::output::stderr::warn;
+use crate::output::stderr::note;
 
 /// The name of streams in `--leave-out`.
 pub(super) const KIND: &str = "streams";
+/// The name in `--leave-out` of the records that expire between listing and copying them.
+const EXPIRED: &str = "expired";
 /// Longer streams wait in a file.
 const MAX_MEMORY_BYTES: usize = 8 << 20;
 
@@ -40,9 +42,10 @@ pub(super) fn in_use(row: &InstanceSummary) -> impl Iterator<Item = (&String, &S
 /// and context. Returns `None` if it has been deleted since.
 pub(super) async fn read(
     client: &Client,
-    machine: &str,
+    args: &ExportArgs,
     row: &InstanceSummary,
 ) -> Result<Option<Streams>, CliError> {
+    let machine = &args.machine;
     let mut extents = BTreeMap::new();
     let mut file = SpooledTempFile::new(MAX_MEMORY_BYTES);
     for (stream, listed) in in_use(row) {
@@ -52,12 +55,17 @@ pub(super) async fn read(
             return Ok(None);
         };
         if extent.first_offset > listed.first_offset {
-            warn(&format!(
-                "the stream {stream} of {machine}/{} lacks the offsets {} to {}, which have expired during the export",
-                row.id,
+            let what = format!(
+                "the offsets {} to {} of the stream {stream} of {machine}/{} have expired during the export",
                 listed.first_offset,
-                extent.first_offset - 1
-            ));
+                extent.first_offset - 1,
+                row.id
+            );
+            if !args.leave_out.iter().any(|kind| kind == EXPIRED) {
+                return Err(CliError::new(Exit::Rejected, format!("{what}; nothing was written"))
+                    .hint("run the export again, or add --leave-out expired"));
+            }
+            note(&what);
         }
         extents.insert(stream.clone(), extent);
     }

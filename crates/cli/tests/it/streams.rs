@@ -61,7 +61,7 @@ impl Fixture {
     }
 
     /// Exports through a proxy that runs `script` before it passes on the list of instances.
-    fn export_around(&self, script: &'static str) -> Run {
+    fn export_around(&self, leave_out: &str, script: &'static str) -> Run {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let proxy = listener.local_addr().expect("an address").to_string();
         let (dir, node) = (self.dir.path().to_owned(), self.dev.endpoints.clone());
@@ -85,7 +85,7 @@ impl Fixture {
             }
         });
         shell(
-            "quorate export chat --leave-out all --format jsonl --timeout 1m",
+            &format!("quorate export chat --leave-out {leave_out} --format jsonl --timeout 1m"),
             self.dir.path(),
             &proxy,
         )
@@ -206,11 +206,15 @@ fn an_export_notices_what_happens_to_a_stream_after_its_instance_was_listed() {
     // On this clock, the replacement has the same creation time.
     let chat = Fixture::start_with(&["--test-clock=2025-01-01T00:00:00Z"]);
     chat.sh("quorate stream append chat/1 notes 1 2 3").check(0, &[]);
-    chat.export_around("quorate stream append chat/1 notes 4 5 && quorate propose chat/1 close")
-        .check(0, &["err:lacks the offsets 0 to 1"]);
+    let refused = chat.export_around("all", "quorate stream append chat/1 notes 4");
+    assert_eq!(refused.stdout, "");
+    refused.check(3, &["err:offsets 0 to 0", "err:--leave-out expired"]);
+    let close = "quorate stream append chat/1 notes 5 && quorate propose chat/1 close";
+    chat.export_around("all,expired", close)
+        .check(0, &["err:offsets 1 to 1", r#"out:"first_offset":2"#]);
     let replace = "quorate delete chat/1 && quorate create chat/1 \
                    && seq 5 | quorate stream append chat/1 notes";
-    chat.export_around(replace).check(1, &["err:chat/1 was replaced"]);
+    chat.export_around("all", replace).check(1, &["err:chat/1 was replaced"]);
 }
 
 #[test]

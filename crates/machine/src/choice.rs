@@ -47,6 +47,11 @@ pub enum InstanceChoice<'a> {
     RetryStopped,
     /// Tries its next deferred event again.
     RetryDeferred,
+    /// Pauses whatever is due next, because its steps in a row have spent their budget.
+    PauseEarly {
+        /// The number of those steps.
+        steps: usize,
+    },
 }
 
 /// What a [`Choice::Run`] does. An item is given by its index.

@@ -22,7 +22,7 @@ use crate::dry_run::Applied;
 use crate::ledger::Ledger;
 use crate::run::{Cost, Measure};
 use crate::setup::Setup;
-use crate::twin::{Twin, check_as_transaction};
+use crate::twin::{EarlyPauses, Twin, check_as_transaction};
 
 const ATOMIC: &str = "a transaction is applied wholly or not at all";
 const RECOUNT: &str = "counters and indexes equal a recount";
@@ -51,6 +51,7 @@ pub(crate) struct Checked {
     pub(crate) ledger: Option<Ledger>,
     /// What the registry has spent on the last command or timer entry.
     pub(crate) last_cost: Cost,
+    pub(crate) pauses: EarlyPauses,
     measure: Option<Measure>,
     twin: Option<Box<Twin>>,
     store: MemoryStore,
@@ -82,18 +83,21 @@ pub(crate) fn apply(registry: &mut Registry, entry: &Context, command: Command) 
     registry.apply(&entry, command)
 }
 
-fn open(store: &MemoryStore, limits: &Limits) -> Registry {
+fn open(store: &MemoryStore, limits: &Limits) -> (Registry, EarlyPauses) {
     let mut registry = Registry::with_store(store.clone(), 0, limits.clone());
     registry.open(Path::new("state")).expect("a registry opens its own checkpoint");
-    registry
+    let pauses = EarlyPauses::observe(&mut registry);
+    (registry, pauses)
 }
 
 impl Checked {
     pub(crate) fn new(limits: &Limits) -> Checked {
         let store = MemoryStore::new();
         let last = Context::new(EntryId::new(1, 1), 0);
+        let (registry, pauses) = open(&store, limits);
         Checked {
-            registry: open(&store, limits),
+            registry,
+            pauses,
             last,
             ledger: None,
             last_cost: Cost::default(),
@@ -175,7 +179,7 @@ impl Checked {
             ledger.after_command(&self.registry, &self.last, command, &reply)?;
         }
         if let Some(twin) = &mut self.twin
-            && twin.apply(self.last.clone(), command, &reply)?.is_break()
+            && twin.apply(self.last.clone(), command, &reply, &self.pauses)?.is_break()
         {
             self.twin = None;
         }
@@ -192,7 +196,11 @@ impl Checked {
         if let Some(ledger) = &mut self.ledger {
             ledger.after_wake(&self.registry, &self.last)?;
         }
-        self.twin.as_mut().map_or(Ok(()), |twin| twin.checked.wake(self.last.clone()))
+        if let Some(twin) = &mut self.twin {
+            twin.checked.wake(self.last.clone())?;
+        }
+        self.twin.take_if(|twin| twin.has_paused_elsewhere(&self.pauses));
+        Ok(())
     }
 
     /// Measures the registry alone. The twin repeats its work, and the ledger reads all that it has
@@ -375,7 +383,7 @@ impl Checked {
         let observe = |registry: &Registry| (registry.wake_at_ms(), snapshot(registry));
         let before = observe(&self.registry);
         self.checkpoint();
-        self.registry = open(&self.store, &self.limits);
+        (self.registry, self.pauses) = open(&self.store, &self.limits);
         if observe(&self.registry) == before {
             return Ok(());
         }
@@ -389,7 +397,7 @@ impl Checked {
     pub(crate) fn restore(&mut self) {
         let bytes = snapshot(&self.registry);
         self.store = MemoryStore::new();
-        self.registry = open(&self.store, &self.limits);
+        (self.registry, self.pauses) = open(&self.store, &self.limits);
         self.registry.restore(&mut &bytes[..]).expect("a registry restores its own snapshot");
         assert!(snapshot(&self.registry) == bytes, "a restore changes nothing");
         self.last.epoch += 1;

@@ -2,11 +2,15 @@
 //! not matter. This is metamorphic testing, and needs no model of what the results should be.
 
 use std::ops::ControlFlow;
+use std::sync::{Arc, mpsc};
 
 use quorate_api::incident::WorkKind;
 use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
-use quorate_machine::{Command, Filter, Limits, MigrateCommand, Reason, Registry, Reply, View};
+use quorate_machine::{
+    Choice, Command, Filter, InstanceChoice, Limits, MigrateCommand, Reason, Registry, Reply,
+    StateObserver, View,
+};
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
 use serde_json::{Value, json};
@@ -113,6 +117,37 @@ fn add_readers(version: &mut Version, has_journal: bool) {
     });
 }
 
+/// Learns after how many steps a registry has paused a loop because of its cost.
+#[derive(Debug)]
+pub(crate) struct EarlyPauses(mpsc::Receiver<usize>);
+
+struct PauseSender(mpsc::Sender<usize>);
+
+impl StateObserver for PauseSender {
+    fn applied(&self, _: &View, _: &Context, _: &Reply) {}
+
+    fn changed(&self) {}
+
+    fn chosen(&self, choice: Choice<'_>) {
+        if let Choice::Instance(_, InstanceChoice::PauseEarly { steps }) = choice {
+            self.0.send(steps).expect("the receiver lives as long as the registry");
+        }
+    }
+}
+
+impl EarlyPauses {
+    pub(crate) fn observe(registry: &mut Registry) -> EarlyPauses {
+        let (sender, receiver) = mpsc::channel();
+        registry.observe_state(Arc::new(PauseSender(sender)));
+        EarlyPauses(receiver)
+    }
+
+    /// Returns the pauses since the last call.
+    fn take(&self) -> Vec<usize> {
+        self.0.try_iter().collect()
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Twin {
     variant: Variant,
@@ -134,16 +169,20 @@ impl Twin {
         Twin { variant, checked: Checked::new(&setup.limits), definitions }
     }
 
-    /// Applies a command to which the first registry has given the reply `expected`. Breaks if the
-    /// two can no longer be compared.
+    /// Applies a command to which the first registry, which has made `pauses`, has given the reply
+    /// `expected`. Breaks if the two can no longer be compared.
     pub(crate) fn apply(
         &mut self,
         entry: Context,
         command: &Command,
         expected: &Reply,
+        pauses: &EarlyPauses,
     ) -> Result<ControlFlow<()>, Violation> {
         let translated = self.definitions.iter().find(|(original, _)| original == command);
         let reply = self.checked.apply(entry, translated.map_or(command, |(_, it)| it))?;
+        if self.has_paused_elsewhere(pauses) {
+            return Ok(ControlFlow::Break(()));
+        }
         let is_equal = if self.variant == Variant::Restart {
             reply == *expected
         } else {
@@ -157,6 +196,12 @@ impl Twin {
             return Ok(ControlFlow::Break(()));
         }
         Ok(ControlFlow::Continue(()))
+    }
+
+    /// Whether a loop has spent its budget at another step than in the first registry, because
+    /// costs differ a little. The two can then no longer be compared.
+    pub(crate) fn has_paused_elsewhere(&self, first: &EarlyPauses) -> bool {
+        self.variant != Variant::Restart && self.checked.pauses.take() != first.take()
     }
 
     /// Compares the registries, and then restarts or migrates the twin. Call this between two entries.

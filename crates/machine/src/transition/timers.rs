@@ -95,7 +95,13 @@ impl Apply<'_> {
                 self.pause_new_timers(&mut instance);
                 break;
             }
-            is_loop = fired >= MAX_TIMERS_IN_A_ROW || spent > budget.min(MACROSTEP_BUDGET);
+            is_loop |= fired >= MAX_TIMERS_IN_A_ROW;
+            if !is_loop && spent > budget.min(MACROSTEP_BUDGET) {
+                is_loop = true;
+                let name = InstanceName { machine: instance.definition.name(), id: instance.id };
+                let choice = InstanceChoice::PauseEarly { steps: fired - 1 };
+                (self.on_step)(Choice::Instance(name, choice));
+            }
             let record = &mut instance.record;
             let timer = record.timers.first().copied().filter(|timer| timer.at_ms <= now_ms);
             let next_ms = timer.map_or(now_ms, |timer| timer.at_ms);

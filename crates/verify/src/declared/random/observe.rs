@@ -185,6 +185,8 @@ impl StateObserver for StepSender {
                     }
                     InstanceChoice::RetryStopped => Step::Retry(key, OwnStep::Stopped),
                     InstanceChoice::RetryDeferred => Step::Retry(key, OwnStep::Deferred),
+                    // The model has no costs, so it reports any pause that this causes.
+                    InstanceChoice::PauseEarly { .. } => return,
                 }
             }
             Choice::Run(number, choice) => Step::Run(number, choice),

@@ -137,10 +137,13 @@ impl Ledger {
                 let declared = new.invocation(**it);
                 renames.is_same_invocation(self.runs[id].declared(), declared)
                     && !change.entered.contains(&declared.state)
-                    && !(self.migration.allow_restart
-                        && self.has_restarted(view, &self.runs[id], declared))
+                    && !self.has_restarted(view, &self.runs[id], declared)
             });
             if let Some(successor) = successor {
+                // A later revision of the same entry can close a restarted run before it is seen.
+                self.migration.is_incomplete |= self
+                    .may_restart(&self.runs[id], new.invocation(*successor))
+                    && describe(view, address).revision > change.record.revision;
                 self.continue_run(id, &new, *successor, change, renames.changes_n(change.old_n));
             }
         }
@@ -176,23 +179,30 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether the parent of `run` lists a new run of `declared`, which no later revision explains.
-    fn has_restarted(&self, view: &View, run: &Run, declared: &Invocation) -> bool {
-        let account = &self.instances[&run.parent];
-        let instance = describe(view, &run.parent);
-        let state = path_of(&account.definition, declared);
-        let newest = self.runs_by_number.keys().last().copied();
+    /// Whether the migration is allowed to replace `run` with a new run of `declared`.
+    fn may_restart(&self, run: &Run, declared: &Invocation) -> bool {
         // The flag allows only necessary restarts. These have stored items or outputs in their way,
         // or have a new transition for an end that has begun.
         let targets = |it: &Invocation| {
             [&it.on_done, &it.on_error].map(|all| all.iter().any(|it| it.target.is_some()))
         };
-        let may_restart = (declared.for_each.is_some() && !run.is_told)
+        let may_be_necessary = (declared.for_each.is_some() && !run.is_told)
             || (run.is_told && targets(declared) != targets(run.declared()))
             || (run.is_stopping && declared.on_error.iter().all(|it| it.guard.is_some()))
-            || account.definition.version() > MAX_CHANGES;
-        may_restart
-            && run.number.is_some()
+            || self.instances[&run.parent].definition.version() > MAX_CHANGES;
+        self.migration.allow_restart && may_be_necessary
+    }
+
+    /// Whether the parent of `run` lists a new run of `declared`, which no later revision explains.
+    fn has_restarted(&self, view: &View, run: &Run, declared: &Invocation) -> bool {
+        if !self.may_restart(run, declared) {
+            return false;
+        }
+        let account = &self.instances[&run.parent];
+        let instance = describe(view, &run.parent);
+        let state = path_of(&account.definition, declared);
+        let newest = self.runs_by_number.keys().last().copied();
+        run.number.is_some()
             && !account.journal.clone().read(&instance.context).entered.contains(&state)
             && instance.invocations.iter().any(|it| {
                 Some(it.number) > newest && it.name == *declared.name && it.state == state

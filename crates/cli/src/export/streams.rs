@@ -54,6 +54,17 @@ pub(super) async fn read(
         let Some(extent) = copy(client, machine, *listed, &mut lines).await? else {
             return Ok(None);
         };
+        extents.insert(stream.clone(), extent);
+    }
+    // The first read of a stream has no cursor that would tie it to the listed instance.
+    match is_replaced(client, machine, row).await {
+        Ok(false) => {}
+        Ok(true) => return Err(replaced(machine, &row.id)),
+        Err(error) if is_deleted(&error) => return Ok(None),
+        Err(error) => return Err(CliError::from_read(error, machine)),
+    }
+    for (stream, listed) in in_use(row) {
+        let extent = &extents[stream];
         if extent.first_offset > listed.first_offset {
             let what = format!(
                 "the offsets {} to {} of the stream {stream} of {machine}/{} have expired during the export",
@@ -67,14 +78,6 @@ pub(super) async fn read(
             }
             note(&what);
         }
-        extents.insert(stream.clone(), extent);
-    }
-    // The first read of a stream has no cursor that would tie it to the listed instance.
-    match is_replaced(client, machine, row).await {
-        Ok(false) => {}
-        Ok(true) => return Err(replaced(machine, &row.id)),
-        Err(error) if is_deleted(&error) => return Ok(None),
-        Err(error) => return Err(CliError::from_read(error, machine)),
     }
     file.rewind().map_err(|error| spool_failure(&error))?;
     Ok(Some(Streams { extents, lines: file }))

@@ -213,7 +213,7 @@ fn an_export_notices_what_happens_to_a_stream_after_its_instance_was_listed() {
     chat.export_around("all,expired", close)
         .check(0, &["err:offsets 1 to 1", r#"out:"first_offset":2"#]);
     let replace = "quorate delete chat/1 && quorate create chat/1 \
-                   && seq 5 | quorate stream append chat/1 notes";
+                   && seq 9 | quorate stream append chat/1 notes";
     chat.export_around("all", replace).check(1, &["err:chat/1 was replaced"]);
 }
 

@@ -198,10 +198,18 @@ impl Twin {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Whether a loop has spent its budget at another step than in the first registry, because
-    /// costs differ a little. The two can then no longer be compared.
+    /// Whether a loop has spent its budget up to a quarter sooner or later than in the first
+    /// registry, because costs differ a little. The two can then no longer be compared.
     pub(crate) fn has_paused_elsewhere(&self, first: &EarlyPauses) -> bool {
-        self.variant != Variant::Restart && self.checked.pauses.take() != first.take()
+        let (own, other) = (self.checked.pauses.take(), first.take());
+        // A loop that is not paused early takes all its steps.
+        let steps =
+            |pauses: &[usize], index| pauses.get(index).map_or(LOOP_LEN, |it: &usize| *it as u64);
+        let difference = (0..own.len().max(other.len()))
+            .map(|index: usize| (steps(&own, index), steps(&other, index)))
+            .find(|(own, other)| own != other);
+        self.variant != Variant::Restart
+            && difference.is_some_and(|(own, other)| own.abs_diff(other) <= own.div_ceil(4))
     }
 
     /// Compares the registries, and then restarts or migrates the twin. Call this between two entries.

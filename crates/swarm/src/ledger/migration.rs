@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use quorate_api::migration::ItemCounts;
+use quorate_api::relations::InvocationStatus;
 use quorate_definition::invocation::{Invocation, InvocationId};
 use quorate_machine::{Definition, MigrateCommand, Migrated, View};
 
@@ -141,9 +142,14 @@ impl Ledger {
             });
             if let Some(successor) = successor {
                 // A later revision of the same entry can close a restarted run before it is seen.
-                self.migration.is_incomplete |= self
-                    .may_restart(&self.runs[id], new.invocation(*successor))
-                    && describe(view, address).revision > change.record.revision;
+                let run = &self.runs[id];
+                if self.may_restart(run, new.invocation(*successor)) {
+                    let instance = describe(view, address);
+                    self.migration.is_incomplete |= instance.revision > change.record.revision
+                        && instance.invocations.iter().all(|it| {
+                            Some(it.number) != run.number || it.status != InvocationStatus::Running
+                        });
+                }
                 self.continue_run(id, &new, *successor, change, renames.changes_n(change.old_n));
             }
         }

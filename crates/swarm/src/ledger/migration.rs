@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use quorate_api::migration::ItemCounts;
-use quorate_api::relations::InvocationStatus;
+use quorate_api::relations::{InvocationStatus, ItemStatus};
 use quorate_definition::invocation::{Invocation, InvocationId};
 use quorate_machine::{Definition, MigrateCommand, Migrated, View};
 
@@ -192,7 +192,9 @@ impl Ledger {
         let targets = |it: &Invocation| {
             [&it.on_done, &it.on_error].map(|all| all.iter().any(|it| it.target.is_some()))
         };
+        let has_output = run.items.values().any(|it| it.status == Some(ItemStatus::Completed));
         let may_be_necessary = (declared.for_each.is_some() && !run.is_told)
+            || (has_output && !run.is_told && !declared.has_types_of(run.declared()))
             || (run.is_told && targets(declared) != targets(run.declared()))
             || (run.is_stopping && declared.on_error.iter().all(|it| it.guard.is_some()))
             || self.instances[&run.parent].definition.version() > MAX_CHANGES;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_api::migration::ItemCounts;
 use quorate_api::relations::{InvocationStatus, ItemStatus};
 use quorate_definition::invocation::{Invocation, InvocationId};
+use quorate_definition::meter::Meter;
 use quorate_machine::{Definition, MigrateCommand, Migrated, View};
 
 use super::feed::Change;
@@ -133,12 +134,13 @@ impl Ledger {
             run.names.extend(name);
             run.names.dedup();
         }
+        let assigns_n = renames.changes_n(change.old_n);
         for &id in &before {
             let successor = candidates.iter().find(|it| {
                 let declared = new.invocation(**it);
                 renames.is_same_invocation(self.runs[id].declared(), declared)
                     && !change.entered.contains(&declared.state)
-                    && !self.has_restarted(view, &self.runs[id], declared)
+                    && !self.has_restarted(view, &self.runs[id], declared, assigns_n)
             });
             if let Some(successor) = successor {
                 // A later revision of the same entry can close a restarted run before it is seen.
@@ -150,7 +152,7 @@ impl Ledger {
                             Some(it.number) != run.number || it.status != InvocationStatus::Running
                         });
                 }
-                self.continue_run(id, &new, *successor, change, renames.changes_n(change.old_n));
+                self.continue_run(id, &new, *successor, change, assigns_n);
             }
         }
         let first_new = self.runs.len();
@@ -202,16 +204,33 @@ impl Ledger {
     }
 
     /// Whether the parent of `run` lists a new run of `declared`, which no later revision explains.
-    fn has_restarted(&self, view: &View, run: &Run, declared: &Invocation) -> bool {
+    fn has_restarted(
+        &self,
+        view: &View,
+        run: &Run,
+        declared: &Invocation,
+        assigns_n: bool,
+    ) -> bool {
         if !self.may_restart(run, declared) {
             return false;
         }
         let account = &self.instances[&run.parent];
+        // Catching up has just opened the run, so no number tells it from a replacement. Only its
+        // items can be in the way.
+        if run.number.is_none() {
+            let (old, meter) = (run.declared(), &Meter::default());
+            let is_assigned =
+                |index: usize| assigns_n && account.definition.context()[index].name == "n";
+            return run.values.is_some()
+                && (declared.unreadable_item(old, meter).is_some()
+                    || declared.reads_items_from(is_assigned)
+                    || (!declared.has_list_of(old, meter)
+                        && declared.reads_items_unlike(old, meter)));
+        }
         let instance = describe(view, &run.parent);
         let state = path_of(&account.definition, declared);
         let newest = self.runs_by_number.keys().last().copied();
-        run.number.is_some()
-            && !account.journal.clone().read(&instance.context).entered.contains(&state)
+        !account.journal.clone().read(&instance.context).entered.contains(&state)
             && instance.invocations.iter().any(|it| {
                 Some(it.number) > newest && it.name == *declared.name && it.state == state
             })

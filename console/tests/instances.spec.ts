@@ -323,3 +323,42 @@ test("searching, proposing and a bulk action need only the keyboard", async ({ p
   await keyboard.press("Escape");
   await expect(button(page, "Bulk action…")).toBeFocused();
 });
+
+test("the focus stays if statistics arrive while a search opens", async ({ page, cluster }) => {
+  const machine = await orders(cluster, "a", "b");
+  let isSubmitted = false;
+  await page.route("**/statistics*", async (route) => {
+    const json = await (await route.fetch()).json();
+    if (isSubmitted) json.states.push({ ...json.states[0], state: "Retired" });
+    await route.fulfill({ json });
+  });
+  await page.goto(cluster.url(routes.instances(machine)));
+  await expect(ids(page)).toHaveText(["a", "b"]);
+  const prefix = page.getByLabel("Id starts with");
+  await prefix.fill("b");
+
+  // React renders a navigation when a message to itself arrives, but renders new data at once.
+  // Holding such messages back has the same effect as a busy browser.
+  const resume = await page.evaluateHandle(() => {
+    const { postMessage } = MessagePort.prototype;
+    const held: (() => void)[] = [];
+    MessagePort.prototype.postMessage = function (message: unknown) {
+      const send = () => postMessage.call(this, message);
+      // Playwright's clock sends messages too, and must keep running.
+      if (new Error().stack?.includes(location.origin)) held.push(send);
+      else send();
+    };
+    return () => {
+      MessagePort.prototype.postMessage = postMessage;
+      for (const send of held) send();
+    };
+  });
+  await prefix.press("Enter");
+  isSubmitted = true;
+  await expect(page.getByRole("option", { name: "Retired" })).toBeAttached();
+  await expect(ids(page)).toHaveText(["a", "b"]);
+  await resume.evaluate((resume) => resume());
+
+  await expect(ids(page)).toHaveText(["b"]);
+  await expect(prefix).toBeFocused();
+});

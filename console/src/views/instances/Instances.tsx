@@ -1,7 +1,7 @@
 import { useInfiniteQuery } from "@tanstack/react-query";
 import { Plus, RefreshCw, Search } from "lucide-react";
 import type { Client, JsonObject, Schemas } from "quorate";
-import { useState } from "react";
+import { type RefObject, useLayoutEffect, useRef, useState } from "react";
 import { Link } from "react-router";
 import { byImportance, contextFields } from "../../api/fields";
 import { readOptions } from "../../api/health";
@@ -81,6 +81,7 @@ function InstanceSearch(props: {
   const filter = readFilter(url);
   const mayWrite = useRole("proposer", machine);
   const [dialog, setDialog] = useState<"bulk" | "create">();
+  const focusedIdRef = useRef("");
   const instances = query.data?.pages.flatMap((page) => page.instances) ?? [];
   const fields = byImportance(contextFields(definition)).map(([name]) => name);
   // A lone comma stands for no columns, because an empty parameter means the default.
@@ -98,12 +99,15 @@ function InstanceSearch(props: {
     <>
       <FilterForm
         key={JSON.stringify(filter)}
-        {...{ machine, definition, filter }}
-        onSubmit={(values) =>
-          FILTERS.every((name) => (values[name] || undefined) === filter[name])
-            ? void query.refetch()
-            : update(values)
-        }
+        {...{ machine, definition, filter, focusedIdRef }}
+        onSubmit={(values) => {
+          if (FILTERS.every((name) => (values[name] || undefined) === filter[name])) {
+            void query.refetch();
+          } else {
+            focusedIdRef.current = document.activeElement?.id ?? "";
+            update(values);
+          }
+        }}
       />
       <Card
         title={query.data ? found : "Instances"}
@@ -179,16 +183,20 @@ function InstanceSearch(props: {
   );
 }
 
-/** The control that submitted the form. It gets the focus again in the form of the new filter. */
-let hadFocus: string | undefined;
-
 function FilterForm(props: {
   machine: string;
   definition: JsonObject;
   filter: Filter;
+  /** The control that submitted the form. It gets the focus again in the form of the new filter. */
+  focusedIdRef: RefObject<string>;
   onSubmit: (values: Record<string, string>) => void;
 }) {
-  const { filter } = props;
+  const { filter, focusedIdRef } = props;
+  // This must run only on mounting, because the old form may render again before it is replaced.
+  useLayoutEffect(() => {
+    if (focusedIdRef.current) document.getElementById(focusedIdRef.current)?.focus();
+    focusedIdRef.current = "";
+  }, [focusedIdRef]);
   const statistics = useStatistics(props.machine);
   const states = new Set(toChart(props.definition).states.map(({ path }) => path));
   // Instances may be in states of older versions.
@@ -197,21 +205,9 @@ function FilterForm(props: {
   const named = (name: (typeof FILTERS)[number] | "search") => ({
     name: name === "search" ? undefined : name,
     id: `filter-${name}`,
-    ref(element: HTMLElement | null) {
-      if (!element || element.id !== hadFocus) return;
-      element.focus();
-      hadFocus = undefined;
-    },
   });
   return (
-    <Form
-      label="Search"
-      className="row fields"
-      onSubmit={(values) => {
-        hadFocus = document.activeElement?.id;
-        props.onSubmit(values);
-      }}
-    >
+    <Form label="Search" className="row fields" onSubmit={props.onSubmit}>
       <label>
         Id starts with
         <input {...named("prefix")} defaultValue={filter.prefix} autoComplete="off" />

@@ -7,16 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Seek, Write};
 
-use quorate_api::history::{HistoryKind, HistoryList, HistoryRecord};
+use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::instance::{InstanceSummary, ListPage};
 use quorate_api::status_codes::Exit;
 use quorate_api::text::escape_lines;
-use quorate_client::request::List;
+use quorate_client::request::Instances;
 use quorate_client::{Client, ClientError};
 use quorate_machine::{Kind, MAX_DATA_BYTES};
 use serde_json::{Map, Value, json};
 
 use self::open_work::Omissions;
+use self::streams::{Copier, Streams};
 use crate::context::{Context, all_definitions};
 use crate::error::CliError;
 use crate::output::pages::PAGE_LEN;
@@ -26,6 +27,8 @@ use crate::time::utc_ms;
 
 /// How many instances get a warning of their own.
 const MAX_NAMED_INSTANCES: u64 = 10;
+/// How often an export tries to copy the streams of an instance before their records expire.
+const MAX_COPY_ATTEMPTS: u32 = 20;
 const INSTANCE_COLUMNS: &[&str] =
     &["id", "state", "created_at", "updated_at", "revision", "version"];
 const HISTORY_COLUMNS: &[&str] = &[
@@ -71,8 +74,7 @@ pub(crate) struct ExportArgs {
     #[arg(long, requires = "history")]
     rejections: bool,
     /// Export instances although they have these kinds of open work, which an import would repeat
-    /// or lose, e.g. `timers,tasks` or `all`; `streams` leaves out the records of streams, and
-    /// `expired` those that expire before their stream is copied
+    /// or lose, e.g. `timers,tasks` or `all`; `streams` leaves out the records of streams
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     leave_out: Vec<String>,
 }
@@ -107,6 +109,7 @@ struct Exporter<'a> {
     retyped_fields: BTreeMap<u64, Vec<String>>,
     /// The number of exported instances whose context is too large for an import.
     oversized: u64,
+    omissions: Omissions,
     /// The output that has not been written yet.
     text: String,
     /// Holds the output until it is complete, because a part of an export would be a valid file too.
@@ -133,25 +136,17 @@ pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit,
         json_fields: BTreeMap::new(),
         retyped_fields: BTreeMap::new(),
         oversized: 0,
+        omissions: Omissions::default(),
         text: String::new(),
         spool: tempfile::tempfile().map_err(|error| spool_failure(&error))?,
     };
     if format == Format::Csv {
         exporter.header().await?;
     }
-    let list = || {
-        let mut list = context.client.list(&args.machine).page_size(PAGE_LEN);
-        if let Some(state) = &args.state {
-            list = list.state(state);
-        }
-        if let Some(condition) = &args.condition {
-            list = list.filter(condition);
-        }
-        list
-    };
-    exporter.instances(list().summaries(!args.history).open_work()).await?.check(&args)?;
+    exporter.instances().await?;
+    std::mem::take(&mut exporter.omissions).check(&args)?;
     if args.history {
-        exporter.histories(list().histories()).await?;
+        exporter.histories().await?;
     }
     if exporter.oversized > MAX_NAMED_INSTANCES {
         let more =
@@ -211,49 +206,120 @@ impl Exporter<'_> {
         Ok(())
     }
 
-    /// Returns the open work of the instances, and adds their rows unless this exports histories.
-    async fn instances(&mut self, list: List<ListPage>) -> Result<Omissions, CliError> {
-        let mut omissions = Omissions::default();
+    /// Lists the instances that `--state` and `--where` select.
+    fn selected(&self) -> Instances<String, Map<String, Value>> {
+        let mut list = self.client.list(&self.args.machine);
+        if let Some(state) = &self.args.state {
+            list = list.state(state);
+        }
+        if let Some(condition) = &self.args.condition {
+            list = list.filter(condition);
+        }
+        list
+    }
+
+    /// Counts the open work of the instances, and adds their rows unless this exports histories.
+    async fn instances(&mut self) -> Result<(), CliError> {
+        let list = self.selected().page_size(PAGE_LEN).summaries(!self.args.history).open_work();
         let mut cursor = None;
         loop {
-            let page = list.page(cursor).await;
-            let page = page.map_err(|error| self.failure(error))?;
-            omissions.add(self.args, &page)?;
-            let rows = if self.args.history { Vec::new() } else { page.instances };
-            for row in rows {
-                self.instance(row).await?;
+            let mut page = list.page(cursor).await.map_err(|error| self.failure(error))?;
+            self.omissions.add_machine(self.args, &page)?;
+            for row in std::mem::take(&mut page.instances) {
+                if self.args.history {
+                    self.omissions.add_instance(&page, &row.id)?;
+                } else {
+                    self.instance(row, &page).await?;
+                }
             }
             cursor = page.cursor;
             self.flush()?;
             if cursor.is_none() {
-                return Ok(omissions);
+                return Ok(());
             }
         }
     }
 
-    /// Adds the row of an instance, followed by the records of its streams.
-    async fn instance(&mut self, row: InstanceSummary) -> Result<(), CliError> {
-        if !self.args.covers(row.changed_ms) {
-            return Ok(());
-        }
+    /// Adds an instance whose row, open work and streams are all of one moment. If the records of that
+    /// moment are gone, it tries again with a newer row.
+    async fn instance(
+        &mut self,
+        mut row: InstanceSummary,
+        page: &ListPage,
+    ) -> Result<(), CliError> {
         let machine = &self.args.machine;
-        let mut copied = None;
-        // Streams are data, so `--leave-out all` does not cover them.
-        let leaves_out = self.args.leave_out.iter().any(|kind| kind == streams::KIND);
-        if !leaves_out && streams::in_use(&row).next().is_some() {
-            if self.format == Format::Csv {
-                let what = format!(
-                    "CSV has no place for the streams of {machine}/{}; nothing was written",
-                    row.id
-                );
-                return Err(CliError::new(Exit::Rejected, what)
-                    .hint("use --format jsonl, or add --leave-out streams"));
+        let mut copier = Copier::default();
+        let mut newer_page = None;
+        for _ in 0..MAX_COPY_ATTEMPTS {
+            let page = newer_page.as_ref().unwrap_or(page);
+            if !self.args.covers(row.changed_ms) {
+                return Ok(());
             }
-            let Some(read) = streams::read(self.client, self.args, &row).await? else {
+            if !self.needs_streams(&row)? {
+                return self.add_instance(row, page, None);
+            }
+            if let Some(copied) = copier.copy(self.client, machine, &row).await? {
+                return self.add_instance(row, page, Some(copied));
+            }
+            let Some((newer_row, page)) = self.list_again(&row.id).await? else {
                 return Ok(());
             };
-            copied = Some(read);
+            row = newer_row;
+            newer_page = Some(page);
         }
+        let what = format!(
+            "the streams of {machine}/{} expire faster than they can be copied; nothing was written",
+            row.id
+        );
+        Err(CliError::new(Exit::Rejected, what)
+            .hint("stop their writers and run the export again, or use a backup"))
+    }
+
+    /// Returns the current row of an instance and its page, unless it is deleted or no longer selected.
+    async fn list_again(
+        &mut self,
+        id: &str,
+    ) -> Result<Option<(InstanceSummary, ListPage)>, CliError> {
+        // An id sorts before all others that start with it.
+        let list = self.selected().prefix(id).page_size(1).summaries(true).open_work();
+        let mut cursor = None;
+        loop {
+            let mut page = list.page(cursor).await.map_err(|error| self.failure(error))?;
+            self.omissions.add_machine(self.args, &page)?;
+            if let Some(row) = page.instances.pop() {
+                return Ok((row.id == id).then_some((row, page)));
+            }
+            cursor = page.cursor;
+            if cursor.is_none() {
+                return Ok(None);
+            }
+        }
+    }
+
+    /// Whether the instance has streams to copy. Fails if the format cannot hold them.
+    fn needs_streams(&self, row: &InstanceSummary) -> Result<bool, CliError> {
+        // Streams are data, so `--leave-out all` does not cover them.
+        let leaves_out = self.args.leave_out.iter().any(|kind| kind == streams::KIND);
+        let needs_streams = !leaves_out && streams::in_use(row).next().is_some();
+        if needs_streams && self.format == Format::Csv {
+            let what = format!(
+                "CSV has no place for the streams of {}/{}; nothing was written",
+                self.args.machine, row.id
+            );
+            return Err(CliError::new(Exit::Rejected, what)
+                .hint("use --format jsonl, or add --leave-out streams"));
+        }
+        Ok(needs_streams)
+    }
+
+    /// Adds the row of an instance, followed by the records of its streams.
+    fn add_instance(
+        &mut self,
+        row: InstanceSummary,
+        page: &ListPage,
+        copied: Option<Streams>,
+    ) -> Result<(), CliError> {
+        self.omissions.add_instance(page, &row.id)?;
         let cells = [
             row.id.into(),
             row.state.into(),
@@ -271,7 +337,8 @@ impl Exporter<'_> {
         Ok(())
     }
 
-    async fn histories(&mut self, histories: List<HistoryList>) -> Result<(), CliError> {
+    async fn histories(&mut self) -> Result<(), CliError> {
+        let histories = self.selected().page_size(PAGE_LEN).histories();
         let client = self.client;
         let machine = &self.args.machine;
         let mut incomplete = 0;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_api::instance::ListPage;
-use quorate_api::open_work::kind;
+use quorate_api::open_work::{OpenWork, kind};
 use quorate_api::status_codes::Exit;
 
 use super::ExportArgs;
@@ -23,17 +23,21 @@ pub(super) struct Omissions {
 }
 
 impl Omissions {
-    pub(super) fn add(&mut self, args: &ExportArgs, page: &ListPage) -> Result<(), CliError> {
-        let work = page.open_work.as_ref().ok_or_else(|| {
-            CliError::new(Exit::Error, "the server has not reported the open work")
-                .hint("use the same version of `quorate` as the server")
-        })?;
-        for row in page.instances.iter().filter(|row| args.history || args.covers(row.changed_ms)) {
-            for (kind, count) in work.instances.get(&row.id).into_iter().flatten() {
-                *self.of_rows.entry(kind.clone()).or_default() += count;
-                self.examples.entry(kind.clone()).or_insert_with(|| row.id.clone());
-            }
+    /// Counts the work of an exported instance, as the page that has its row reports it.
+    pub(super) fn add_instance(&mut self, page: &ListPage, id: &str) -> Result<(), CliError> {
+        for (kind, count) in open_work(page)?.instances.get(id).into_iter().flatten() {
+            *self.of_rows.entry(kind.clone()).or_default() += count;
+            self.examples.entry(kind.clone()).or_insert_with(|| id.to_owned());
         }
+        Ok(())
+    }
+
+    pub(super) fn add_machine(
+        &mut self,
+        args: &ExportArgs,
+        page: &ListPage,
+    ) -> Result<(), CliError> {
+        let work = open_work(page)?;
         // The work of a deleted instance has no row, but an export of the whole machine still loses it.
         let concerns_export = |name: &str| !args.has_filter() || name == kind::UNCHECKED_JOBS;
         for (kind, &count) in work.machine.iter().filter(|(kind, _)| concerns_export(kind)) {
@@ -71,6 +75,13 @@ impl Omissions {
             "an import would repeat or lose it, so let it finish or use a backup; or add --leave-out {kinds}"
         )))
     }
+}
+
+fn open_work(page: &ListPage) -> Result<&OpenWork, CliError> {
+    page.open_work.as_ref().ok_or_else(|| {
+        CliError::new(Exit::Error, "the server has not reported the open work")
+            .hint("use the same version of `quorate` as the server")
+    })
 }
 
 fn raise(counts: &mut BTreeMap<String, u64>, kind: String, count: u64) {

@@ -1,28 +1,25 @@
 //! The records of an instance's streams, as the lines of JSON that follow its row.
 
 use std::collections::BTreeMap;
-use std::io::{Seek, Write};
+use std::io::{self, BufRead, BufReader, Seek, Write};
 
 use quorate_api::history::HistoryKind;
 use quorate_api::instance::InstanceSummary;
 use quorate_api::problem::ProblemCode;
-use quorate_api::status_codes::Exit;
 use quorate_api::stream::{
-    AttemptEnd, MAX_APPEND_ITEMS, MAX_ITEM_BYTES, StreamExtent, StreamRecord,
+    AttemptEnd, MAX_APPEND_ITEMS, MAX_ITEM_BYTES, StreamCursor, StreamExtent, StreamPage,
+    StreamRecord,
 };
 use quorate_client::{Client, ClientError};
 use serde_json::json;
 use tempfile::SpooledTempFile;
 
-use super::{ExportArgs, spool_failure};
+use super::spool_failure;
 use crate::error::CliError;
 use crate::output::pages::PAGE_LEN;
-use crate::output::stderr::note;
 
 /// The name of streams in `--leave-out`.
 pub(super) const KIND: &str = "streams";
-/// The name in `--leave-out` of the records that expire between listing and copying them.
-const EXPIRED: &str = "expired";
 /// Longer streams wait in a file.
 const MAX_MEMORY_BYTES: usize = 8 << 20;
 
@@ -38,49 +35,54 @@ pub(super) fn in_use(row: &InstanceSummary) -> impl Iterator<Item = (&String, &S
     row.streams.iter().filter(|(_, extent)| extent.next_offset > 0)
 }
 
-/// Reads the records that the instance had when it was listed, so that they agree with its state
-/// and context. Returns `None` if it has been deleted since.
-pub(super) async fn read(
-    client: &Client,
-    args: &ExportArgs,
-    row: &InstanceSummary,
-) -> Result<Option<Streams>, CliError> {
-    let machine = &args.machine;
-    let mut extents = BTreeMap::new();
-    let mut file = SpooledTempFile::new(MAX_MEMORY_BYTES);
-    for (stream, listed) in in_use(row) {
-        let mut lines =
-            Lines { file: &mut file, id: &row.id, stream, records: Vec::new(), bytes: 0 };
-        let Some(extent) = copy(client, machine, *listed, &mut lines).await? else {
-            return Ok(None);
-        };
-        extents.insert(stream.clone(), extent);
-    }
-    // The first read of a stream has no cursor that would tie it to the listed instance.
-    match is_replaced(client, machine, row).await {
-        Ok(false) => {}
-        Ok(true) => return Err(replaced(machine, &row.id)),
-        Err(error) if is_deleted(&error) => return Ok(None),
-        Err(error) => return Err(CliError::from_read(error, machine)),
-    }
-    for (stream, listed) in in_use(row) {
-        let extent = &extents[stream];
-        if extent.first_offset > listed.first_offset {
-            let what = format!(
-                "the offsets {} to {} of the stream {stream} of {machine}/{} have expired during the export",
-                listed.first_offset,
-                extent.first_offset - 1,
-                row.id
-            );
-            if !args.leave_out.iter().any(|kind| kind == EXPIRED) {
-                return Err(CliError::new(Exit::Rejected, format!("{what}; nothing was written"))
-                    .hint("run the export again, or add --leave-out expired"));
-            }
-            note(&what);
+/// Copies the streams of one instance.
+///
+/// A full stream loses its oldest record with each append, so a row can be stale as soon as it is
+/// listed. The copier keeps what it has read, and so needs only the newest records for a newer row.
+#[derive(Default)]
+pub(super) struct Copier {
+    buffers: BTreeMap<String, Buffer>,
+}
+
+impl Copier {
+    /// Returns the records that the instance had when it was listed, so that they agree with its state
+    /// and context. Returns `None` if the row is stale: some of these records have expired, or the
+    /// instance has been deleted or replaced.
+    pub(super) async fn copy(
+        &mut self,
+        client: &Client,
+        machine: &str,
+        row: &InstanceSummary,
+    ) -> Result<Option<Streams>, CliError> {
+        let mut is_whole = true;
+        for (stream, listed) in in_use(row) {
+            let source = Source { client, machine, id: &row.id, stream };
+            let buffer = self.buffers.entry(stream.clone()).or_insert_with(Buffer::new);
+            is_whole &= buffer.catch_up(&source, listed).await?;
         }
+        if !is_whole {
+            return Ok(None);
+        }
+        let mut buffers = std::mem::take(&mut self.buffers);
+        // The first read of a stream has no cursor that would tie it to the listed instance.
+        match is_replaced(client, machine, row).await {
+            Ok(false) => {}
+            Ok(true) => return Ok(None),
+            Err(error) if is_gone(&error) => return Ok(None),
+            Err(error) => return Err(CliError::from_read(error, machine)),
+        }
+        let mut extents = BTreeMap::new();
+        let mut file = SpooledTempFile::new(MAX_MEMORY_BYTES);
+        for (stream, listed) in in_use(row) {
+            let lines =
+                Lines { file: &mut file, id: &row.id, stream, records: Vec::new(), bytes: 0 };
+            let buffer = buffers.remove(stream).expect("each stream was read above");
+            let extent = buffer.write(*listed, lines).map_err(|error| spool_failure(&error))?;
+            extents.insert(stream.clone(), extent);
+        }
+        file.rewind().map_err(|error| spool_failure(&error))?;
+        Ok(Some(Streams { extents, lines: file }))
     }
-    file.rewind().map_err(|error| spool_failure(&error))?;
-    Ok(Some(Streams { extents, lines: file }))
 }
 
 /// Whether the id of a listed instance now belongs to another one.
@@ -101,45 +103,106 @@ async fn is_replaced(
     Ok(is_created_later || instance.created_ms != row.created_ms)
 }
 
-fn is_deleted(error: &ClientError) -> bool {
-    error.problem().is_some_and(|it| it.code == ProblemCode::InstanceNotFound)
+fn has_code(error: &ClientError, code: ProblemCode) -> bool {
+    error.problem().is_some_and(|it| it.code == code)
 }
 
-fn replaced(machine: &str, id: &str) -> CliError {
-    let what = format!("{machine}/{id} was replaced during the export; nothing was written");
-    CliError::new(Exit::Error, what).hint("run the export again")
+/// Whether the instance has been deleted, or replaced by one that lacks the stream.
+fn is_gone(error: &ClientError) -> bool {
+    has_code(error, ProblemCode::InstanceNotFound) || has_code(error, ProblemCode::StreamNotFound)
 }
 
-/// Copies one stream, and returns the extent of the copy.
-async fn copy(
-    client: &Client,
-    machine: &str,
-    mut extent: StreamExtent,
-    lines: &mut Lines<'_>,
-) -> Result<Option<StreamExtent>, CliError> {
-    let failure = format!("cannot export the stream {} of {machine}/{}", lines.stream, lines.id);
-    let mut open_attempts = BTreeMap::new();
-    let mut latest_ms = 0;
-    let mut cursor = None;
-    loop {
-        let request = client.read_stream(machine, lines.id, lines.stream).limit(PAGE_LEN);
-        let request = match cursor {
-            Some(cursor) => request.after(cursor),
-            None => request.oldest(),
-        };
-        let page = match request.await {
-            Ok(page) => page,
-            Err(error) if is_deleted(&error) => return Ok(None),
-            Err(error) => return Err(CliError::from_read(error, machine).context(failure)),
-        };
-        if page.next_offset < extent.next_offset {
-            return Err(replaced(machine, lines.id));
+/// A stream in the cluster.
+struct Source<'a> {
+    client: &'a Client,
+    machine: &'a str,
+    id: &'a str,
+    stream: &'a str,
+}
+
+impl Source<'_> {
+    /// Reads the records after the cursor, or the oldest ones if those have expired.
+    async fn read(&self, cursor: Option<StreamCursor>) -> Result<StreamPage, ClientError> {
+        let request =
+            || self.client.read_stream(self.machine, self.id, self.stream).limit(PAGE_LEN);
+        let Some(cursor) = cursor else { return request().oldest().await };
+        match request().after(cursor).await {
+            Err(error) if has_code(&error, ProblemCode::Compacted) => {
+                // A restore has the same code, and must end the export.
+                let page = request().oldest().await?;
+                if page.first_offset > cursor.offset { Ok(page) } else { Err(error) }
+            }
+            result => result,
         }
-        if cursor.is_none() {
-            // Records may have expired since the list.
-            extent.first_offset = page.first_offset.min(extent.next_offset);
+    }
+}
+
+/// Consecutive records of one stream, from `first_offset` up to `cursor`, each as a line of JSON.
+struct Buffer {
+    file: SpooledTempFile,
+    first_offset: u64,
+    cursor: Option<StreamCursor>,
+}
+
+impl Buffer {
+    fn new() -> Buffer {
+        Buffer { file: SpooledTempFile::new(MAX_MEMORY_BYTES), first_offset: 0, cursor: None }
+    }
+
+    /// Reads on to the end of the listed records, and returns whether the buffer now has them all.
+    async fn catch_up(
+        &mut self,
+        source: &Source<'_>,
+        listed: &StreamExtent,
+    ) -> Result<bool, CliError> {
+        // Even if no record is missing, a read checks that the cursor is still of this instance.
+        loop {
+            let page = match source.read(self.cursor).await {
+                Ok(page) => page,
+                Err(error) if is_gone(&error) => {
+                    *self = Buffer::new();
+                    return Ok(false);
+                }
+                Err(error) => {
+                    let Source { machine, id, stream, .. } = source;
+                    let failure = format!("cannot export the stream {stream} of {machine}/{id}");
+                    return Err(CliError::from_read(error, machine).context(failure));
+                }
+            };
+            self.push(&page).map_err(|error| spool_failure(&error))?;
+            if page.cursor.offset >= listed.next_offset {
+                return Ok(self.first_offset <= listed.first_offset);
+            }
+            if page.next_offset < listed.next_offset {
+                return Ok(false);
+            }
         }
-        for record in page.records.into_iter().take_while(|it| it.offset < extent.next_offset) {
+    }
+
+    /// Adds a page. If there is a gap before it, the earlier records are of no use.
+    fn push(&mut self, page: &StreamPage) -> io::Result<()> {
+        if self.cursor.is_none_or(|cursor| cursor.offset < page.first_offset) {
+            *self = Buffer { first_offset: page.first_offset, ..Buffer::new() };
+        }
+        self.cursor = Some(page.cursor);
+        let mut text = Vec::new();
+        for record in &page.records {
+            serde_json::to_writer(&mut text, record)?;
+            text.push(b'\n');
+        }
+        self.file.write_all(&text)
+    }
+
+    /// Writes the records within `extent`, and returns the extent of the copy.
+    fn write(mut self, mut extent: StreamExtent, mut lines: Lines<'_>) -> io::Result<StreamExtent> {
+        let mut open_attempts = BTreeMap::new();
+        let mut latest_ms = 0;
+        self.file.rewind()?;
+        for line in BufReader::new(self.file).lines() {
+            let record: StreamRecord = serde_json::from_str(&line?)?;
+            if !(extent.first_offset..extent.next_offset).contains(&record.offset) {
+                continue;
+            }
             lines.push(&record)?;
             latest_ms = record.time_ms;
             match (record.attempt, record.ended) {
@@ -148,24 +211,20 @@ async fn copy(
                 (None, _) => None,
             };
         }
-        if page.cursor.offset >= extent.next_offset {
-            break;
+        // An export has no tasks, so a reader of the copy would wait for these ends for ever.
+        for attempt in open_attempts.into_values() {
+            lines.push(&StreamRecord {
+                offset: extent.next_offset,
+                time_ms: latest_ms,
+                item: None,
+                attempt: Some(attempt),
+                ended: Some(AttemptEnd::Cancelled),
+            })?;
+            extent.next_offset += 1;
         }
-        cursor = Some(page.cursor);
+        lines.flush()?;
+        Ok(extent)
     }
-    // An export has no tasks, so a reader of the copy would wait for these ends for ever.
-    for attempt in open_attempts.into_values() {
-        lines.push(&StreamRecord {
-            offset: extent.next_offset,
-            time_ms: latest_ms,
-            item: None,
-            attempt: Some(attempt),
-            ended: Some(AttemptEnd::Cancelled),
-        })?;
-        extent.next_offset += 1;
-    }
-    lines.flush()?;
-    Ok(Some(extent))
 }
 
 /// Groups the records of a stream into lines, each of which an import can send as one append.
@@ -178,7 +237,7 @@ struct Lines<'a> {
 }
 
 impl Lines<'_> {
-    fn push(&mut self, record: &StreamRecord) -> Result<(), CliError> {
+    fn push(&mut self, record: &StreamRecord) -> io::Result<()> {
         let text = serde_json::to_string(record).expect("a record is JSON");
         if self.records.len() == MAX_APPEND_ITEMS || self.bytes + text.len() > MAX_ITEM_BYTES {
             self.flush()?;
@@ -188,7 +247,7 @@ impl Lines<'_> {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), CliError> {
+    fn flush(&mut self) -> io::Result<()> {
         if self.records.is_empty() {
             return Ok(());
         }
@@ -197,6 +256,5 @@ impl Lines<'_> {
         let stream = json!(self.stream);
         let records = std::mem::take(&mut self.records).join(",");
         writeln!(self.file, r#"{{"id":{id},"stream":{stream},"records":[{records}]}}"#)
-            .map_err(|error| spool_failure(&error))
     }
 }

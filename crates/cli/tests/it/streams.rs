@@ -26,6 +26,9 @@ states.Open.on.close = "Closed"
 states.Closed.type = "final"
 "#;
 
+/// Marks the reply that lists instances.
+const LIST: &str = r#""instances":["#;
+
 /// One node with the instance `chat/1`.
 struct Fixture {
     dev: Dev,
@@ -60,8 +63,9 @@ impl Fixture {
         self.sh("quorate task run chat/reply --max-tasks 1 -- sh work.sh")
     }
 
-    /// Exports through a proxy that runs `script` before it passes on the list of instances.
-    fn export_around(&self, leave_out: &str, script: &'static str) -> Run {
+    /// Exports through a proxy that runs `script` before it passes on a reply that contains `mark`.
+    fn export_around(&self, mark: &'static str, script: &str) -> Run {
+        let script = script.to_owned();
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let proxy = listener.local_addr().expect("an address").to_string();
         let (dir, node) = (self.dir.path().to_owned(), self.dev.endpoints.clone());
@@ -71,8 +75,8 @@ impl Fixture {
             thread::spawn(move || io::copy(&mut from, &mut to));
             let mut buffer = [0; 8192];
             while let len @ 1.. = server.read(&mut buffer)? {
-                if String::from_utf8_lossy(&buffer[..len]).contains(r#""instances":["#) {
-                    shell(script, &dir, &node).check(0, &[]);
+                if String::from_utf8_lossy(&buffer[..len]).contains(mark) {
+                    shell(&script, &dir, &node).check(0, &[]);
                 }
                 client.write_all(&buffer[..len])?;
             }
@@ -85,10 +89,16 @@ impl Fixture {
             }
         });
         shell(
-            &format!("quorate export chat --leave-out {leave_out} --format jsonl --timeout 1m"),
+            "quorate export chat --leave-out all --format jsonl --timeout 1m",
             self.dir.path(),
             &proxy,
         )
+    }
+
+    /// Like `export_around`, but only for the first such reply.
+    fn export_around_once(&self, mark: &'static str, script: &str) -> Run {
+        write(self.dir.path(), "pending", "");
+        self.export_around(mark, &format!("if rm pending; then {script}; fi"))
     }
 
     fn read(&self, arguments: &str) -> Value {
@@ -206,15 +216,53 @@ fn an_export_notices_what_happens_to_a_stream_after_its_instance_was_listed() {
     // On this clock, the replacement has the same creation time.
     let chat = Fixture::start_with(&["--test-clock=2025-01-01T00:00:00Z"]);
     chat.sh("quorate stream append chat/1 notes 1 2 3").check(0, &[]);
-    let refused = chat.export_around("all", "quorate stream append chat/1 notes 4");
-    assert_eq!(refused.stdout, "");
-    refused.check(3, &["err:offsets 0 to 0", "err:--leave-out expired"]);
-    let close = "quorate stream append chat/1 notes 5 && quorate propose chat/1 close";
-    chat.export_around("all,expired", close)
-        .check(0, &["err:offsets 1 to 1", r#"out:"first_offset":2"#]);
+    // All the listed records expire, so the row and both streams must be of a later moment.
+    let copied = chat.export_around_once(
+        LIST,
+        "quorate stream append chat/1 notes 4 5 6 7 && quorate stream append chat/1 tokens 8 \
+         && quorate propose chat/1 close",
+    );
+    write(chat.dir.path(), "copy.jsonl", &copied.stdout);
+    copied.check(0, &[r#"out:"state":"Closed""#]);
+    write(chat.dir.path(), "copy.toml", CHAT.replace("chat", "copy"));
+    chat.sh("quorate apply copy.toml && quorate import copy.jsonl --machine copy --tasks start")
+        .check(0, &[]);
+    assert_eq!(chat.contents("copy/1 notes"), json!([5, 6, 7]));
+    assert_eq!(chat.contents("copy/1 tokens"), json!([8]));
+
+    // The streams of the replacement have the same offsets.
     let replace = "quorate delete chat/1 && quorate create chat/1 \
-                   && seq 9 | quorate stream append chat/1 notes";
-    chat.export_around("all", replace).check(1, &["err:chat/1 was replaced"]);
+                   && seq 11 17 | quorate stream append chat/1 notes \
+                   && quorate stream append chat/1 tokens 18";
+    chat.export_around_once(LIST, replace)
+        .check(0, &[r#"out:"state":"Open""#, r#"out:"item":17"#, "err:tasks: 1"]);
+
+    // Every row is stale when it arrives. The export keeps up, unless records come and go unseen.
+    let copied = chat.export_around(LIST, "quorate stream append chat/1 notes 0");
+    assert_eq!(copied.stdout.matches(r#""item":"#).count(), 4);
+    copied.check(0, &[r#"out:"first_offset":5,"#, r#"out:"item":16"#]);
+    let refused = chat.export_around(LIST, "quorate stream append chat/1 notes 1 2 3 4");
+    assert_eq!(refused.stdout, "");
+    refused.check(3, &["err:chat/1 expire faster", "err:use a backup"]);
+
+    // Another id with the same prefix must not take the place of a deleted instance.
+    chat.sh("quorate create chat/10").check(0, &[]);
+    let rest =
+        chat.export_around_once(LIST, "quorate propose chat/1 close && quorate delete chat/1");
+    assert_eq!(rest.json()["id"], "10");
+}
+
+#[test]
+fn an_export_copies_a_stream_again_if_retention_overtakes_it() {
+    let chat = Fixture::start();
+    let longer = CHAT.replace("version = 1", "version = 2").replace("Items = 3", "Items = 1100");
+    write(chat.dir.path(), "chat.toml", &longer);
+    chat.sh("quorate apply chat.toml && quorate create chat/2").check(0, &[]);
+    let fill = "seq 1100 | xargs -n 100 quorate stream append chat/2 notes";
+    chat.sh(fill).check(0, &[]);
+    let copied = chat.export_around_once(r#""records":["#, fill);
+    assert_eq!(copied.stdout.matches(r#""item":"#).count(), 1100);
+    copied.check(0, &[r#"out:"first_offset":1100"#, "err:tasks: 2"]);
 }
 
 #[test]

@@ -6,6 +6,10 @@
 use quorate_api::storage::{StorageChange, StorageSettings};
 use serde::{Deserialize, Serialize};
 
+/// The least time between two steps of a loop above the quota. Timeouts and the outcomes of tasks
+/// cannot be rejected, and one that leads back to its state would otherwise fill the disk.
+pub(crate) const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
+
 /// The storage settings, and what counts towards the quota.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Quota {

@@ -85,7 +85,7 @@ impl Scheduler {
 fn retries(db: &Database) -> impl Iterator<Item = (&Arc<str>, u64)> {
     // On a test clock, a pause would last until the test advances it.
     let pause_ms = if db.test_clock.is_some() { 0 } else { db.limits().retry_pause_ms };
-    db.blocked.retries(db.now_ms(), pause_ms, db.loop_pause_ms())
+    db.blocked.retries(db.now_ms(), pause_ms)
 }
 
 fn due_work(db: &Database) -> BTreeMap<Arc<str>, Vec<Due>> {

@@ -64,6 +64,8 @@ pub enum PendingWork {
         task: String,
         /// Whether a worker has taken it.
         is_leased: bool,
+        /// Whether the quota and the disks leave room. If not, a handler that appends cannot finish.
+        has_room: bool,
     },
 }
 
@@ -72,9 +74,13 @@ impl fmt::Display for PendingWork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PendingWork::Background => f.write_str("timers and messages that are due"),
-            PendingWork::Task { machine, task, is_leased } => {
+            PendingWork::Task { machine, task, is_leased, has_room } => {
                 let verb = if *is_leased { "finish" } else { "take" };
-                write!(f, "a worker to {verb} the task `{task}` of `{machine}`")
+                write!(f, "a worker to {verb} the task `{task}` of `{machine}`")?;
+                if *is_leased && !has_room {
+                    f.write_str(" (appends wait, because the storage quota or a disk is full)")?;
+                }
+                Ok(())
             }
         }
     }

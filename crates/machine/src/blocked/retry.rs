@@ -13,10 +13,12 @@ use serde::{Deserialize, Serialize};
 use super::record::{Blocked, Status, records_of};
 use super::{Backlog, BlockedWork, BlockedWriter};
 use crate::cost::{SEEK_COST, record_cost};
+use crate::quota::LOOP_PAUSE_MS_OVER_QUOTA;
 use crate::storage::key::last_number;
 use crate::storage::record::decode;
 
-const FIRST_REST_MS: u64 = 60_000;
+/// Each step of a loop above the quota is a change, so the next one can go on after the first rest.
+const FIRST_REST_MS: u64 = LOOP_PAUSE_MS_OVER_QUOTA;
 
 /// How far a machine has got in trying its waiting work again.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
@@ -44,18 +46,15 @@ impl BlockedWork {
     }
 
     /// Returns each machine that will try its waiting work again, with the log time for that.
-    /// `max_rest_ms` is set while work is known to wait for the passing of time.
     pub(crate) fn retries(
         &self,
         now_ms: u64,
         pause_ms: u64,
-        max_rest_ms: Option<u64>,
     ) -> impl Iterator<Item = (&Arc<str>, u64)> {
         self.machines.iter().filter(|(_, backlog)| backlog.waiting > 0).filter_map(
             move |(name, Backlog { round, .. })| {
                 let is_resting = round.next == 0 && round.changes == Some(self.changes);
-                let delay_ms =
-                    if is_resting { max_rest_ms.unwrap_or(round.rest_ms) } else { pause_ms };
+                let delay_ms = if is_resting { round.rest_ms } else { pause_ms };
                 // After a restore, the pause may seem to begin in the future.
                 let at_ms = if round.paused_ms > now_ms {
                     now_ms
@@ -74,7 +73,7 @@ impl BlockedWriter<'_> {
         let round = &mut self.work.machines.get_mut(machine)?.round;
         if round.next == 0 {
             let has_rested = round.changes.replace(self.work.changes) == Some(self.work.changes);
-            // Above the quota, rests are cut short, and must not grow all the same.
+            // A rest that a restore has cut short must not make the next one longer.
             let rested_ms = self.now_ms.saturating_sub(round.paused_ms).min(round.rest_ms);
             let doubled_ms = if has_rested { rested_ms.saturating_mul(2) } else { 0 };
             round.rest_ms = doubled_ms.max(FIRST_REST_MS);

@@ -15,10 +15,7 @@ use quorate_definition::StateId;
 use super::Database;
 use super::record::Instance;
 use crate::error::Reason;
-
-/// The least time between two steps of a loop above the quota. Timeouts and the outcomes of tasks
-/// cannot be rejected, and one that leads back to its state would otherwise fill the disk.
-const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
+use crate::quota::LOOP_PAUSE_MS_OVER_QUOTA;
 
 /// Something that would use more storage.
 #[derive(Copy, Clone)]

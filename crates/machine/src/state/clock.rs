@@ -32,7 +32,8 @@ impl Registry {
         if self.next_work_ms().is_some_and(|at_ms| at_ms <= self.db.now_ms()) {
             return Some(PendingWork::Background);
         }
-        waits_for_tasks.then(|| self.db.tasks.pending_work(&self.db.suspensions))?
+        waits_for_tasks
+            .then(|| self.db.tasks.pending_work(&self.db.suspensions, self.db.has_room()))?
     }
 
     /// Returns the entry as machines see it.

@@ -70,7 +70,11 @@ impl Tasks {
 
     /// Finds a task that is running or could start. Those that a pause or a rate holds back do not
     /// count, because no worker can help them.
-    pub(crate) fn pending_work(&self, suspensions: &Suspensions) -> Option<PendingWork> {
+    pub(crate) fn pending_work(
+        &self,
+        suspensions: &Suspensions,
+        has_room: bool,
+    ) -> Option<PendingWork> {
         let (_, queue) = self.all_queues().find(|(_, queue)| {
             let keys = queue.eligible_keys[Lane::Regular] + queue.eligible_keys[Lane::Suspects];
             let can_start = queue.capacity() > 0 && keys > 0;
@@ -80,6 +84,7 @@ impl Tasks {
             machine: queue.machine.to_string(),
             task: queue.name.to_string(),
             is_leased: queue.has_leases(),
+            has_room,
         })
     }
 }

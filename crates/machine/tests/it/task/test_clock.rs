@@ -1,5 +1,6 @@
 //! The test clock. Here `wait` lets real time pass, and `advance` moves the test clock.
 
+use quorate_api::storage::StorageChange;
 use quorate_machine::{ClockCommand, Command, EventFilter, Limits, PendingWork};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::json;
@@ -150,4 +151,31 @@ fn waiting_work_neither_holds_up_the_clock_nor_needs_it() {
     jobs.propose("a leave");
     jobs.wait(0);
     assert_eq!(jobs.get("b").state, "B");
+}
+
+fn exceed_quota(jobs: &mut Jobs) {
+    let change = StorageChange { quota_bytes: Some(1), ..Default::default() };
+    jobs.driver.apply(&Command::Configure(change));
+}
+
+#[test]
+fn work_that_waits_for_room_does_not_slow_the_clock() {
+    let chart =
+        r#"states.A.on.go.send = { machine = "m", id = "'b'", event = "go", create = true }"#;
+    let mut jobs = start_at(HOUR_MS, chart);
+    jobs.add("a");
+    exceed_quota(&mut jobs);
+    jobs.driver.line("propose m/a go");
+    assert_eq!(advance(&mut jobs, 365 * 24, true), 365 * 24 * HOUR_MS);
+    assert_eq!(jobs.driver.registry.instance("m", "a").unwrap().waiting.len(), 1);
+}
+
+#[test]
+fn the_clock_says_that_a_worker_may_be_waiting_for_room() {
+    let mut jobs = start_at(HOUR_MS, &queue(""));
+    jobs.add("a");
+    jobs.start();
+    exceed_quota(&mut jobs);
+    let pending = jobs.driver.registry.pending_work(true).unwrap().to_string();
+    assert!(pending.contains("appends wait"), "{pending}");
 }

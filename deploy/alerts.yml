@@ -34,7 +34,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The disks are almost full, so the cluster rejects new instances and definitions."
+          summary: "The disks are almost full, so the cluster rejects new instances, definitions and appends."
           cause: "Too few voters have more free space than `storage.reserved_space`."
           action: "Grow the disks, or delete instances and shorten the feed. The cluster resumes by itself."
 
@@ -70,7 +70,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The cluster has used 80 % of its storage quota. At 100 %, new instances and definitions are rejected."
+          summary: "The cluster has used 80 % of its storage quota. At 100 %, new instances, definitions and appends are rejected."
           cause: "Instances and their histories are kept until they are deleted."
           action: "Delete finished instances (`retain` does this automatically), or check the free disk space and raise the quota with `quorate storage set --quota`."
 

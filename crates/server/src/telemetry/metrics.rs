@@ -96,7 +96,7 @@ impl Telemetry {
             ),
             (
                 "storage_quota",
-                "The storage quota, at which new instances and definitions are rejected",
+                "The storage quota, at which new instances, definitions and appends are rejected",
             ),
             ("feed", "Size of the events in the feed, before compression"),
             ("feed_max", "Size at which the feed evicts events, whatever their age"),
@@ -157,7 +157,7 @@ impl Telemetry {
             watermark_reached: register(
                 registry,
                 "watermark_reached",
-                "1 while the disks are so full that new instances and definitions are rejected",
+                "1 while the disks are so full that new instances, definitions and appends are rejected",
             ),
             cluster_paused: OnceLock::new(),
             pending_purges: register(

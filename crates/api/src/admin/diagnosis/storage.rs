@@ -42,14 +42,15 @@ fn quota(usage: &StorageUsage) -> Option<Finding> {
         finding(
             FindingCode::StorageQuota,
             None,
-            format!("the cluster uses {percent} % of its storage quota{effect} new instances and definitions"),
+            format!("the cluster uses {percent} % of its storage quota{effect} new instances, definitions and appends"),
             "delete finished instances (`retain` does this automatically), or check the free disk space and raise the quota with `quorate storage set --quota`",
         )
     })
 }
 
 fn watermark(usage: &StorageUsage) -> Option<Finding> {
-    let detail = "the disks are almost full, so the cluster rejects new instances and definitions";
+    let detail =
+        "the disks are almost full, so the cluster rejects new instances, definitions and appends";
     (usage.watermark_reached)
         .then(|| finding(FindingCode::WatermarkReached, None, detail.to_owned(), MAKE_ROOM))
 }

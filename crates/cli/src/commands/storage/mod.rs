@@ -23,7 +23,7 @@ pub(crate) enum StorageCommand {
     /// Change the limits, for the whole cluster
     #[command(group = clap::ArgGroup::new("setting").required(true).multiple(true))]
     Set {
-        /// Reject new instances and definitions above this size, e.g. 500GiB
+        /// Reject new instances, definitions and appends above this size, e.g. 500GiB
         #[arg(long, value_name = "SIZE", group = "setting")]
         quota: Option<ByteSize>,
         /// Keep events in the feed for this long, e.g. 30d
@@ -70,7 +70,9 @@ pub(crate) async fn run(
             };
             let usage = context.client.set_storage(&change).await.map_err(CliError::from_write)?;
             if quota.is_some() && usage.used_bytes >= usage.settings.quota_bytes {
-                warn("the cluster already stores more than this quota, and rejects new instances");
+                warn(
+                    "the cluster already stores more than this quota, and rejects new instances and appends",
+                );
             }
             print(context, &usage).map_err(CliError::after_applied)
         }
@@ -94,7 +96,7 @@ fn print(context: &mut Context, usage: &StorageUsage) -> Result<Exit, CliError> 
     context.output.table(&["DATA", "USED", "LIMIT", "MAX AGE"], rows)?;
     if usage.watermark_reached {
         warn(
-            "the disks are almost full, so the cluster rejects new instances; see `quorate doctor`",
+            "the disks are almost full, so the cluster rejects new instances and appends; see `quorate doctor`",
         );
     }
     if usage.pending_purges > 0 {

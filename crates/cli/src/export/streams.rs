@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Seek, Write};
 
-use quorate_api::history::HistoryKind;
 use quorate_api::instance::InstanceSummary;
 use quorate_api::problem::ProblemCode;
 use quorate_api::stream::{
@@ -21,7 +20,7 @@ use crate::output::pages::PAGE_LEN;
 /// The name of streams in `--leave-out`.
 pub(super) const KIND: &str = "streams";
 /// Longer streams wait in a file.
-const MAX_MEMORY_BYTES: usize = 8 << 20;
+const MAX_MEMORY_BYTES: usize = 1 << 20;
 
 /// The streams of one instance. They are read before its row is written, because the row must say
 /// exactly which records follow.
@@ -47,7 +46,7 @@ pub(super) struct Copier {
 impl Copier {
     /// Returns the records that the instance had when it was listed, so that they agree with its state
     /// and context. Returns `None` if the row is stale: some of these records have expired, or the
-    /// instance has been deleted or replaced.
+    /// instance may have been deleted or replaced.
     pub(super) async fn copy(
         &mut self,
         client: &Client,
@@ -55,28 +54,25 @@ impl Copier {
         row: &InstanceSummary,
     ) -> Result<Option<Streams>, CliError> {
         let mut is_whole = true;
+        let mut is_continued = true;
         for (stream, listed) in in_use(row) {
             let source = Source { client, machine, id: &row.id, stream };
             let buffer = self.buffers.entry(stream.clone()).or_insert_with(Buffer::new);
+            let earlier_start = buffer.cursor.map(|_| buffer.first_offset);
             is_whole &= buffer.catch_up(&source, listed).await?;
+            is_continued &= earlier_start == Some(buffer.first_offset);
         }
-        if !is_whole {
+        // The id may now belong to another instance. A cursor from before the row rules that out, and
+        // so does an unchanged etag.
+        if !is_whole || !(is_continued || is_unchanged(client, machine, row).await?) {
             return Ok(None);
-        }
-        let mut buffers = std::mem::take(&mut self.buffers);
-        // The first read of a stream has no cursor that would tie it to the listed instance.
-        match is_replaced(client, machine, row).await {
-            Ok(false) => {}
-            Ok(true) => return Ok(None),
-            Err(error) if is_gone(&error) => return Ok(None),
-            Err(error) => return Err(CliError::from_read(error, machine)),
         }
         let mut extents = BTreeMap::new();
         let mut file = SpooledTempFile::new(MAX_MEMORY_BYTES);
         for (stream, listed) in in_use(row) {
             let lines =
                 Lines { file: &mut file, id: &row.id, stream, records: Vec::new(), bytes: 0 };
-            let buffer = buffers.remove(stream).expect("each stream was read above");
+            let buffer = self.buffers.remove(stream).expect("each stream was read above");
             let extent = buffer.write(*listed, lines).map_err(|error| spool_failure(&error))?;
             extents.insert(stream.clone(), extent);
         }
@@ -85,22 +81,16 @@ impl Copier {
     }
 }
 
-/// Whether the id of a listed instance now belongs to another one.
-async fn is_replaced(
+async fn is_unchanged(
     client: &Client,
     machine: &str,
     row: &InstanceSummary,
-) -> Result<bool, ClientError> {
-    let instance = client.get(machine, &row.id).await?;
-    if instance.etag == row.etag {
-        return Ok(false);
+) -> Result<bool, CliError> {
+    match client.get(machine, &row.id).await {
+        Ok(instance) => Ok(instance.etag == row.etag),
+        Err(error) if is_gone(&error) => Ok(false),
+        Err(error) => Err(CliError::from_read(error, machine)),
     }
-    // An import or a test clock can give both the same time, and a history can lack its creation.
-    let oldest = client.history(machine, &row.id).page_size(1).page(None).await?;
-    let is_created_later = oldest.records.iter().any(|record| {
-        matches!(record.kind, HistoryKind::Created { .. }) && record.index > row.etag.0.log.index
-    });
-    Ok(is_created_later || instance.created_ms != row.created_ms)
 }
 
 fn has_code(error: &ClientError, code: ProblemCode) -> bool {
@@ -128,7 +118,7 @@ impl Source<'_> {
         let Some(cursor) = cursor else { return request().oldest().await };
         match request().after(cursor).await {
             Err(error) if has_code(&error, ProblemCode::Compacted) => {
-                // A restore has the same code, and must end the export.
+                // A restore or a replacement has the same code, but need not move the first offset.
                 let page = request().oldest().await?;
                 if page.first_offset > cursor.offset { Ok(page) } else { Err(error) }
             }

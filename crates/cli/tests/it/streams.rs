@@ -253,6 +253,20 @@ fn an_export_notices_what_happens_to_a_stream_after_its_instance_was_listed() {
 }
 
 #[test]
+fn an_export_tells_a_replacement_from_a_transition_without_a_history() {
+    let chat = Fixture::start_with(&["--test-clock=2025-01-01T00:00:00Z"]);
+    let counting = CHAT.replace("version = 1", "version = 2\nhistory = 1")
+        + "states.Open.on.count.assign.n = 'ctx.n + 1'";
+    write(chat.dir.path(), "chat.toml", counting);
+    chat.sh("quorate apply chat.toml && quorate stream append chat/1 notes 1").check(0, &[]);
+    let replace = "quorate propose chat/1 close && quorate delete chat/1 && quorate create chat/1 \
+                   && quorate stream append chat/1 notes 2 && quorate propose chat/1 count";
+    chat.export_around_once(LIST, replace).check(0, &[r#"out:"n":1"#, r#"out:"item":2"#]);
+    // An instance that never stops changing is exported too.
+    chat.export_around(LIST, "quorate propose chat/1 count").check(0, &[r#"out:"item":2"#]);
+}
+
+#[test]
 fn an_export_copies_a_stream_again_if_retention_overtakes_it() {
     let chat = Fixture::start();
     let longer = CHAT.replace("version = 1", "version = 2").replace("Items = 3", "Items = 1100");

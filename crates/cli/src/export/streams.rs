@@ -58,9 +58,8 @@ impl Copier {
         for (stream, listed) in in_use(row) {
             let source = Source { client, machine, id: &row.id, stream };
             let buffer = self.buffers.entry(stream.clone()).or_insert_with(Buffer::new);
-            let earlier_start = buffer.cursor.map(|_| buffer.first_offset);
+            is_continued &= buffer.cursor.is_some();
             is_whole &= buffer.catch_up(&source, listed).await?;
-            is_continued &= earlier_start == Some(buffer.first_offset);
         }
         // The id may now belong to another instance. A cursor from before the row rules that out, and
         // so does an unchanged etag.
@@ -93,13 +92,12 @@ async fn is_unchanged(
     }
 }
 
-fn has_code(error: &ClientError, code: ProblemCode) -> bool {
-    error.problem().is_some_and(|it| it.code == code)
-}
-
-/// Whether the instance has been deleted, or replaced by one that lacks the stream.
+/// Whether the records have expired, or their instance has been deleted or replaced.
 fn is_gone(error: &ClientError) -> bool {
-    has_code(error, ProblemCode::InstanceNotFound) || has_code(error, ProblemCode::StreamNotFound)
+    use ProblemCode::{Compacted, InstanceNotFound, StreamNotFound};
+    error
+        .problem()
+        .is_some_and(|it| matches!(it.code, Compacted | InstanceNotFound | StreamNotFound))
 }
 
 /// A stream in the cluster.
@@ -111,18 +109,12 @@ struct Source<'a> {
 }
 
 impl Source<'_> {
-    /// Reads the records after the cursor, or the oldest ones if those have expired.
+    /// Reads the records after the cursor, or the oldest ones if there is no cursor.
     async fn read(&self, cursor: Option<StreamCursor>) -> Result<StreamPage, ClientError> {
-        let request =
-            || self.client.read_stream(self.machine, self.id, self.stream).limit(PAGE_LEN);
-        let Some(cursor) = cursor else { return request().oldest().await };
-        match request().after(cursor).await {
-            Err(error) if has_code(&error, ProblemCode::Compacted) => {
-                // A restore or a replacement has the same code, but need not move the first offset.
-                let page = request().oldest().await?;
-                if page.first_offset > cursor.offset { Ok(page) } else { Err(error) }
-            }
-            result => result,
+        let request = self.client.read_stream(self.machine, self.id, self.stream).limit(PAGE_LEN);
+        match cursor {
+            Some(cursor) => request.after(cursor).await,
+            None => request.oldest().await,
         }
     }
 }
@@ -169,10 +161,9 @@ impl Buffer {
         }
     }
 
-    /// Adds a page. If there is a gap before it, the earlier records are of no use.
     fn push(&mut self, page: &StreamPage) -> io::Result<()> {
-        if self.cursor.is_none_or(|cursor| cursor.offset < page.first_offset) {
-            *self = Buffer { first_offset: page.first_offset, ..Buffer::new() };
+        if self.cursor.is_none() {
+            self.first_offset = page.first_offset;
         }
         self.cursor = Some(page.cursor);
         let mut text = Vec::new();

@@ -28,6 +28,8 @@ states.Closed.type = "final"
 
 /// Marks the reply that lists instances.
 const LIST: &str = r#""instances":["#;
+/// Marks a page of a stream.
+const RECORDS: &str = r#""records":["#;
 
 /// One node with the instance `chat/1`.
 struct Fixture {
@@ -262,8 +264,11 @@ fn an_export_tells_a_replacement_from_a_transition_without_a_history() {
     let replace = "quorate propose chat/1 close && quorate delete chat/1 && quorate create chat/1 \
                    && quorate stream append chat/1 notes 2 && quorate propose chat/1 count";
     chat.export_around_once(LIST, replace).check(0, &[r#"out:"n":1"#, r#"out:"item":2"#]);
+    // This replacement comes between two reads of the stream.
+    let replace = replace.replace("notes 2", "notes 3");
+    chat.export_around_once(RECORDS, &replace).check(0, &[r#"out:"item":3"#]);
     // An instance that never stops changing is exported too.
-    chat.export_around(LIST, "quorate propose chat/1 count").check(0, &[r#"out:"item":2"#]);
+    chat.export_around(LIST, "quorate propose chat/1 count").check(0, &[r#"out:"item":3"#]);
 }
 
 #[test]
@@ -274,7 +279,7 @@ fn an_export_copies_a_stream_again_if_retention_overtakes_it() {
     chat.sh("quorate apply chat.toml && quorate create chat/2").check(0, &[]);
     let fill = "seq 1100 | xargs -n 100 quorate stream append chat/2 notes";
     chat.sh(fill).check(0, &[]);
-    let copied = chat.export_around_once(r#""records":["#, fill);
+    let copied = chat.export_around_once(RECORDS, fill);
     assert_eq!(copied.stdout.matches(r#""item":"#).count(), 1100);
     copied.check(0, &[r#"out:"first_offset":1100"#, "err:tasks: 2"]);
 }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_api::batch::Mutation;
 use quorate_api::definition::MachineDefinition;
 use quorate_api::status_codes::Exit;
-use quorate_client::{Accepted, Client, ClientError, RetryPolicy};
+use quorate_client::{Accepted, Client, ClientConfig, ClientError};
 use quorate_machine::{Definition, Format};
 
 use crate::error::CliError;
@@ -15,10 +15,12 @@ use crate::options::GlobalArgs;
 use crate::output::Output;
 use crate::output::pages::PAGE_LEN;
 use crate::output::stderr::warn;
-use crate::status::report_stalls;
+use crate::status::{STATUS_TIMEOUT, report_stalls};
 
 /// The default of `--timeout`.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+/// How often to ask a node whether it has joined a cluster.
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(crate) struct Context {
@@ -28,7 +30,7 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn new(global: &GlobalArgs) -> Result<Context, CliError> {
-        let client = monitored_client(global, RetryPolicy::default(), global.timeout(TIMEOUT)?)?;
+        let client = monitored_client(global.client()?, global.timeout(TIMEOUT)?)?;
         Ok(Context { client, output: Output::new(global.output) })
     }
 
@@ -55,13 +57,34 @@ impl Context {
     }
 }
 
-/// Creates a client, and starts the task that explains long waits.
-pub(crate) fn monitored_client(
-    global: &GlobalArgs,
-    retry: RetryPolicy,
+/// Creates a client for the cluster that responds now. The nodes of any other refuse its requests.
+///
+/// Otherwise, a long command could carry on in a restored cluster at the same address, which lacks
+/// some of what the command has read or written.
+pub(crate) async fn pinned_client(
+    config: ClientConfig,
     timeout: Duration,
 ) -> Result<Client, CliError> {
-    let config = global.client()?.with_retry(retry).with_call_timeout(timeout);
+    let unpinned = monitored_client(config.clone(), timeout.max(STATUS_TIMEOUT))?;
+    let started = Instant::now();
+    loop {
+        if let Some(id) = unpinned.cluster().await?.cluster {
+            return monitored_client(config.with_cluster(id), timeout);
+        }
+        if started.elapsed() >= timeout {
+            return Err(CliError::new(Exit::Unavailable, "the node has not joined a cluster yet")
+                .hint("see `quorate cluster status`"));
+        }
+        tokio::time::sleep(JOIN_POLL_INTERVAL).await;
+    }
+}
+
+/// Creates a client, and starts the task that explains long waits.
+pub(crate) fn monitored_client(
+    config: ClientConfig,
+    timeout: Duration,
+) -> Result<Client, CliError> {
+    let config = config.with_call_timeout(timeout);
     let client = Client::new(config.clone())?;
     tokio::spawn(report_stalls(client.clone(), config, timeout));
     Ok(client)

@@ -15,7 +15,7 @@ use crate::output::stderr::note;
 /// How long a command may wait before the reason is looked up.
 const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 /// Longer than the second that a node waits for its peers.
-const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_ENDPOINTS: usize = 16;
 

@@ -282,7 +282,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Task(command) => task::run(global, command).await,
         Command::Webhook(command) => webhook::run(&mut context()?, command).await,
         Command::Import(args) => import::run(&mut context()?, global, args).await,
-        Command::Export(args) => export::run(&mut context()?, args).await,
+        Command::Export(args) => export::run(global, args).await,
         Command::Doctor => doctor::run(output, global).await,
         Command::Incident(command) => incident::run(&mut context()?, command).await,
         Command::Cluster(command) => cluster::run(&mut context()?, global, command).await,

@@ -18,8 +18,9 @@ use serde_json::{Map, Value, json};
 
 use self::open_work::Omissions;
 use self::streams::{Copier, Streams};
-use crate::context::{Context, all_definitions};
+use crate::context::{TIMEOUT, all_definitions, pinned_client};
 use crate::error::CliError;
+use crate::options::GlobalArgs;
 use crate::output::pages::PAGE_LEN;
 use crate::output::stderr::warn;
 use crate::output::{OutputFormat, pluralize, timestamp};
@@ -28,7 +29,7 @@ use crate::time::utc_ms;
 /// How many instances get a warning of their own.
 const MAX_NAMED_INSTANCES: u64 = 10;
 /// How often an export tries to copy the streams of an instance before their records expire.
-const MAX_COPY_ATTEMPTS: u32 = 20;
+const MAX_COPY_ATTEMPTS: u32 = 40;
 const INSTANCE_COLUMNS: &[&str] =
     &["id", "state", "created_at", "updated_at", "revision", "version"];
 const HISTORY_COLUMNS: &[&str] = &[
@@ -116,8 +117,8 @@ struct Exporter<'a> {
     spool: File,
 }
 
-pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit, CliError> {
-    let format = match (args.format, context.output.format) {
+pub(crate) async fn run(global: &GlobalArgs, args: ExportArgs) -> Result<Exit, CliError> {
+    let format = match (args.format, global.output) {
         (Some(format), _) => format,
         (None, OutputFormat::Table) => Format::Csv,
         (None, OutputFormat::Jsonl) => Format::Jsonl,
@@ -127,8 +128,9 @@ pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit,
             );
         }
     };
+    let client = pinned_client(global.client()?, global.timeout(TIMEOUT)?).await?;
     let mut exporter = Exporter {
-        client: &context.client,
+        client: &client,
         args: &args,
         format,
         columns: if args.history { HISTORY_COLUMNS } else { INSTANCE_COLUMNS },

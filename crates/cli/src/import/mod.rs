@@ -32,7 +32,7 @@ use quorate_api::status_codes::Exit;
 use quorate_client::RetryPolicy;
 use quorate_machine::{Definition, did_you_mean};
 
-use crate::context::{Context, monitored_client, parse_definition};
+use crate::context::{Context, monitored_client, parse_definition, pinned_client};
 use crate::error::CliError;
 use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, refuse_overwrite};
@@ -101,13 +101,13 @@ pub(crate) async fn run(
         warn(&format!("{} has no rows", source.path.display()));
     }
     let timeout = global.timeout(DEFAULT_TIMEOUT)?;
-    let client = monitored_client(global, RETRY_FOREVER, timeout)?;
-    let session = Arc::new(Session {
-        client,
+    let config = global.client()?.with_retry(RETRY_FOREVER);
+    let session = Session {
+        client: monitored_client(config.clone(), timeout)?,
         machine: machine.clone(),
         id: found.session,
         watchdog: Watchdog::new(timeout),
-    });
+    };
     let definition = match session.definition(machine).await {
         Ok(definition) => parse_definition(&definition)?,
         Err(failure) => {
@@ -148,6 +148,9 @@ pub(crate) async fn run(
     if !args.start_children {
         tasks::refuse_children(&definition, &found)?;
     }
+    let client = pinned_client(config, timeout).await?;
+    // The checks of a large file take time, which must not count as silence of the cluster.
+    let session = Arc::new(Session { client, watchdog: Watchdog::new(timeout), ..session });
     tasks::prepare(&session, args.tasks).await?;
     let mut report = Report {
         file,

@@ -1,7 +1,8 @@
 //! Streams in `quorate stream`, `task run`, `export` and `import`.
 
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 use quorate_e2e::process::Daemon;
@@ -30,6 +31,44 @@ states.Closed.type = "final"
 const LIST: &str = r#""instances":["#;
 /// Marks a page of a stream.
 const RECORDS: &str = r#""records":["#;
+
+const EXPORT: &str = "quorate export chat --leave-out all --format jsonl --timeout 1m";
+
+/// Starts a proxy for `node`, and returns its address. `inspect` sees each reply before the client. If
+/// it returns another node, the proxy drops the reply and its connection, and leads to that node.
+fn start_proxy(
+    node: &str,
+    inspect: impl Fn(&str) -> Option<String> + Clone + Send + 'static,
+) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("an address").to_string();
+    let node = Arc::new(Mutex::new(node.to_owned()));
+    let forward = move |mut client: TcpStream| -> io::Result<()> {
+        let target = || node.lock().expect("no thread has panicked");
+        let connected = target().clone();
+        let mut server = TcpStream::connect(connected.trim_start_matches("http://"))?;
+        let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
+        thread::spawn(move || io::copy(&mut from, &mut to));
+        let mut buffer = [0; 8192];
+        while let len @ 1.. = server.read(&mut buffer)? {
+            if let Some(next) = inspect(&String::from_utf8_lossy(&buffer[..len])) {
+                *target() = next;
+            }
+            if *target() != connected {
+                break;
+            }
+            client.write_all(&buffer[..len])?;
+        }
+        client.shutdown(Shutdown::Both)
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let forward = forward.clone();
+            thread::spawn(move || forward(client));
+        }
+    });
+    address
+}
 
 /// One node with the instance `chat/1`.
 struct Fixture {
@@ -68,33 +107,32 @@ impl Fixture {
     /// Exports through a proxy that runs `script` before it passes on a reply that contains `mark`.
     fn export_around(&self, mark: &'static str, script: &str) -> Run {
         let script = script.to_owned();
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let proxy = listener.local_addr().expect("an address").to_string();
         let (dir, node) = (self.dir.path().to_owned(), self.dev.endpoints.clone());
-        let forward = move |mut client: TcpStream| -> io::Result<()> {
-            let mut server = TcpStream::connect(node.trim_start_matches("http://"))?;
-            let (mut from, mut to) = (client.try_clone()?, server.try_clone()?);
-            thread::spawn(move || io::copy(&mut from, &mut to));
-            let mut buffer = [0; 8192];
-            while let len @ 1.. = server.read(&mut buffer)? {
-                if String::from_utf8_lossy(&buffer[..len]).contains(mark) {
-                    shell(&script, &dir, &node).check(0, &[]);
-                }
-                client.write_all(&buffer[..len])?;
+        let proxy = start_proxy(&self.dev.endpoints, move |reply| {
+            if reply.contains(mark) {
+                shell(&script, &dir, &node).check(0, &[]);
             }
-            Ok(())
-        };
-        thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let forward = forward.clone();
-                thread::spawn(move || forward(client));
-            }
+            None
         });
-        shell(
-            "quorate export chat --leave-out all --format jsonl --timeout 1m",
-            self.dir.path(),
-            &proxy,
-        )
+        shell(EXPORT, self.dir.path(), &proxy)
+    }
+
+    /// Runs `script` at an address that `other` takes over at the first reply that contains `mark`, as
+    /// a restored cluster would. The address comes back once `other` has refused a request, so that the
+    /// test need not wait for a timeout.
+    fn sh_with_takeover(&self, script: &str, mark: &'static str, other: &Fixture) -> Run {
+        let moves = Arc::new(Mutex::new(vec![
+            ("not a member of the cluster", self.dev.endpoints.clone()),
+            (mark, other.dev.endpoints.clone()),
+        ]));
+        let pending = Arc::clone(&moves);
+        let proxy = start_proxy(&self.dev.endpoints, move |reply| {
+            let mut pending = pending.lock().expect("no thread has panicked");
+            pending.pop_if(|(mark, _)| reply.contains(*mark)).map(|(_, node)| node)
+        });
+        let run = shell(script, self.dir.path(), &proxy);
+        assert_eq!(*moves.lock().expect("no thread has panicked"), [], "{}", run.stderr);
+        run
     }
 
     /// Like `export_around`, but only for the first such reply.
@@ -282,6 +320,21 @@ fn an_export_copies_a_stream_again_if_retention_overtakes_it() {
     let copied = chat.export_around_once(RECORDS, fill);
     assert_eq!(copied.stdout.matches(r#""item":"#).count(), 1100);
     copied.check(0, &[r#"out:"first_offset":1100"#, "err:tasks: 2"]);
+}
+
+#[test]
+fn exports_and_imports_do_not_carry_on_in_another_cluster() {
+    let (chat, other) = (Fixture::start(), Fixture::start());
+    chat.sh("quorate stream append chat/1 notes 1").check(0, &[]);
+    other.sh("quorate stream append chat/1 notes 2").check(0, &[]);
+    chat.sh_with_takeover(EXPORT, RECORDS, &other).check(0, &[r#"out:"item":1"#]);
+
+    write(chat.dir.path(), "rows.csv", "id,state\n2,Closed\n");
+    let import = "quorate import rows.csv --machine chat --tasks start";
+    let session_opened = r#"{"id":""#;
+    chat.sh_with_takeover(import, session_opened, &other).check(0, &[]);
+    chat.sh("quorate get chat/2").check(0, &["out:Closed"]);
+    other.sh("! quorate get chat/2").check(0, &[]);
 }
 
 #[test]

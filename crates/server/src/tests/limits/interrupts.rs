@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorate::MAX_GROUP_LEN;
 use serde_json::{Value, json};
 
 use crate::tests::support::h2::{GRPC, H2, Open, REFLECTION, message};
@@ -191,7 +192,9 @@ async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
     };
     let before = revision().await;
     batch.ends_with("unauthenticated", "batch").await;
-    assert!(revision().await <= before + 1, "only the line in flight may still be applied");
+    // A group that was submitted before the interrupt may commit after it.
+    let applied = revision().await - before;
+    assert!(applied <= MAX_GROUP_LEN as u64, "{applied} lines are more than the group in flight");
 }
 
 /// Regression test: a node that stopped ended the response as if the batch were complete.

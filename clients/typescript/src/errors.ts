@@ -80,7 +80,7 @@ export class UnavailableError extends QuorateError {
   override name = "UnavailableError";
 }
 
-/** That part of the feed, the history or the stream is no longer retained. */
+/** The data or the cursor is no longer retained, or is from before a restore. */
 export class CompactedError extends QuorateError {
   override name = "CompactedError";
 }

@@ -7446,11 +7446,8 @@ export interface components {
         RetryTasks: {
             /** @description Selects all tasks that wait for a retry. */
             all?: boolean;
-            /**
-             * Format: int64
-             * @description With `all`, the `cursor` of the previous response.
-             */
-            cursor?: number | null;
+            /** @description With `all`, the `cursor` of the previous response. */
+            cursor?: string | null;
             /** @description The ids of up to 1,000 tasks. */
             ids?: components["schemas"]["TaskId"][] | null;
             /** @description Selects only tasks with this name. */
@@ -8485,11 +8482,8 @@ export interface components {
         TaskStatus: "scheduled" | "ready" | "running" | "failed" | "cancelling";
         /** @description The response to `POST /v1/machines/{machine}/tasks/retry`. */
         TasksRetried: {
-            /**
-             * Format: int64
-             * @description With `all`, send this in another request to continue. Absent after the last step.
-             */
-            cursor?: number | null;
+            /** @description With `all`, send this in another request to continue. Absent after the last step. */
+            cursor?: string | null;
             /**
              * Format: int64
              * @description The number of tasks whose wait has ended.

@@ -81,7 +81,7 @@ class ForbiddenError(QuorateError):
 
 
 class CompactedError(QuorateError):
-    """That part of the history, the feed or the stream is no longer retained."""
+    """The data or the cursor is no longer retained, or is from before a restore."""
 
 
 class UnavailableError(QuorateError):

@@ -6936,7 +6936,7 @@ class RetryTasks(TypedDict):
     """
     Selects all tasks that wait for a retry.
     """
-    cursor: NotRequired[int | None]
+    cursor: NotRequired[str | None]
     """
     With `all`, the `cursor` of the previous response.
     """
@@ -7254,7 +7254,7 @@ class TasksRetried(TypedDict):
     The response to `POST /v1/machines/{machine}/tasks/retry`.
     """
 
-    cursor: NotRequired[int | None]
+    cursor: NotRequired[str | None]
     """
     With `all`, send this in another request to continue. Absent after the last step.
     """

@@ -1,5 +1,5 @@
 import { useMutation, useQuery, useQueryClient } from "@tanstack/react-query";
-import type { Schemas } from "quorate";
+import { CompactedError, type Schemas } from "quorate";
 import { useEffect, useRef, useState } from "react";
 import { invocationOutputFields } from "../../api/fields";
 import { type Cause, describeWork, filterOf, type Incident } from "../../api/incidents";
@@ -173,7 +173,7 @@ export function RepairDialog(props: Props) {
       )}
       {run && !isPreviewed && (
         <div className="row end">
-          {steps.isError && (
+          {steps.isError && !(steps.error instanceof CompactedError) && (
             <button type="button" onClick={() => steps.mutate(run)}>
               Continue
             </button>

@@ -238,7 +238,7 @@ pub struct RetryTasks {
     pub task: Option<String>,
     /// With `all`, the `cursor` of the previous response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cursor: Option<u64>,
+    pub cursor: Option<String>,
 }
 
 /// The response to `POST /v1/machines/{machine}/tasks/retry`.
@@ -252,7 +252,7 @@ pub struct TasksRetried {
     pub skipped: Vec<SkippedTask>,
     /// With `all`, send this in another request to continue. Absent after the last step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cursor: Option<u64>,
+    pub cursor: Option<String>,
 }
 
 /// A task that did not wait for a retry.

@@ -151,6 +151,14 @@ fn an_operation_that_leaves_out_a_changed_instance_fails() {
 }
 
 #[test]
+fn a_refused_cursor_is_not_offered_again() {
+    let (_dir, dev) = start();
+    let cursor = format!("{}-1", "1".repeat(32));
+    run(&dev, &format!("bulk propose job touch --all --dry-run --cursor {cursor}"))
+        .check(1, &["err:a restore may have undone", "err:again without a cursor"]);
+}
+
+#[test]
 fn counts_and_hints_name_nested_states() {
     let (dir, dev) = start();
     let nested = JOB.replace("version = 1", "version = 2")

@@ -144,6 +144,17 @@ impl BulkCommand {
         let bytes = to_slice(&(machine, state, condition, min_age_ms, dry_run, action));
         u32::from_be_bytes(Hash::of(&[&bytes]).first()).into()
     }
+
+    /// Returns the first cursor of the operation that `cursor` belongs to. From there, the steps pass
+    /// over the instances that the operation has changed.
+    ///
+    /// Returns `None` if `cursor` is malformed, or if the operation began after the Unix time `now_ms`.
+    /// Then a restore has set the time back, and young instances would pass for old ones.
+    #[must_use]
+    pub fn rewind(cursor: &str, now_ms: u64) -> Option<String> {
+        let cursor = BulkCursor::parse(cursor).filter(|cursor| cursor.start_ms <= now_ms)?;
+        Some(BulkCursor { next: EventId::default(), ..cursor }.to_string())
+    }
 }
 
 impl BulkCursor {

@@ -77,9 +77,10 @@ impl Service {
         &self,
         context: &RequestContext,
         machine: String,
-        request: RepairIncidents,
+        mut request: RepairIncidents,
     ) -> Result<TaskResponse<Repaired>> {
         self.authorize_machine(context, Role::Operator, &machine)?;
+        request.cursor = self.decode_step_cursor(request.cursor)?;
         let dry_run = request.dry_run;
         let command = RepairCommand::new(machine.clone(), request).map_err(|error| {
             let hint = r#"send a body such as {"action": "retry", "filter": {"code": "timeout"}}"#;
@@ -94,6 +95,7 @@ impl Service {
         };
         let ids = step.new_input_ids.clone();
         let mut response = Repaired::from(step);
+        response.cursor = self.encode_step_cursor(response.cursor)?;
         // An operator is also a reader, and so may see the inputs of tasks.
         if dry_run && !ids.is_empty() {
             let read = self.scan(context, move |view, _| view.input_changes(&machine, &ids));

@@ -610,7 +610,7 @@ class AsyncGenerated(AsyncBase):
         machine: AnyMachine,
         *,
         all: bool | None = None,
-        cursor: int | None = None,
+        cursor: str | None = None,
         ids: Sequence[types.TaskId] | None = None,
         task: str | None = None,
     ) -> types.TasksRetried:

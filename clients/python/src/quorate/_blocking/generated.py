@@ -611,7 +611,7 @@ class Generated(Base):
         machine: AnyMachine,
         *,
         all: bool | None = None,
-        cursor: int | None = None,
+        cursor: str | None = None,
         ids: Sequence[types.TaskId] | None = None,
         task: str | None = None,
     ) -> types.TasksRetried:

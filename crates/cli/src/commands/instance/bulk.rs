@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::bulk::{Bulk, BulkCounts, BulkRejection, MAX_BULK_STEP};
+use quorate_api::problem::ProblemCode;
 use quorate_api::status_codes::Exit;
+use quorate_client::ClientError;
 use serde::Serialize;
 
 use crate::context::{Context, all_definitions};
@@ -126,7 +128,11 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
     let mut signals = Signals::new()?;
     // A step that is abandoned may still be applied, but resuming will not repeat its changes.
     let result = tokio::select! {
-        result = run_steps(context, &machine, bulk, args.actor.as_deref(), &mut summary) => result,
+        result = run_steps(context, &machine, bulk, args.actor.as_deref(), &mut summary) => match result {
+            // There is nothing to resume, and the counts no longer hold.
+            Err(error) if is_foreign_cursor(&error) => return Err(error.into()),
+            result => result.map_err(CliError::from),
+        },
         () = signals.stop_or_hang_up() => Err(CliError::new(Exit::Error, "interrupted")),
     };
     if result.is_ok() || summary.counts.scanned > 0 {
@@ -178,6 +184,10 @@ fn incomplete(counts: BulkCounts) -> CliError {
     )
 }
 
+fn is_foreign_cursor(error: &ClientError) -> bool {
+    error.problem().is_some_and(|problem| problem.code == ProblemCode::Compacted)
+}
+
 fn is_resumable(exit: Exit) -> bool {
     matches!(exit, Exit::Error | Exit::Unavailable | Exit::Unknown | Exit::Applied)
 }
@@ -188,7 +198,7 @@ async fn run_steps(
     mut bulk: Bulk,
     actor: Option<&str>,
     summary: &mut Summary,
-) -> Result<(), CliError> {
+) -> Result<(), ClientError> {
     let step_size = bulk.limit;
     let mut total = None;
     loop {

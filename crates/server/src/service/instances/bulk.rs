@@ -8,6 +8,7 @@ use quorate_machine::{BulkAction, BulkCommand, BulkReply, Command, ProposeComman
 use super::check_prefix;
 use crate::error::{ApiError, Result};
 use crate::service::request::context::parse_duration;
+use crate::service::request::step_cursor::{StepCursor, foreign_cursor};
 use crate::service::{RequestContext, Service};
 
 impl Service {
@@ -25,8 +26,19 @@ impl Service {
         }
         let audited = request.force.clone().filter(|_| request.delete && !request.dry_run);
         let purges = request.purge && !request.dry_run;
-        let command = Command::Bulk(bulk_command(context, machine.clone(), request)?);
-        let result = self.execute(context.write_options()?, command).await?;
+        let mut command = bulk_command(context, machine.clone(), request)?;
+        let mut options = context.write_options()?;
+        if let Some(text) = command.cursor.take() {
+            let mut cursor: StepCursor<String> = text.parse()?;
+            if self.is_foreign(&cursor)? {
+                cursor.inner = self.rewind(context, &cursor.inner, command.dry_run).await?;
+                // The cluster may know the id from an attempt with the old cursor, and would report
+                // a conflict. A step with a cursor is safe to repeat without one.
+                options.request_id = None;
+            }
+            command.cursor = Some(cursor.inner);
+        }
+        let result = self.execute(options, Command::Bulk(command)).await?;
         let BulkReply { counts, rejections, total, cursor, index, term } =
             match result.map(|proposed| proposed.reply) {
                 Ok(Reply::Bulk(reply)) => reply,
@@ -44,7 +56,24 @@ impl Service {
         let rejections = (rejections.into_iter())
             .map(|(id, why)| BulkRejection { id, code: why.code(), detail: why.to_string() })
             .collect();
+        let cursor = self.encode_step_cursor(cursor)?;
         Ok(BulkOutcome::Processed(BulkStep { counts, rejections, total, cursor, index, term }))
+    }
+
+    /// Takes an operation back to its start after a restore. Refusing it would not do, because a new
+    /// operation could give an instance the event for a second time.
+    async fn rewind(
+        &self,
+        context: &RequestContext,
+        cursor: &str,
+        dry_run: bool,
+    ) -> Result<String> {
+        // A dry run is only its counts, and would count instances twice.
+        if dry_run {
+            return Err(foreign_cursor());
+        }
+        let now = self.read(context, |registry, now_ms| Ok(registry.time_at(now_ms))).await?;
+        BulkCommand::rewind(cursor, now.value).ok_or_else(foreign_cursor)
     }
 }
 

@@ -40,7 +40,7 @@ impl Service {
             allow_drop,
             allow_data_loss,
             dry_run,
-            after: cursor,
+            after: self.decode_step_cursor(cursor)?,
         });
         command.check().map_err(|error| {
             let hint = r#"send a body such as {"limit": 10, "dry_run": true}"#;
@@ -55,7 +55,8 @@ impl Service {
             return Err(ApiError::unexpected_reply());
         };
         let rows = groups.into_iter().map(row).collect();
-        Ok(MigrationStep { version, moved, failed, rows, cursor: next, index, term })
+        let cursor = self.encode_step_cursor(next)?;
+        Ok(MigrationStep { version, moved, failed, rows, cursor, index, term })
     }
 
     /// A `MigrationStep` has no outcome that could report the rejection of the whole step.

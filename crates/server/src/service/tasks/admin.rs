@@ -91,6 +91,7 @@ impl Service {
                 "list the ids of the tasks, or set `all` to true",
             ));
         }
+        let cursor = self.decode_step_cursor(cursor)?;
         let command = task_command(machine, Operation::Retry { task, ids: ids.clone(), cursor });
         let TaskReply::Retried(step) =
             self.execute_task(context, command).await.map_err(into_error)?
@@ -100,7 +101,8 @@ impl Service {
         let ids = ids.unwrap_or_default();
         let describe = |(index, status)| ids.get(index).map(|&id| SkippedTask { id, status });
         let skipped = step.skipped.into_iter().filter_map(describe).collect();
-        Ok(TasksRetried { retried: step.retried, skipped, cursor: step.cursor })
+        let cursor = self.encode_step_cursor(step.cursor)?;
+        Ok(TasksRetried { retried: step.retried, skipped, cursor })
     }
 
     /// Lists the queues of one machine, or of all that the caller may read.

@@ -5,15 +5,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::recovery::RestoreOptions;
 use quorate::testing::TestCluster;
 use quorate::{Node, NodeId};
 use quorate_machine::{AccessChange, Command, Hash, Principal, Registry};
 use tokio::sync::OnceCell;
 
-use super::bounded;
+use super::{bounded, get, send};
 use crate::middleware::App;
 use crate::service::Service;
-use crate::{Listeners, MemberSettings, RunningServer, Server, ServerConfig, server};
+use crate::{
+    Archive, Listeners, MemberSettings, RestorePoint, RunningServer, Server, ServerConfig, server,
+};
 
 /// Methods use the first of the running servers, unless they take another.
 pub(crate) struct Cluster {
@@ -126,6 +129,22 @@ impl Cluster {
         for id in self.nodes.ids().into_iter().rev() {
             self.start_node(id.get()).await;
         }
+    }
+
+    pub(crate) async fn back_up(&self) -> Archive {
+        let path = self.path("backup");
+        std::fs::write(&path, send(self.address(), get("/v1/backup")).await.body).unwrap();
+        Archive::open_file(path).unwrap()
+    }
+
+    /// Replaces a cluster of one node with a restored one, which is paused.
+    pub(crate) async fn restore(&mut self, backup: &Archive) {
+        let restore =
+            backup.restore(RestorePoint::Latest, self.path("restored"), RestoreOptions::default());
+        let restored = restore.await.unwrap().cluster;
+        self.configs[0].node.data_dir = restored.directory;
+        self.configs[0].cluster.token = restored.token;
+        self.restart().await;
     }
 
     pub(crate) async fn stop(mut self) {

@@ -2,16 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use quorate::recovery::RestoreOptions;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::tests::http::changes::webhooks::Receiver;
-use crate::tests::support::{
-    Cluster, MAIL, TestRequest, batch, bounded, get, post, put, put_toml, send,
-};
-use crate::{Archive, RestorePoint};
+use crate::tests::support::{Cluster, MAIL, TestRequest, batch, bounded, get, post, put, put_toml};
 
 const MACHINE: &str = "/v1/machines/mail";
 const FINDINGS: &str = "/v1/cluster/findings?timeout=30s";
@@ -188,15 +184,8 @@ async fn a_worker_that_only_renews_is_listed_even_by_a_node_that_never_saw_it_po
 async fn a_restored_cluster_runs_no_task_and_no_webhook_until_it_is_resumed() {
     let mut cluster = with_mails(Cluster::one().await, 2).await;
     let lease = cluster.check(poll("old", "")).await.1["tasks"][0]["lease"].clone();
-    let backup = cluster.path("backup");
-    std::fs::write(&backup, send(cluster.address(), get("/v1/backup")).await.body).unwrap();
-    let archive = Archive::open_file(backup).unwrap();
-    let restore =
-        archive.restore(RestorePoint::Latest, cluster.path("new"), RestoreOptions::default());
-    let restored = restore.await.unwrap().cluster;
-    cluster.configs[0].node.data_dir = restored.directory;
-    cluster.configs[0].cluster.token = restored.token;
-    cluster.restart().await;
+    let backup = cluster.back_up().await;
+    cluster.restore(&backup).await;
 
     assert_eq!(cluster.get("/v1/cluster/pause").await.1["paused"], true);
     let receiver = Receiver::start(204).await;

@@ -227,8 +227,46 @@ test("a bulk action says how many instances it has left out", async ({ page, clu
   await cluster.client.propose(machine, "2", "pay", { data: { cents: 500 } });
   await button(page, "Change 2 instances").click();
   const dialog = page.getByRole("dialog");
-  await expect(dialog).toContainText("Run of “cancel” is incomplete. 1 matched: 1 changed");
-  await expect(dialog).toContainText("Left out 1 matching instance that changed");
+  await expect(dialog).toContainText("Run of “cancel” may be incomplete. 1 matched: 1 changed");
+  await expect(dialog).toContainText("may have left out 1 matching instance that changed");
+});
+
+/** Makes bulk steps handle one instance, and the second step look as if a restore had preceded it. */
+async function restoreAfterOneStep(page: Page) {
+  let steps = 0;
+  await page.unrouteAll();
+  await page.route("**/bulk*", (route) => {
+    const body = route.request().postDataJSON();
+    // A cursor begins with the epoch of its step. With another one, the step looks undone.
+    if (body.cursor && ++steps === 2) body.cursor = "1".repeat(16) + body.cursor.slice(16);
+    return route.continue({ postData: { limit: 1, ...body } });
+  });
+}
+
+test("a restore ends a bulk dry run, and makes a run count anew", async ({ page, cluster }) => {
+  const machine = await orders(cluster, "1");
+  await cluster.client.propose(machine, "1", "pay", { data: { cents: 500 } });
+  await cluster.client.create(machine, { id: "2", context: { customer: "late" } });
+  await page.goto(cluster.url(routes.instances(machine)));
+  await button(page, "Bulk action…").click();
+  await page.getByRole("combobox", { name: "Action" }).selectOption("cancel");
+  const dialog = page.getByRole("dialog");
+
+  await restoreAfterOneStep(page);
+  await button(page, "Dry run").click();
+  await expect(dialog).toContainText("a restore has undone");
+  await expect(button(page, "Continue")).toHaveCount(0);
+  await expect(dialog).not.toContainText("matched");
+  await button(page, "Back").click();
+  await expect(dialog).not.toContainText("restore");
+  await button(page, "Dry run").click();
+  await expect(button(page, "Change 1 instance")).toBeVisible();
+
+  await restoreAfterOneStep(page);
+  await button(page, "Change 1 instance").click();
+  await expect(dialog).toContainText("finished. 2 matched: 1 changed, 0 ignored, 1 rejected");
+  await expect(dialog).toContainText("gone back to its start");
+  await expect(dialog.getByRole("link")).toHaveText(["1"]);
 });
 
 test("a deletion is refused if the instance changes meanwhile", async ({ page, cluster }) => {

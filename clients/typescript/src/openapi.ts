@@ -2377,9 +2377,10 @@ export interface components {
             scanned: number;
             /**
              * Format: int64
-             * @description The instances that match the filter, but were left out because something else changed them
-             *     after the operation began. They are not part of `matched`. One that keeps changing may be
-             *     counted more than once. A new operation covers them.
+             * @description The matching instances that a step has passed over, because something else changed them after
+             *     the operation began. They are not part of `matched`. This is an upper bound on those left out:
+             *     one that keeps changing may be counted more than once, and one that another bulk operation has
+             *     changed may be done. Cover them with a new operation whose filter excludes those that are done.
              */
             skipped: number;
         };
@@ -2426,15 +2427,22 @@ export interface components {
             /** @description The first few rejections of this step. */
             rejections: components["schemas"]["BulkRejection"][];
             /**
+             * @description Whether the operation has gone back to its start, because a restore has undone some of its
+             *     steps. Discard the counts and rejections of all earlier steps. The changes that have survived
+             *     are neither repeated nor counted again.
+             */
+            restarted: boolean;
+            /**
              * Format: int64
              * @description The instances that were examined.
              */
             scanned: number;
             /**
              * Format: int64
-             * @description The instances that match the filter, but were left out because something else changed them
-             *     after the operation began. They are not part of `matched`. One that keeps changing may be
-             *     counted more than once. A new operation covers them.
+             * @description The matching instances that a step has passed over, because something else changed them after
+             *     the operation began. They are not part of `matched`. This is an upper bound on those left out:
+             *     one that keeps changing may be counted more than once, and one that another bulk operation has
+             *     changed may be done. Cover them with a new operation whose filter excludes those that are done.
              */
             skipped: number;
             /**
@@ -2530,15 +2538,22 @@ export interface components {
             /** @description The first few rejections of this step. */
             rejections: components["schemas"]["BulkRejection"][];
             /**
+             * @description Whether the operation has gone back to its start, because a restore has undone some of its
+             *     steps. Discard the counts and rejections of all earlier steps. The changes that have survived
+             *     are neither repeated nor counted again.
+             */
+            restarted: boolean;
+            /**
              * Format: int64
              * @description The instances that were examined.
              */
             scanned: number;
             /**
              * Format: int64
-             * @description The instances that match the filter, but were left out because something else changed them
-             *     after the operation began. They are not part of `matched`. One that keeps changing may be
-             *     counted more than once. A new operation covers them.
+             * @description The matching instances that a step has passed over, because something else changed them after
+             *     the operation began. They are not part of `matched`. This is an upper bound on those left out:
+             *     one that keeps changing may be counted more than once, and one that another bulk operation has
+             *     changed may be done. Cover them with a new operation whose filter excludes those that are done.
              */
             skipped: number;
             /**

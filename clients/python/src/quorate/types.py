@@ -325,9 +325,10 @@ class BulkCounts(TypedDict):
     """
     skipped: int
     """
-    The instances that match the filter, but were left out because something else changed them
-    after the operation began. They are not part of `matched`. One that keeps changing may be
-    counted more than once. A new operation covers them.
+    The matching instances that a step has passed over, because something else changed them after
+    the operation began. They are not part of `matched`. This is an upper bound on those left out:
+    one that keeps changing may be counted more than once, and one that another bulk operation has
+    changed may be done. Cover them with a new operation whose filter excludes those that are done.
     """
 
 
@@ -3886,15 +3887,22 @@ class BulkStep(TypedDict):
     """
     The first few rejections of this step.
     """
+    restarted: bool
+    """
+    Whether the operation has gone back to its start, because a restore has undone some of its
+    steps. Discard the counts and rejections of all earlier steps. The changes that have survived
+    are neither repeated nor counted again.
+    """
     scanned: int
     """
     The instances that were examined.
     """
     skipped: int
     """
-    The instances that match the filter, but were left out because something else changed them
-    after the operation began. They are not part of `matched`. One that keeps changing may be
-    counted more than once. A new operation covers them.
+    The matching instances that a step has passed over, because something else changed them after
+    the operation began. They are not part of `matched`. This is an upper bound on those left out:
+    one that keeps changing may be counted more than once, and one that another bulk operation has
+    changed may be done. Cover them with a new operation whose filter excludes those that are done.
     """
     term: int
     """
@@ -7446,15 +7454,22 @@ class BulkOutcomeProcessed(TypedDict):
     """
     The first few rejections of this step.
     """
+    restarted: bool
+    """
+    Whether the operation has gone back to its start, because a restore has undone some of its
+    steps. Discard the counts and rejections of all earlier steps. The changes that have survived
+    are neither repeated nor counted again.
+    """
     scanned: int
     """
     The instances that were examined.
     """
     skipped: int
     """
-    The instances that match the filter, but were left out because something else changed them
-    after the operation began. They are not part of `matched`. One that keeps changing may be
-    counted more than once. A new operation covers them.
+    The matching instances that a step has passed over, because something else changed them after
+    the operation began. They are not part of `matched`. This is an upper bound on those left out:
+    one that keeps changing may be counted more than once, and one that another bulk operation has
+    changed may be done. Cover them with a new operation whose filter excludes those that are done.
     """
     term: int
     """

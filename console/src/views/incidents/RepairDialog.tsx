@@ -137,6 +137,8 @@ export function RepairDialog(props: Props) {
     ? `${verb} ${subject.name} of ${subject.instance}?`
     : `${verb} all ${subject.code} incidents of the ${describeWork(subject)}?`;
   const isPreviewed = run?.isDone && run.request.dry_run;
+  // After a restore, the cluster refuses the cursor, and the counts no longer hold.
+  const isRefused = steps.error instanceof CompactedError;
   return (
     <Dialog title={title} onClose={onClose}>
       <p>{effect}</p>
@@ -144,8 +146,8 @@ export function RepairDialog(props: Props) {
       <div hidden={run !== undefined}>
         <RepairForm {...props} isPending={steps.isPending} onSubmit={start} />
       </div>
-      {run && <Result run={run} />}
-      {run && run.newInputs > 0 && <InputChanges run={run} />}
+      {run && !isRefused && <Result run={run} />}
+      {run && !isRefused && run.newInputs > 0 && <InputChanges run={run} />}
       <ErrorNotice error={steps.error} />
       {run && isPreviewed && (
         <Form label="Confirm" onSubmit={() => start({ ...run.request, dry_run: false })}>
@@ -173,13 +175,13 @@ export function RepairDialog(props: Props) {
       )}
       {run && !isPreviewed && (
         <div className="row end">
-          {steps.isError && !(steps.error instanceof CompactedError) && (
+          {steps.isError && !isRefused && (
             <button type="button" onClick={() => steps.mutate(run)}>
               Continue
             </button>
           )}
           <button type="button" onClick={onClose}>
-            {run.isDone ? "Close" : "Stop"}
+            {run.isDone || isRefused ? "Close" : "Stop"}
           </button>
         </div>
       )}

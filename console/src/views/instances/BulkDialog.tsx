@@ -1,5 +1,5 @@
 import { useMutation } from "@tanstack/react-query";
-import type { JsonObject, Schemas } from "quorate";
+import { CompactedError, type JsonObject, type Schemas } from "quorate";
 import { useEffect, useRef, useState } from "react";
 import { Link } from "react-router";
 import { eventNames } from "../../api/fields";
@@ -29,6 +29,8 @@ interface Run {
   /** The cursor of the next step, unless all are done. */
   cursor?: string;
   isDry: boolean;
+  /** Whether a restore has taken the run back to its start. The counts begin there. */
+  hasRestarted?: boolean;
   counts: Schemas["BulkCounts"];
   rejections: Schemas["BulkRejection"][];
 }
@@ -77,10 +79,11 @@ export function BulkDialog(props: {
     const step = await writeOnce(JSON.stringify(["bulk", machine, request]), (identity) =>
       client.bulkStep(machine, { ...request, ...identity }),
     );
-    const counts = { ...run.counts };
+    const earlier = step.restarted ? { ...run, ...NO_PROGRESS, hasRestarted: true } : run;
+    const counts = { ...earlier.counts };
     for (const name of Object.keys(counts) as (keyof typeof counts)[]) counts[name] += step[name];
-    const rejections = [...run.rejections, ...step.rejections].slice(0, MAX_REJECTIONS);
-    return { ...run, cursor: step.cursor ?? undefined, counts, rejections };
+    const rejections = [...earlier.rejections, ...step.rejections].slice(0, MAX_REJECTIONS);
+    return { ...earlier, cursor: step.cursor ?? undefined, counts, rejections };
   }
 
   const steps = useMutation({
@@ -93,9 +96,16 @@ export function BulkDialog(props: {
     },
   });
 
+  function back() {
+    steps.reset();
+    setRun(undefined);
+  }
+
   const scope = describeFilter(filter);
   const affected = run ? run.counts.committed + run.counts.deferred : 0;
   const isConfirming = run?.isDry && !run.cursor && affected > 0;
+  // After a restore, the cluster may refuse the cursor. Then the counts no longer hold either.
+  const isRefused = steps.error instanceof CompactedError;
   return (
     <Dialog title="Bulk action" onClose={onClose}>
       <p className="break">
@@ -111,7 +121,7 @@ export function BulkDialog(props: {
       {run?.isDry && run.request.to && (
         <StartedTasks definition={props.definition} state={run.request.to} />
       )}
-      {run && <Progress machine={machine} run={run} isRunning={steps.isPending} />}
+      {run && !isRefused && <Progress machine={machine} run={run} isRunning={steps.isPending} />}
       <ErrorNotice error={steps.error} />
       {run && (
         <Form
@@ -130,13 +140,13 @@ export function BulkDialog(props: {
             autoFocus
             onClick={() => {
               if (steps.isPending) stop.current = true;
-              else if (run.isDry) setRun(undefined);
+              else if (run.isDry) back();
               else onClose();
             }}
           >
             {steps.isPending ? "Stop" : run.isDry ? "Back" : "Close"}
           </button>
-          {run.cursor && !steps.isPending && (
+          {run.cursor && !isRefused && !steps.isPending && (
             <SubmitButton isPending={false}>Continue</SubmitButton>
           )}
           {isConfirming && (
@@ -223,7 +233,7 @@ function Progress({ machine, run, isRunning }: { machine: string; run: Run; isRu
   const isDone = !run.cursor;
   const action = request.delete ? "delete" : request.to ? `force ${request.to}` : request.event;
   const hasSkipped = !isDry && counts.skipped > 0;
-  const end = hasSkipped ? "is incomplete" : "finished";
+  const end = hasSkipped ? "may be incomplete" : "finished";
   const stage = isDone ? end : isRunning ? "running" : "stopped before the end";
   const be = isDry ? "would be " : "";
   return (
@@ -238,11 +248,17 @@ function Progress({ machine, run, isRunning }: { machine: string; run: Run; isRu
         {formatCount(counts.rejected)} {be}rejected.
         {!isDone && ` ${formatCount(counts.scanned)} examined.`}
       </Notice>
+      {run.hasRestarted && (
+        <p>
+          The cluster was restored, so the run has gone back to its start. The changes that survived
+          are neither repeated nor counted.
+        </p>
+      )}
       {hasSkipped && (
         <p>
-          Left out {plural(counts.skipped, "matching instance")} that changed after the dry run
-          began. To finish, start a new bulk action, with a filter that excludes the instances that
-          are done.
+          The run may have left out {plural(counts.skipped, "matching instance")} that changed after
+          the dry run began. To finish, start a new bulk action, with a filter that excludes the
+          instances that are done.
         </p>
       )}
       {run.rejections.length > 0 && (

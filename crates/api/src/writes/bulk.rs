@@ -90,6 +90,10 @@ pub struct BulkStep {
     /// The number of instances in the filter's state, or in the machine, before this step. That of
     /// the first step bounds the sum of `scanned`.
     pub total: u64,
+    /// Whether the operation has gone back to its start, because a restore has undone some of its
+    /// steps. Discard the counts and rejections of all earlier steps. The changes that have survived
+    /// are neither repeated nor counted again.
+    pub restarted: bool,
     /// The cursor for the next step; absent after the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
@@ -116,9 +120,10 @@ pub struct BulkCounts {
     pub deferred: u64,
     /// Those that rejected the event or the deletion.
     pub rejected: u64,
-    /// The instances that match the filter, but were left out because something else changed them
-    /// after the operation began. They are not part of `matched`. One that keeps changing may be
-    /// counted more than once. A new operation covers them.
+    /// The matching instances that a step has passed over, because something else changed them after
+    /// the operation began. They are not part of `matched`. This is an upper bound on those left out:
+    /// one that keeps changing may be counted more than once, and one that another bulk operation has
+    /// changed may be done. Cover them with a new operation whose filter excludes those that are done.
     pub skipped: u64,
 }
 

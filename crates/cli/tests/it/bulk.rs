@@ -5,8 +5,9 @@ use std::process::{Command, Stdio};
 
 use serde_json::json;
 
-use crate::support::dev::Dev;
-use crate::support::run::{Run, write};
+use crate::support::dev::{COMMAND_TIMEOUT, Dev};
+use crate::support::run::{Run, path, quorate, write};
+use crate::support::server::Server;
 
 const JOB: &str = r#"
 format = 1
@@ -145,17 +146,61 @@ fn an_operation_that_leaves_out_a_changed_instance_fails() {
     let cursor = progress.rsplit(' ').next().expect("the line ends with the cursor");
     run("propose job/3 touch").check(0, &[]);
     let rest = run(&format!("bulk propose job close --all --cursor {cursor} -o json"));
-    rest.check(4, &["err:left out 1 matching instance that", "err:run the command again"]);
+    rest.check(4, &["err:may have left out 1 matching instance that", "err:run the command again"]);
     assert_eq!(rest.json()["skipped"], 1);
     run("bulk propose job close --where ctx.n>0").check(0, &["out:SKIPPED"]);
 }
 
 #[test]
+fn an_operation_makes_up_for_a_restore_from_a_backup_or_from_a_copy_of_the_disk() {
+    let (dir, dev) = start();
+    let at = |name| path(dir.path(), name);
+    for id in 1..=3 {
+        run(&dev, &format!("create job/{id}")).check(0, &[]);
+    }
+    // The guard rejects each instance, so the same steps can be repeated.
+    let close = "bulk propose job close --all --step-size 1 -o json";
+    let after_one_step = |run: Run| {
+        let progress = run.stderr.lines().find(|line| line.starts_with("scanned "));
+        let cursor = progress.and_then(|line| line.rsplit(' ').next()).expect("a cursor");
+        format!("{close} --cursor {cursor}")
+    };
+    let kept = after_one_step(run(&dev, close));
+    dev.run(&["backup", "create", "--file", &at("backup")]).check(0, &[]);
+    dev.end("INT");
+    let copied = Command::new("cp").args(["-a", &at("data"), &at("copy")]).status();
+    assert!(copied.expect("cp runs").success(), "the directory was not copied");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let undone = after_one_step(run(&dev, &kept));
+    dev.end("INT");
+
+    let check = |run: &dyn Fn(&str) -> Run| {
+        let summary = run(&undone).check(3, &["err:gone back to its start"]).json();
+        assert_eq!((&summary["restarted"], &summary["rejected"]), (&json!(true), &json!(3)));
+        let summary = run(&kept).check(3, &[]).json();
+        assert_eq!((&summary["restarted"], &summary["rejected"]), (&json!(false), &json!(2)));
+    };
+    std::fs::remove_dir_all(at("data")).expect("the cluster has stopped");
+    std::fs::rename(at("copy"), at("data")).expect("the copy exists");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    check(&|line| run(&dev, line));
+
+    quorate(&["backup", "restore", &at("backup"), "--data-dir", &at("new")]).check(0, &[]);
+    let server = Server::start(&["--config", &at("new/recovered.toml")]);
+    let run = |line: &str| {
+        let line = format!("--timeout {COMMAND_TIMEOUT} {line}");
+        server.run(&line.split(' ').collect::<Vec<_>>())
+    };
+    run(&undone).check(3, &["err:cluster resume", "err:repeat the command with --cursor"]);
+    run("cluster resume").check(0, &[]);
+    check(&run);
+}
+
+#[test]
 fn a_refused_cursor_is_not_offered_again() {
     let (_dir, dev) = start();
-    let cursor = format!("{}-1", "1".repeat(32));
-    run(&dev, &format!("bulk propose job touch --all --dry-run --cursor {cursor}"))
-        .check(1, &["err:a restore may have undone", "err:again without a cursor"]);
+    run(&dev, "bulk propose job touch --all --dry-run --cursor 1-1-1")
+        .check(1, &["err:a restore has undone", "err:again without a cursor"]);
 }
 
 #[test]

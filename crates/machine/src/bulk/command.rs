@@ -145,15 +145,18 @@ impl BulkCommand {
         u32::from_be_bytes(Hash::of(&[&bytes]).first()).into()
     }
 
-    /// Returns the first cursor of the operation that `cursor` belongs to. From there, the steps pass
-    /// over the instances that the operation has changed.
-    ///
-    /// Returns `None` if `cursor` is malformed, or if the operation began after the Unix time `now_ms`.
-    /// Then a restore has set the time back, and young instances would pass for old ones.
-    #[must_use]
-    pub fn rewind(cursor: &str, now_ms: u64) -> Option<String> {
-        let cursor = BulkCursor::parse(cursor).filter(|cursor| cursor.start_ms <= now_ms)?;
-        Some(BulkCursor { next: EventId::default(), ..cursor }.to_string())
+    /// Moves the cursor back to the start of its operation. From there, the steps pass over the
+    /// instances that the operation has changed. A missing or malformed cursor stays as it is.
+    pub fn rewind(&mut self) {
+        if let Some(cursor) = self.cursor.as_deref().and_then(BulkCursor::parse) {
+            self.cursor = Some(BulkCursor { next: EventId::default(), ..cursor }.to_string());
+        }
+    }
+
+    /// Returns the time of the first step in milliseconds since the Unix epoch, or `None` if the cursor
+    /// is missing or malformed.
+    pub fn start_ms(&self) -> Option<u64> {
+        Some(BulkCursor::parse(self.cursor.as_deref()?)?.start_ms)
     }
 }
 

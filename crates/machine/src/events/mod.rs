@@ -190,4 +190,9 @@ impl EventLog {
         self.feed.audit(storage, audit);
         self.audit_purges(storage, audit);
     }
+
+    /// The epoch and the index of the last entry up to `index` whose epoch is known.
+    pub(crate) fn entry_up_to(&self, index: u64) -> (u64, u64) {
+        self.epochs.up_to(index)
+    }
 }

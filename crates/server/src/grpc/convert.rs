@@ -308,7 +308,7 @@ impl From<Deletion> for pb::Outcome {
 
 impl From<BulkOutcome> for pb::BulkOutcome {
     fn from(value: BulkOutcome) -> Self {
-        let BulkStep { counts, rejections, total, cursor, index, term } = match value {
+        let BulkStep { counts, rejections, total, restarted, cursor, index, term } = match value {
             BulkOutcome::Processed(step) => step,
             BulkOutcome::Rejected(Rejection { code, detail, index, term, .. }) => {
                 return pb::BulkOutcome {
@@ -341,6 +341,7 @@ impl From<BulkOutcome> for pb::BulkOutcome {
             skipped,
             rejections: rejections.into_iter().map(sample).collect(),
             total,
+            restarted,
             cursor,
             index: Some(index),
             term: Some(term),

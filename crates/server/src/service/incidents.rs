@@ -80,7 +80,8 @@ impl Service {
         mut request: RepairIncidents,
     ) -> Result<TaskResponse<Repaired>> {
         self.authorize_machine(context, Role::Operator, &machine)?;
-        request.cursor = self.decode_step_cursor(request.cursor)?;
+        let context = &mut context.clone();
+        request.cursor = self.decode_step_cursor(context, request.cursor).await?;
         let dry_run = request.dry_run;
         let command = RepairCommand::new(machine.clone(), request).map_err(|error| {
             let hint = r#"send a body such as {"action": "retry", "filter": {"code": "timeout"}}"#;
@@ -88,14 +89,16 @@ impl Service {
         })?;
         let command = Command::Repair(Box::new(command));
         let options = context.write_options()?;
-        let step = match self.execute(options, command).await?.map(|it| it.reply) {
-            Ok(Reply::Repaired(step)) => step,
-            Ok(_) => return Err(ApiError::unexpected_reply()),
+        let proposed = match self.execute(options, command).await? {
+            Ok(proposed) => proposed,
             Err(rejection) => return Ok(TaskResponse::Rejected(rejection)),
+        };
+        let Reply::Repaired(step) = proposed.reply else {
+            return Err(ApiError::unexpected_reply());
         };
         let ids = step.new_input_ids.clone();
         let mut response = Repaired::from(step);
-        response.cursor = self.encode_step_cursor(response.cursor)?;
+        response.cursor = self.encode_step_cursor(proposed.index, response.cursor).await?;
         // An operator is also a reader, and so may see the inputs of tasks.
         if dry_run && !ids.is_empty() {
             let read = self.scan(context, move |view, _| view.input_changes(&machine, &ids));

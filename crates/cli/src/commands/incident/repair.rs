@@ -230,7 +230,7 @@ async fn sum_steps(request: Repair, dry_run: bool) -> Result<Summary, CliError> 
             }
             Err(error) => {
                 let done = pluralize(summary.repaired, "incident", "incidents");
-                return Err(CliError::from(error).after_partly_applied(&done));
+                return Err(CliError::from_later_step(error, &done));
             }
         };
         summary.repaired += step.repaired;

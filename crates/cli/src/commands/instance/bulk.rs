@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_api::bulk::{Bulk, BulkCounts, BulkRejection, MAX_BULK_STEP};
-use quorate_api::problem::ProblemCode;
+use quorate_api::bulk::{Bulk, BulkCounts, BulkRejection, BulkStep, MAX_BULK_STEP};
 use quorate_api::status_codes::Exit;
 use quorate_client::ClientError;
 use serde::Serialize;
@@ -95,9 +94,27 @@ struct Summary {
     #[serde(flatten)]
     counts: BulkCounts,
     rejections: Vec<BulkRejection>,
+    /// Whether a restore has taken the operation back to its start. The sum begins there.
+    restarted: bool,
     /// Set if the operation is not complete.
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
+}
+
+impl Summary {
+    fn add(&mut self, step: BulkStep) {
+        if step.restarted {
+            *self = Summary { dry_run: self.dry_run, restarted: true, ..Summary::default() };
+        }
+        self.counts += step.counts;
+        self.rejections.extend(step.rejections);
+        self.rejections.truncate(MAX_SHOWN_REJECTIONS);
+        self.cursor = step.cursor;
+    }
+
+    fn may_have_changed_instances(&self) -> bool {
+        self.restarted || self.counts.committed > 0 || self.counts.deferred > 0
+    }
 }
 
 pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<Exit, CliError> {
@@ -129,27 +146,39 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
     // A step that is abandoned may still be applied, but resuming will not repeat its changes.
     let result = tokio::select! {
         result = run_steps(context, &machine, bulk, args.actor.as_deref(), &mut summary) => match result {
-            // There is nothing to resume, and the counts no longer hold.
-            Err(error) if is_foreign_cursor(&error) => return Err(error.into()),
-            result => result.map_err(CliError::from),
+            Ok(()) => Ok(()),
+            Err(error) => match CliError::from_refused_cursor(&error) {
+                // There is nothing to resume, and the counts no longer hold.
+                Some(refusal) => return Err(refusal),
+                None => Err(error.into()),
+            },
         },
         () = signals.stop_or_hang_up() => Err(CliError::new(Exit::Error, "interrupted")),
     };
+    if summary.restarted {
+        note(
+            "the cluster was restored, so the operation has gone back to its start; the changes \
+             that survived are neither repeated nor counted",
+        );
+    }
     if result.is_ok() || summary.counts.scanned > 0 {
         show(context, &summary)?;
     }
-    match (result, summary.cursor) {
+    match (result, &summary.cursor) {
         (Ok(()), _) if summary.counts.skipped > 0 && !dry_run => Err(incomplete(summary.counts)),
         (Ok(()), _) => Ok(if summary.counts.rejected == 0 { Exit::Ok } else { Exit::Rejected }),
-        (Err(failure), Some(cursor)) if is_resumable(failure.exit) => {
+        // Without the cursor, the command would change instances again once the cause is gone.
+        (Err(failure), Some(cursor)) if failure.exit != Exit::Usage => {
             // The other exit codes would say that nothing was changed.
-            let has_changed = summary.counts.committed > 0 || summary.counts.deferred > 0;
-            let exit = if has_changed { Exit::Error } else { failure.exit };
+            let exit =
+                if summary.may_have_changed_instances() { Exit::Error } else { failure.exit };
             if summary.counts.skipped > 0 && !dry_run {
                 // The resumed command will not count these again.
                 incomplete(summary.counts).report();
             }
-            let hint = format!("to resume, repeat the command with --cursor {cursor}");
+            let remedy = failure.hint.as_deref().filter(|_| failure.exit != Exit::Unknown);
+            let remedy = remedy.map(|hint| format!("{hint}; ")).unwrap_or_default();
+            let hint = format!("{remedy}to resume, repeat the command with --cursor {cursor}");
             Err(CliError { exit, ..failure }.hint(hint))
         }
         (Err(failure), _) => Err(failure),
@@ -174,22 +203,14 @@ async fn note_forced_tasks(context: &Context, machine: &str, state: &str) -> Res
     Ok(())
 }
 
-/// The error of an operation that has left out some matches.
+/// The error of an operation that has passed over some matches.
 fn incomplete(counts: BulkCounts) -> CliError {
     let instances = pluralize(counts.skipped, "matching instance", "matching instances");
-    let what = format!("left out {instances} that changed while the operation ran");
+    let what = format!("may have left out {instances} that changed while the operation ran");
     CliError::new(Exit::Conflict, what).hint(
         "to finish, run the command again without --cursor, with a filter that excludes the \
          instances that are done; if workers keep changing the others, stop them first",
     )
-}
-
-fn is_foreign_cursor(error: &ClientError) -> bool {
-    error.problem().is_some_and(|problem| problem.code == ProblemCode::Compacted)
-}
-
-fn is_resumable(exit: Exit) -> bool {
-    matches!(exit, Exit::Error | Exit::Unavailable | Exit::Unknown | Exit::Applied)
 }
 
 async fn run_steps(
@@ -210,13 +231,13 @@ async fn run_steps(
             operation = operation.actor(actor);
         }
         let step = operation.step().await?;
-        summary.counts += step.counts;
-        summary.rejections.extend(step.rejections);
-        summary.rejections.truncate(MAX_SHOWN_REJECTIONS);
-        summary.cursor = step.cursor;
+        if step.restarted {
+            total = None;
+        }
+        let total = *total.get_or_insert(step.total);
+        summary.add(step);
         let Some(cursor) = &summary.cursor else { return Ok(()) };
         let BulkCounts { scanned, matched, .. } = summary.counts;
-        let total = *total.get_or_insert(step.total);
         if scanned > 0 {
             let [scanned, total, matched] = [scanned, total, matched].map(number);
             note(&format!(
@@ -243,4 +264,26 @@ fn show(context: &mut Context, summary: &Summary) -> Result<(), CliError> {
         note("this was a dry run; nothing was changed");
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_restart_discards_the_earlier_steps() {
+        let mut summary = Summary::default();
+        for (committed, restarted) in [(5, false), (0, true), (2, false)] {
+            let step = json!({
+                "scanned": committed, "matched": committed, "committed": committed,
+                "ignored": 0, "deferred": 0, "rejected": 0, "skipped": 0, "rejections": [],
+                "total": 5, "restarted": restarted, "index": 1, "term": 1,
+            });
+            summary.add(serde_json::from_value(step).unwrap());
+            assert!(summary.may_have_changed_instances());
+        }
+        assert_eq!((summary.counts.committed, summary.restarted), (2, true));
+    }
 }

@@ -112,7 +112,7 @@ async fn sum_steps(request: Migration, pass: Pass) -> Result<MigrationStep, CliE
             }
             Err(error) => {
                 let done = pluralize(sum.moved, "instance", "instances");
-                return Err(CliError::from(error).after_partly_applied(&done));
+                return Err(CliError::from_later_step(error, &done));
             }
         }
         if last_note.elapsed() >= PROGRESS_INTERVAL {

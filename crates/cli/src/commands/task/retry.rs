@@ -67,7 +67,7 @@ async fn retry(context: &Context, args: &RetryArgs) -> Result<TasksRetried, CliE
     while total.cursor.is_some() {
         request.cursor = total.cursor;
         let step = context.client.retry_tasks(machine, &request).await.map_err(|error| {
-            CliError::from(error).after_partly_applied(&format!("retrying {} tasks", total.retried))
+            CliError::from_later_step(error, &format!("retrying {} tasks", total.retried))
         })?;
         total.retried += step.retried;
         total.cursor = step.cursor;

@@ -615,7 +615,7 @@ pub struct BulkOutcome {
     pub deferred: u64,
     #[prost(uint64, tag = "8")]
     pub rejected: u64,
-    /// Matches that were left out, because something else changed them after the operation began.
+    /// Matches that were passed over, because something else changed them after the operation began.
     #[prost(uint64, tag = "14")]
     pub skipped: u64,
     /// The first few rejections of this step.
@@ -623,6 +623,9 @@ pub struct BulkOutcome {
     pub rejections: ::prost::alloc::vec::Vec<bulk_outcome::Rejection>,
     #[prost(uint64, tag = "10")]
     pub total: u64,
+    /// After a restore, the operation has gone back to its start. Discard the counts of earlier steps.
+    #[prost(bool, tag = "16")]
+    pub restarted: bool,
     #[prost(string, optional, tag = "11")]
     pub cursor: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "12")]

@@ -2,13 +2,15 @@
 
 use quorate_api::access::Role;
 use quorate_api::bulk::{Bulk, BulkOutcome, BulkRejection, BulkStep, MAX_BULK_STEP};
+use quorate_api::outcome::RejectionCode;
+use quorate_api::problem::ProblemCode;
 use quorate_api::proposal::Propose;
 use quorate_machine::{BulkAction, BulkCommand, BulkReply, Command, ProposeCommand, Reply};
 
 use super::check_prefix;
 use crate::error::{ApiError, Result};
 use crate::service::request::context::parse_duration;
-use crate::service::request::step_cursor::{StepCursor, foreign_cursor};
+use crate::service::request::step_cursor::undone_steps;
 use crate::service::{RequestContext, Service};
 
 impl Service {
@@ -27,22 +29,17 @@ impl Service {
         let audited = request.force.clone().filter(|_| request.delete && !request.dry_run);
         let purges = request.purge && !request.dry_run;
         let mut command = bulk_command(context, machine.clone(), request)?;
-        let mut options = context.write_options()?;
-        if let Some(text) = command.cursor.take() {
-            let mut cursor: StepCursor<String> = text.parse()?;
-            if self.is_foreign(&cursor)? {
-                cursor.inner = self.rewind(context, &cursor.inner, command.dry_run).await?;
-                // The cluster may know the id from an attempt with the old cursor, and would report
-                // a conflict. A step with a cursor is safe to repeat without one.
-                options.request_id = None;
-            }
-            command.cursor = Some(cursor.inner);
-        }
-        let result = self.execute(options, Command::Bulk(command)).await?;
+        let context = &mut context.clone();
+        let restarted = self.decode_bulk_cursor(context, &mut command).await?;
+        let result = self.execute(context.write_options()?, Command::Bulk(command)).await?;
         let BulkReply { counts, rejections, total, cursor, index, term } =
             match result.map(|proposed| proposed.reply) {
                 Ok(Reply::Bulk(reply)) => reply,
                 Ok(_) => return Err(ApiError::unexpected_reply()),
+                // The restore has undone the first step too, so there is no start to go back to.
+                Err(rejection) if restarted && rejection.code == RejectionCode::Conflict => {
+                    return Err(undone_steps());
+                }
                 Err(rejection) => return Ok(BulkOutcome::Rejected(rejection)),
             };
         let by = context.caller.as_ref().map(|it| &*it.name);
@@ -56,24 +53,38 @@ impl Service {
         let rejections = (rejections.into_iter())
             .map(|(id, why)| BulkRejection { id, code: why.code(), detail: why.to_string() })
             .collect();
-        let cursor = self.encode_step_cursor(cursor)?;
-        Ok(BulkOutcome::Processed(BulkStep { counts, rejections, total, cursor, index, term }))
+        let cursor = self.encode_step_cursor(index, cursor).await?;
+        let step = BulkStep { counts, rejections, total, restarted, cursor, index, term };
+        Ok(BulkOutcome::Processed(step))
     }
 
-    /// Takes an operation back to its start after a restore. Refusing it would not do, because a new
+    /// Converts the cursor for the state machine. If a restore has undone steps, this takes the
+    /// operation back to its start, and returns true. Refusing it would not do, because a new
     /// operation could give an instance the event for a second time.
-    async fn rewind(
+    async fn decode_bulk_cursor(
         &self,
-        context: &RequestContext,
-        cursor: &str,
-        dry_run: bool,
-    ) -> Result<String> {
-        // A dry run is only its counts, and would count instances twice.
-        if dry_run {
-            return Err(foreign_cursor());
+        context: &mut RequestContext,
+        command: &mut BulkCommand,
+    ) -> Result<bool> {
+        let Some(text) = &command.cursor else { return Ok(false) };
+        let cursor = self.check_step_cursor(context, text).await?;
+        command.cursor = Some(cursor.inner);
+        // The filter sees the time of the first step, so young instances would pass for old ones.
+        if command.start_ms().is_some_and(|start_ms| start_ms > cursor.checked_ms) {
+            return Err(ApiError::new(
+                ProblemCode::Compacted,
+                "a restore has set the time back to before this operation began",
+                "start a new operation, with a filter that excludes the instances that are done",
+            ));
         }
-        let now = self.read(context, |registry, now_ms| Ok(registry.time_at(now_ms))).await?;
-        BulkCommand::rewind(cursor, now.value).ok_or_else(foreign_cursor)
+        if cursor.is_undone {
+            // A dry run is only its counts, and is safe to start again.
+            if command.dry_run {
+                return Err(undone_steps());
+            }
+            command.rewind();
+        }
+        Ok(cursor.is_undone)
     }
 }
 

@@ -31,6 +31,7 @@ impl Service {
             dry_run,
             cursor,
         } = request;
+        let context = &mut context.clone();
         let command = Command::Migrate(MigrateCommand {
             machine,
             version,
@@ -40,7 +41,7 @@ impl Service {
             allow_drop,
             allow_data_loss,
             dry_run,
-            after: self.decode_step_cursor(cursor)?,
+            after: self.decode_step_cursor(context, cursor).await?,
         });
         command.check().map_err(|error| {
             let hint = r#"send a body such as {"limit": 10, "dry_run": true}"#;
@@ -55,7 +56,7 @@ impl Service {
             return Err(ApiError::unexpected_reply());
         };
         let rows = groups.into_iter().map(row).collect();
-        let cursor = self.encode_step_cursor(next)?;
+        let cursor = self.encode_step_cursor(index, next).await?;
         Ok(MigrationStep { version, moved, failed, rows, cursor, index, term })
     }
 

@@ -10,7 +10,7 @@ use quorate_api::task::{
     TaskResponse, TaskStatus, TasksRetried, UpdateTaskQueue, WorkerList,
 };
 use quorate_machine::task::{Operation, TaskReply};
-use quorate_machine::{QueryError, View};
+use quorate_machine::{QueryError, Reply, View};
 
 use super::{Failure, respond, task_command};
 use crate::error::{ApiError, Result};
@@ -91,17 +91,18 @@ impl Service {
                 "list the ids of the tasks, or set `all` to true",
             ));
         }
-        let cursor = self.decode_step_cursor(cursor)?;
+        let context = &mut context.clone();
+        let cursor = self.decode_step_cursor(context, cursor).await?;
         let command = task_command(machine, Operation::Retry { task, ids: ids.clone(), cursor });
-        let TaskReply::Retried(step) =
-            self.execute_task(context, command).await.map_err(into_error)?
-        else {
+        let result = self.execute(context.write_options()?, command).await?;
+        let proposed = result.map_err(|rejection| into_error(rejection.into()))?;
+        let Reply::Task(TaskReply::Retried(step)) = proposed.reply else {
             return Err(ApiError::unexpected_reply());
         };
         let ids = ids.unwrap_or_default();
         let describe = |(index, status)| ids.get(index).map(|&id| SkippedTask { id, status });
         let skipped = step.skipped.into_iter().filter_map(describe).collect();
-        let cursor = self.encode_step_cursor(step.cursor)?;
+        let cursor = self.encode_step_cursor(proposed.index, step.cursor).await?;
         Ok(TasksRetried { retried: step.retried, skipped, cursor })
     }
 

@@ -53,10 +53,11 @@ async fn with_failed_attempts(permanent: bool) -> Cluster {
 }
 
 /// Sends a step, and puts the cursor for the next one into `body`.
-async fn step(cluster: &Cluster, path: &str, body: &mut Value) {
+async fn step(cluster: &Cluster, path: &str, body: &mut Value) -> Value {
     let (status, mut response) = cluster.check(call(path, body)).await;
     assert_eq!(status, 200, "{response}");
     body["cursor"] = response["cursor"].take();
+    response
 }
 
 /// Takes two steps, and undoes the second with a restore.
@@ -76,7 +77,7 @@ async fn refused_after_restore(cluster: &mut Cluster, path: &str, mut body: Valu
 /// Sends the remaining steps of a bulk operation, and checks that each job has its credit once.
 async fn finish_credits(cluster: &Cluster, mut body: Value) {
     while !body["cursor"].is_null() {
-        step(cluster, "bulk", &mut body).await;
+        assert_eq!(step(cluster, "bulk", &mut body).await["restarted"], false);
     }
     for id in 0..JOBS {
         let (_, job) = cluster.get(&format!("/v1/machines/job/instances/{id}")).await;
@@ -89,7 +90,24 @@ async fn a_bulk_operation_makes_up_for_the_undone_steps() {
     let mut cluster = start().await;
     let mut body = json!({ "all": true, "event": "credit", "limit": 1 });
     undo_second_step(&mut cluster, "bulk", &mut body).await;
+    body["limit"] = json!(2);
+    let request = call("bulk", &body).header("Idempotency-Key", "restart");
+    let (_, mut restart) = cluster.check(request.clone()).await;
+    assert_eq!((&restart["restarted"], &restart["committed"]), (&json!(true), &json!(1)));
+    assert_eq!(cluster.check(request).await.1, restart);
+    body["cursor"] = restart["cursor"].take();
     finish_credits(&cluster, body).await;
+}
+
+#[tokio::test]
+async fn a_bulk_operation_stops_if_its_first_step_was_undone() {
+    let mut cluster = start().await;
+    let backup = cluster.back_up().await;
+    let mut body = json!({ "all": true, "event": "credit", "limit": 1 });
+    step(&cluster, "bulk", &mut body).await;
+    cluster.restore(&backup).await;
+    assert_eq!(cluster.post("/v1/cluster/resume", "").await.0, 200);
+    cluster.fails(call("bulk", &body), 410, "compacted").await;
 }
 
 #[tokio::test]
@@ -109,12 +127,12 @@ async fn a_bulk_step_that_survives_can_be_retried_with_its_key() {
 
 #[tokio::test]
 async fn a_bulk_operation_stops_if_the_time_was_set_back() {
-    let mut cluster = start().await;
+    let cluster = start().await;
     let mut body = json!({ "all": true, "event": "credit", "limit": 1 });
-    undo_second_step(&mut cluster, "bulk", &mut body).await;
-    // The fifth field is the time at which the operation began.
+    step(&cluster, "bulk", &mut body).await;
+    // The sixth field is the time at which the operation began.
     let mut fields: Vec<_> = body["cursor"].as_str().unwrap().split('-').collect();
-    fields[4] = "ffffffffffff";
+    fields[5] = "ffffffffffff";
     body["cursor"] = json!(fields.join("-"));
     cluster.fails(call("bulk", &body), 410, "compacted").await;
 }
@@ -143,4 +161,19 @@ async fn a_repair_stops() {
 async fn a_retry_of_all_tasks_stops() {
     let mut cluster = with_failed_attempts(false).await;
     refused_after_restore(&mut cluster, "tasks/retry", json!({ "all": true })).await;
+}
+
+/// The registry does not see the entry of a retry, and here it has seen none of that epoch.
+#[tokio::test]
+async fn a_step_that_is_retried_under_a_new_leader_returns_a_valid_cursor() {
+    let mut cluster = with_failed_attempts(false).await;
+    let mut body = json!({ "all": true });
+    let first = call("tasks/retry", &body).header("Idempotency-Key", "first");
+    assert_eq!(cluster.check(first.clone()).await.0, 200);
+    cluster.restart().await;
+    body["cursor"] = cluster.check(first).await.1["cursor"].take();
+    for _ in 1..JOBS {
+        assert_eq!(step(&cluster, "tasks/retry", &mut body).await["retried"], 1);
+    }
+    assert!(body["cursor"].is_null());
 }

@@ -105,6 +105,49 @@ def test_bulk_adds_up_the_instances_that_it_skips(client: Client) -> None:
     assert (total["committed"], total["skipped"]) == (1, 1)
 
 
+def create_tickers(client: Client, machine: str) -> None:
+    definition = {"format": 1, "machine": machine, "version": 1, "initial": "A"}
+    client.apply(machine, {**definition, "states": {"A": {"on": {"tick": "A"}}}})
+    for name in "abc":
+        client.create(machine, id=name)
+
+
+def test_bulk_counts_anew_after_a_restore(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    create_tickers(client, "restored")
+    send = client.bulk_step
+
+    def step_then_restore(*arguments: Any) -> Any:
+        step = send(*arguments)
+        if step["rejected"]:
+            monkeypatch.undo()
+            # A cursor begins with the epoch of its step. With another one, the step looks undone.
+            step["cursor"] = "1" * 16 + str(step["cursor"])[16:]
+        return step
+
+    monkeypatch.setattr(client, "bulk_step", step_then_restore)
+    total = client.bulk("restored", {"all": True, "delete": True, "limit": 1})
+    assert (total["restarted"], total["rejected"]) == (True, 3)
+    assert [rejection["id"] for rejection in total["rejections"]] == ["a", "b", "c"]
+
+
+def test_a_failed_bulk_can_be_resumed(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    create_tickers(client, "resumed")
+    send = client.bulk_step
+
+    def fail_after_a_change(machine: str, operation: Any) -> Any:
+        if client.get(machine, "a")["revision"] > 1:
+            raise quorate.ForbiddenError({"code": "forbidden", "applied": "no"})
+        return send(machine, operation)
+
+    monkeypatch.setattr(client, "bulk_step", fail_after_a_change)
+    with pytest.raises(quorate.QuorateError) as failure:
+        client.bulk("resumed", {"all": True, "event": "tick", "limit": 1})
+    assert failure.value.applied == "unknown"
+    monkeypatch.undo()
+    client.bulk("resumed", {"all": True, "event": "tick", "cursor": failure.value.cursor})
+    assert [row["revision"] for row in client.list("resumed")] == [2, 2, 2]
+
+
 def use_machines(client: Client) -> None:
     assert client.apply("q", {**client.get_machine("q")["definition"], "version": 2})["created"]
     assert client.get_machine("q", version=1)["version"] == 1

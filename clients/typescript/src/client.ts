@@ -1,4 +1,4 @@
-import { BatchError, isFailure, QuorateError } from "./errors.js";
+import { afterEarlierSteps, BatchError, isFailure, QuorateError } from "./errors.js";
 import { type AnyStep, isRepeatable, proposeAll, toMutation } from "./operations/batch.js";
 import { Cluster } from "./operations/cluster.js";
 import { Incidents } from "./operations/incidents.js";
@@ -197,12 +197,19 @@ export type BulkOptions<T extends MachineTypes = MachineTypes> = CallOptions &
   Pick<Schemas["Bulk"], "all" | "cursor" | "dry_run" | "force"> &
   (EventWithData<T> | { to: StateName<T>; data?: JsonObject } | { delete: true }) & {
     actor?: string | undefined;
-    /** Is called after each step of up to 1,000 instances. Its `cursor` resumes the operation. */
+    /**
+     * Is called after each step of up to 1,000 instances, the first of which changes nothing. Its
+     * `cursor` resumes the operation. If you sum the counts, begin again when it has `restarted`.
+     */
     onStep?: ((step: Schemas["BulkStep"]) => void) | undefined;
   };
 
 /** The totals of a bulk operation, and up to three of its rejections. */
-export type BulkResult = Schemas["BulkCounts"] & { rejections: Schemas["BulkRejection"][] };
+export type BulkResult = Schemas["BulkCounts"] & {
+  rejections: Schemas["BulkRejection"][];
+  /** Whether a restore has undone some steps. The totals then cover only those since then. */
+  restarted: boolean;
+};
 
 /**
  * A client for a Quorate cluster. It needs no closing, and one is enough for a program.
@@ -480,8 +487,12 @@ export class Client {
   /**
    * Proposes an event to, or deletes, all instances that match a filter and have not changed since
    * the call began. It is not atomic, and rejections do not stop it: check `rejected`. Check
-   * `skipped` too: it counts the matches that were left out because something else changed them
-   * during the call. Another call covers them. The timeout applies to each step.
+   * `skipped` too: it counts the matches that were passed over because something else changed them
+   * during the call. Cover them with another call, whose filter excludes the instances that are
+   * done. The timeout applies to each step.
+   *
+   * If an error has a `cursor`, pass it when you repeat the call, so that no instance is changed
+   * twice. To resume after an abort or a crash, keep the cursor that `onStep` gets.
    */
   async bulk<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
@@ -489,7 +500,7 @@ export class Client {
   ): Promise<BulkResult> {
     const { onStep, ...rest } = options;
     const url = path`/v1/machines/${machine}/bulk`;
-    const counts = {
+    const zero = {
       scanned: 0,
       matched: 0,
       committed: 0,
@@ -498,13 +509,17 @@ export class Client {
       rejected: 0,
       skipped: 0,
     };
-    let rejections: Schemas["BulkRejection"][] = [];
-    for (let next = {}; ; ) {
-      const step = await this.#api.write<Schemas["BulkOutcome"]>("POST", url, rest, next);
-      for (const name of Object.keys(counts) as (keyof typeof counts)[]) counts[name] += step[name];
-      rejections = [...rejections, ...step.rejections].slice(0, 3);
+    let total: BulkResult = { ...zero, rejections: [], restarted: false };
+    // The first step only fetches a cursor, so that there is one before anything changes.
+    for (let next: { limit: 0 } | { cursor: string } = { limit: 0 }; ; ) {
+      const step: Schemas["BulkStep"] = await this.#api
+        .write<Schemas["BulkOutcome"]>("POST", url, rest, next)
+        .catch(afterEarlierSteps({ ...options, ...next }, { isResumable: true }));
+      if (step.restarted) total = { ...zero, rejections: [], restarted: true };
+      for (const name of Object.keys(zero) as (keyof typeof zero)[]) total[name] += step[name];
+      total.rejections = [...total.rejections, ...step.rejections].slice(0, 3);
       onStep?.(step);
-      if (!step.cursor) return { ...counts, rejections };
+      if (!step.cursor) return total;
       next = { cursor: step.cursor };
     }
   }

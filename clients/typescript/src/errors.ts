@@ -24,6 +24,8 @@ export class QuorateError extends Error {
   readonly rejection: Schemas["Rejected"] | undefined;
   /** The outcome of the write, if `createAndWait` or `proposeAndWait` has failed after it. */
   declare readonly write?: Created | Proposed;
+  /** The cursor that resumes `bulk`, if it has failed after it began. */
+  declare readonly cursor?: string;
 
   constructor({ code, detail, hint = "", applied, rejection }: ErrorFields) {
     super(`${code}: ${detail}${hint && ` (${hint})`}`);
@@ -196,7 +198,8 @@ export function afterUnknown(error: QuorateError): QuorateError {
   return toError({
     code: error.code,
     detail: `an earlier attempt may have been applied (last error: ${error.detail})`,
-    hint: "read the state, or retry with the same key",
+    // No retry helps with a cursor that a restore has invalidated.
+    hint: error.code === "compacted" ? error.hint : "read the state, or retry with the same key",
     applied: "unknown",
     errors: error instanceof InvalidDefinitionError ? error.errors : undefined,
   });
@@ -230,4 +233,18 @@ export function messageOf(error: unknown): string {
   } catch {
     return "unknown error";
   }
+}
+
+/** Turns the error of one step into that of an operation, whose earlier steps remain applied. */
+export function afterEarlierSteps(
+  step: { cursor?: string | null; dry_run?: boolean; signal?: AbortSignal | undefined },
+  { isResumable = false } = {},
+) {
+  return (error: unknown): never => {
+    const isOwn = error instanceof QuorateError && error !== step.signal?.reason;
+    if (!isOwn || !step.cursor || step.dry_run) throw error;
+    const isRefused = error.code === "compacted" || error.code === "invalid_argument";
+    if (isResumable && !isRefused) Object.assign(error, { cursor: step.cursor });
+    throw Object.assign(error, { applied: "unknown" });
+  };
 }

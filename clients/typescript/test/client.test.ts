@@ -191,6 +191,16 @@ test("lists, histories, bulk operations and migrations cover all pages", async (
   const { cursor = null } = await client.bulkStep("many", { ...tick, limit: 0 });
   await client.propose("many", "1", "tick");
   assert.equal((await client.bulk("many", { ...tick, cursor })).skipped, 1);
+  let steps = 0;
+  const { restarted, rejected } = await client.bulk("many", {
+    all: true,
+    delete: true,
+    onStep(step) {
+      // A cursor begins with the epoch of its step. With another one, the step looks undone.
+      if (++steps === 2) step.cursor = "1".repeat(16) + step.cursor?.slice(16);
+    },
+  });
+  assert.deepEqual([restarted, rejected], [true, 1001]);
   await client.proposeAll([{ machine: "many", id: "last" }]);
   await client.apply("many", { ...definition, version: 2 });
   const { moved, rows } = await client.machines.migrate("many", { limit: 1001 });
@@ -245,6 +255,22 @@ test("a change that is not idempotent is not repeated after an unknown outcome",
   const { client, requests } = spy(async () => new Response("", { status: 502 }));
   await assert.rejects(client.cluster.removeMember(2), { applied: "unknown" });
   assert.equal(requests.length, 1);
+});
+
+test("the error of a bulk operation has the cursor that resumes it, if one does", async () => {
+  const fail = (code: string) => {
+    const responses = [
+      Response.json({ outcome: "processed", rejections: [], cursor: "c" }),
+      new Response("", { status: 502 }),
+      Response.json({ code, detail: "", hint: "look", applied: "no" }, { status: 400 }),
+    ];
+    const { client } = spy(async () => responses.shift() ?? assert.fail("too many requests"));
+    return client.bulk("m", { all: true, event: "tick" }).catch((error) => error);
+  };
+  assert.equal((await fail("forbidden")).cursor, "c");
+  assert.equal((await fail("invalid_argument")).cursor, undefined);
+  const { cursor, hint, applied } = await fail("compacted");
+  assert.deepEqual([cursor, hint, applied], [undefined, "look", "unknown"]);
 });
 
 test("the active trace context is passed on", async () => {

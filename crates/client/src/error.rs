@@ -240,6 +240,20 @@ impl ClientError {
         ClientError::TypeMismatch { detail: error.to_string(), applied }
     }
 
+    /// Turns the error of one step into that of a whole operation, whose earlier steps remain applied.
+    pub(crate) fn after_earlier_steps(mut self, is_dry_run: bool) -> ClientError {
+        if is_dry_run {
+            return self;
+        }
+        if let ClientError::Refused { problem, .. } = &mut self {
+            problem.applied = WasApplied::Unknown;
+        }
+        if let ClientError::NotAccepted { attempts, failures } = self {
+            return ClientError::Unknown { attempts, failures };
+        }
+        self
+    }
+
     /// The error to report if an earlier attempt of the call may have been applied: it never says
     /// "not accepted".
     pub(crate) fn after_unknown(self, attempts: u32) -> ClientError {

@@ -1,3 +1,4 @@
+import { afterEarlierSteps } from "../errors.js";
 import { path } from "../transport/api.js";
 import type {
   CallOptions,
@@ -105,7 +106,8 @@ export class Incidents extends GeneratedIncidents {
   async #repair(machine: MachineRef, action: Schemas["RepairAction"], options: RepairOptions) {
     const total: RepairResult = { repaired: 0, failed: [], new_inputs: 0 };
     for (let next = {}; ; ) {
-      const step = await this.repairStep(machine, { ...options, action, ...next });
+      const request = { ...options, action, ...next };
+      const step = await this.repairStep(machine, request).catch(afterEarlierSteps(request));
       total.repaired += step.repaired;
       total.failed.push(...step.failed);
       total.new_inputs += step.new_inputs;

@@ -1,3 +1,4 @@
+import { afterEarlierSteps } from "../errors.js";
 import { path } from "../transport/api.js";
 import type { CallOptions, MachineRef, ReadOptions, Schemas, WriteOptions } from "../types.js";
 import { toJson } from "../util.js";
@@ -73,7 +74,9 @@ export class Machines extends GeneratedMachines {
     const total: Migrated = { version: 0, moved: 0, failed: 0, rows: [] };
     for (let next = {}; ; ) {
       const request = { ...options, ...next };
-      const step = await this.api.write<Schemas["MigrationStep"]>("POST", url, request);
+      const step = await this.api
+        .write<Schemas["MigrationStep"]>("POST", url, request)
+        .catch(afterEarlierSteps(request));
       addStep(total, step);
       const limit = options.limit == null ? undefined : options.limit - total.moved;
       if (!step.cursor || limit === 0) return total;

@@ -479,6 +479,16 @@ async fn a_migration_pins_its_version_counts_its_limit_down_and_sums_its_rows() 
 }
 
 #[tokio::test]
+async fn a_migration_that_fails_halfway_does_not_claim_that_nothing_was_applied() {
+    let step = r#"{"version":7,"moved":2,"failed":0,"cursor":"c","index":1,"term":1,"rows":[]}"#;
+    let script = vec![reply(200, step), reply(403, &problem("forbidden", "no"))];
+    let fake = FakeServer::start(script).await;
+    let error = client(&[&fake]).migrate("m").await.expect_err("the second step fails");
+    assert_eq!(error.applied(), WasApplied::Unknown);
+    assert_eq!(error.problem().map(|problem| problem.code), Some(ProblemCode::Forbidden));
+}
+
+#[tokio::test]
 async fn a_transaction_that_completes_a_task_waits_for_its_instance() {
     let rejected = |code| {
         reply(409, &format!(r#"{{"outcome":"rejected","step":0,"code":"{code}","detail":""}}"#))

@@ -3,7 +3,8 @@
 import builtins
 import os
 import tempfile
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Generator, Iterable, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Literal, cast
 
@@ -536,18 +537,32 @@ class AsyncOperations(AsyncGenerated):
         """Proposes an event to, or deletes, all matching instances. Returns the sum of all steps.
 
         Rejections of single instances are counted, not raised, and the first few are listed. Check
-        `skipped` too: it counts the matches that were left out because something else changed them
-        during the call. Another call covers them.
+        `skipped` too: it counts the matches that were passed over because something else changed
+        them during the call. Cover them with another call, whose filter excludes the instances that
+        are done. If `restarted` is true, a restore has undone some steps, and the sum covers only
+        those since then.
 
         Args:
             machine: The machine.
             operation: A filter and an action, such as `{"state": "Dead", "event": "redrive"}`.
+
+        Raises:
+            QuorateError: A step has failed. If the error has a `cursor`, add it to the operation
+                when you repeat the call, so that no instance is changed twice.
         """
         if operation.get("limit") == 0:
             raise ValueError("with a limit of 0 the operation would never end")
-        total = await self.bulk_step(machine, operation)
+        # The first step only fetches a cursor, so that there is one before anything changes.
+        with _after_earlier_steps(operation, is_resumable=True):
+            total = await self.bulk_step(machine, {**operation, "limit": 0})
         while cursor := total.get("cursor"):
-            step = await self.bulk_step(machine, {**operation, "cursor": cursor})
+            operation = {**operation, "cursor": cursor}
+            with _after_earlier_steps(operation, is_resumable=True):
+                step = await self.bulk_step(machine, operation)
+            if step["restarted"]:
+                total = step
+                continue
+            step["restarted"] = total["restarted"]
             for name in (
                 "scanned",
                 "matched",
@@ -860,7 +875,9 @@ class AsyncOperations(AsyncGenerated):
         total: types.TaskResponseRepairedOk = await self._write("POST", route, body)
         cursor = total.pop("cursor", None)
         while cursor:
-            step = await self._write("POST", route, {**body, "cursor": cursor})
+            body.update(cursor=cursor)
+            with _after_earlier_steps(body):
+                step = await self._write("POST", route, body)
             total["repaired"] += step["repaired"]
             total["failed"] += step["failed"]
             total["new_inputs"] += step["new_inputs"]
@@ -1009,7 +1026,8 @@ class AsyncOperations(AsyncGenerated):
             body.update(cursor=cursor, version=total["version"])
             if limit is not None:
                 body["limit"] = limit - total["moved"]
-            total = _add_migration_step(total, await self._write("POST", route, body))
+            with _after_earlier_steps(body):
+                total = _add_migration_step(total, await self._write("POST", route, body))
         return total
 
     # Webhooks
@@ -1075,6 +1093,22 @@ class AsyncOperations(AsyncGenerated):
         """Runs the readiness checks. Raises `UnavailableError` if no node passes in time."""
         query = {"verbose": True, "exclude": ",".join(exclude) or None}
         return cast(types.Health, await self._json(Request("GET", "/readyz", query)))
+
+
+@contextmanager
+def _after_earlier_steps(
+    step: Mapping[str, Any], *, is_resumable: bool = False
+) -> Generator[None, None, None]:
+    """Turns the error of one step into that of an operation, whose earlier steps remain applied."""
+    try:
+        yield
+    except QuorateError as error:
+        if not step.get("cursor") or step.get("dry_run"):
+            raise
+        body = {**error.body, "applied": "unknown"}
+        if is_resumable and error.code not in ("compacted", "invalid_argument"):
+            body["cursor"] = step["cursor"]
+        raise type(error)(body) from None
 
 
 def _add_migration_step(

@@ -120,7 +120,8 @@ impl IntoFuture for Migration {
         Box::pin(async move {
             let mut sum = self.next_step().await?;
             while sum.cursor.is_some() {
-                sum += self.next_step().await?;
+                let step = self.next_step().await;
+                sum += step.map_err(|error| error.after_earlier_steps(self.body.dry_run))?;
             }
             Ok(sum)
         })

@@ -104,7 +104,7 @@ impl Client {
 /// An operation on incidents; [`Client::repair_incidents`] has its errors.
 ///
 /// The cluster works in bounded steps. Awaiting the operation carries out all of them, and returns
-/// their sum. After an error, the earlier steps remain applied.
+/// their sum. After an error, the earlier steps remain applied: a rejection concerns only the last.
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Repair {
@@ -165,7 +165,8 @@ impl IntoFuture for Repair {
         Box::pin(async move {
             let mut sum = self.next_step().await?;
             while sum.cursor.is_some() {
-                let step = self.next_step().await?;
+                let step = self.next_step().await;
+                let step = step.map_err(|error| error.after_earlier_steps(self.body.dry_run))?;
                 sum.repaired += step.repaired;
                 sum.failed.extend(step.failed);
                 sum.new_inputs += step.new_inputs;

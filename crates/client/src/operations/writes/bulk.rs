@@ -11,7 +11,8 @@ use crate::{Client, ClientError, Items, Machine};
 /// Bulk operations.
 impl Client {
     /// Proposes an event to, or deletes, all instances that match a filter, in steps. To resume
-    /// after an error, pass the `cursor` of the last step: no instance is changed twice.
+    /// after an error, pass the `cursor` of the last step: no instance is changed twice. If you sum
+    /// the counts, begin again at a step that has [`restarted`](BulkStep::restarted).
     ///
     /// # Errors
     ///
@@ -28,8 +29,8 @@ impl Client {
     /// let mut steps = client.bulk("lifecycle", start).stream();
     /// while let Some(step) = steps.try_next().await? {
     ///     println!("started {}; {} were rejected", step.counts.committed, step.counts.rejected);
-    ///     // Something else has changed these meanwhile. A new operation covers them.
-    ///     println!("{} were left out", step.counts.skipped);
+    ///     // Something else has changed these meanwhile.
+    ///     println!("{} may have been left out", step.counts.skipped);
     /// }
     /// assert_eq!(client.count("lifecycle").await?.states["Init"], 0);
     /// # Ok(()) }
@@ -59,9 +60,10 @@ impl BulkOperation {
     /// # Errors
     ///
     /// Refused with `invalid_argument` unless there is a filter and exactly one action. Rejected if
-    /// the machine, a name, the condition or the cursor is invalid. See also the
-    /// [common errors](Client#errors). The rejections of single instances are not errors; the step
-    /// counts them.
+    /// the machine, a name, the condition or the cursor is invalid. Fails with `compacted` if the
+    /// operation cannot go on after a restore. After an unknown outcome, repeat a step that has a
+    /// cursor. See also the [common errors](Client#errors). The rejections of single instances are not
+    /// errors; the step counts them.
     pub async fn step(&self) -> Result<BulkStep, ClientError> {
         let operation = Operation::post(&["v1", "machines", &self.draft.machine, "bulk"]);
         match self.draft.send(operation.json(&self.bulk)?).await? {

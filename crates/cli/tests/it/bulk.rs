@@ -172,9 +172,12 @@ fn an_operation_makes_up_for_a_restore_from_a_backup_or_from_a_copy_of_the_disk(
     assert!(copied.expect("cp runs").success(), "the directory was not copied");
     let dev = Dev::start(1, &dir.path().join("data"));
     let undone = after_one_step(run(&dev, &kept));
+    let wholly_undone = after_one_step(run(&dev, close));
     dev.end("INT");
 
     let check = |run: &dyn Fn(&str) -> Run| {
+        run(&wholly_undone).check(1, &["err:a restore has undone", "err:again without a cursor"]);
+        run(&format!("{undone} --dry-run")).check(2, &["err:dry-run setting"]);
         let summary = run(&undone).check(3, &["err:gone back to its start"]).json();
         assert_eq!((&summary["restarted"], &summary["rejected"]), (&json!(true), &json!(3)));
         let summary = run(&kept).check(3, &[]).json();
@@ -194,13 +197,6 @@ fn an_operation_makes_up_for_a_restore_from_a_backup_or_from_a_copy_of_the_disk(
     run(&undone).check(3, &["err:cluster resume", "err:repeat the command with --cursor"]);
     run("cluster resume").check(0, &[]);
     check(&run);
-}
-
-#[test]
-fn a_refused_cursor_is_not_offered_again() {
-    let (_dir, dev) = start();
-    run(&dev, "bulk propose job touch --all --dry-run --cursor 1-1-1")
-        .check(1, &["err:a restore has undone", "err:again without a cursor"]);
 }
 
 #[test]

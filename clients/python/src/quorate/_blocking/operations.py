@@ -543,6 +543,10 @@ class Operations(Generated):
         are done. If `restarted` is true, a restore has undone some steps, and the sum covers only
         those since then.
 
+        To be able to resume after a crash or a later restore, first get a `cursor` from `bulk_step`
+        with a `limit` of 0, store it, and add it to the operation. If there is none, no instance
+        matches.
+
         Args:
             machine: The machine.
             operation: A filter and an action, such as `{"state": "Dead", "event": "redrive"}`.

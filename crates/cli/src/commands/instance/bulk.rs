@@ -157,8 +157,8 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
     };
     if summary.restarted {
         note(
-            "the cluster was restored, so the operation has gone back to its start; the changes \
-             that survived are neither repeated nor counted",
+            "the cluster was restored, so the operation has gone back to its start; earlier counts \
+             no longer hold, and the changes that survived are neither repeated nor counted",
         );
     }
     if result.is_ok() || summary.counts.scanned > 0 {

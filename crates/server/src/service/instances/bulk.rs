@@ -69,6 +69,12 @@ impl Service {
         let Some(text) = &command.cursor else { return Ok(false) };
         let cursor = self.check_step_cursor(context, text).await?;
         command.cursor = Some(cursor.inner);
+        // This comes first, or a mistake in the request would get the advice to give up a good cursor.
+        Command::Bulk(command.clone()).check().map_err(|error| {
+            let hint =
+                "a cursor needs the same filter, action and dry-run setting as its first step";
+            ApiError::invalid_argument(error.to_string(), hint)
+        })?;
         // The filter sees the time of the first step, so young instances would pass for old ones.
         if command.start_ms().is_some_and(|start_ms| start_ms > cursor.checked_ms) {
             return Err(ApiError::new(

@@ -269,6 +269,24 @@ test("a restore ends a bulk dry run, and makes a run count anew", async ({ page,
   await expect(dialog.getByRole("link")).toHaveText(["1"]);
 });
 
+test("a bulk run that cannot go on warns against repeating it", async ({ page, cluster }) => {
+  await page.goto(cluster.url(routes.instances(await orders(cluster, "1"))));
+  await button(page, "Bulk action…").click();
+  await page.getByRole("combobox", { name: "Action" }).selectOption("cancel");
+  await button(page, "Dry run").click();
+  await expect(button(page, "Change 1 instance")).toBeVisible();
+  await page.route("**/bulk*", (route) => {
+    const body = route.request().postDataJSON();
+    // The sixth field is the time at which the operation began.
+    const fields = body.cursor.split("-");
+    fields[5] = "ffffffffffff";
+    return route.continue({ postData: { ...body, cursor: fields.join("-") } });
+  });
+  await button(page, "Change 1 instance").click();
+  await expect(page.getByRole("dialog")).toContainText(/set the time back.*a filter that excludes/);
+  await expect(button(page, "Continue")).toHaveCount(0);
+});
+
 test("a deletion is refused if the instance changes meanwhile", async ({ page, cluster }) => {
   const machine = await orders(cluster, "1");
   await page.goto(cluster.url(routes.instance(machine, "1")));

@@ -109,7 +109,8 @@ export function BulkDialog(props: {
   return (
     <Dialog title="Bulk action" onClose={onClose}>
       <p className="break">
-        Applies to <b>all</b> instances of {machine} {scope}, also those that are not shown.
+        Applies to <b>all</b> instances of {machine}
+        {scope && ` ${scope}`}, also those that are not shown.
       </p>
       <div hidden={run !== undefined}>
         <ActionForm
@@ -123,6 +124,12 @@ export function BulkDialog(props: {
       )}
       {run && !isRefused && <Progress machine={machine} run={run} isRunning={steps.isPending} />}
       <ErrorNotice error={steps.error} />
+      {isRefused && run && !run.isDry && (
+        <p>
+          Some changes of this run may have survived. To finish, start a new bulk action, with a
+          filter that excludes the instances that are done.
+        </p>
+      )}
       {run && (
         <Form
           label="Confirm"

@@ -210,24 +210,6 @@ groups:
           cause: "It has not been renewed, or the node cannot load the new files (see its log)."
           action: "Renew it now with `quorate cert node`, or replace the CA as `quorate cert --help` describes."
 
-      - alert: QuorateWebhookFailing
-        expr: "max by (job, webhook) (quorate_webhook_failing) == 1"
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "Deliveries to a webhook have been failing for five minutes. Events are lost once they age out of the feed."
-          cause: "The receiver is down or returning errors, or the next event has already aged out."
-          action: "Run `quorate webhook list` to see the error. Fix the receiver, or resume the webhook with `quorate webhook set`."
-
-      - alert: QuorateWebhookParked
-        expr: "max by (job, webhook) (quorate_webhook_parked_events) > 0"
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "A webhook has parked events, which its receiver has not accepted."
-          cause: "The receiver failed on these events more often than the webhook's `max_attempts`."
-          action: "Run `quorate webhook parked NAME` to see the errors. Fix the receiver, then run `quorate webhook redeliver NAME --all`, or `discard` them."
-
       - alert: QuorateIncidents
         expr: "max by (job, machine) (quorate_incidents) > 0"
         for: 5m
@@ -261,7 +243,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The cluster has been paused since it was restored. It rejects proposals, and does no work."
-          cause: "Its open tasks and webhook deliveries may have run after the backup was taken, so they do not start by themselves."
+          cause: "Its open tasks may have run after the backup was taken, so they do not start by themselves."
           action: "Once it is safe to repeat them, run `quorate cluster resume`."
 
       - alert: QuorateBacklogGrowing

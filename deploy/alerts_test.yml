@@ -33,11 +33,7 @@ tests:
       - { series: 'quorate_peer_connected{job="a", instance="1", peer="2"}', values: "0x60" }
       - { series: 'quorate_certificate_expiry_timestamp_seconds{job="a", instance="1", certificate="node"}', values: "86400x60" }
       - { series: 'quorate_certificate_expiry_timestamp_seconds{job="a", instance="1", certificate="ca"}', values: "864000x60" }
-      - { series: 'quorate_webhook_failing{job="a", instance="1", webhook="mail"}', values: "1x60" }
-      - { series: 'quorate_webhook_failing{job="a", instance="2", webhook="mail"}', values: "1x60" }
       - { series: 'quorate_voters{job="b", instance="4"}', values: "2x60" }
-      - { series: 'quorate_webhook_parked_events{job="a", instance="1", webhook="mail"}', values: "2x60" }
-      - { series: 'quorate_webhook_parked_events{job="a", instance="2", webhook="mail"}', values: "2x60" }
       # The workers are gone. Two nodes report the same incidents.
       - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="send", status="ready"}', values: "0+10x60" }
       - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="send", status="running"}', values: "0x60" }
@@ -78,8 +74,6 @@ tests:
           # The test's clock starts at 0, so the node certificate has one day left and the CA ten.
           - { labels: '{alertname="QuorateCertificateExpiresSoon"}', value: 2 }
           - { labels: '{alertname="QuorateCertificateExpiresNow"}', value: 1 }
-          - { labels: '{alertname="QuorateWebhookFailing"}', value: 1 }
-          - { labels: '{alertname="QuorateWebhookParked"}', value: 1 }
           - { labels: '{alertname="QuorateIncidents"}', value: 1 }
           - { labels: '{alertname="QuorateWorkWaiting"}', value: 1 }
           - { labels: '{alertname="QuorateTasksUnpolled"}', value: 1 }
@@ -120,9 +114,7 @@ tests:
       - { series: 'quorate_timer_lag_seconds{job="a", instance="1"}', values: "0.012x60" }
       # A restart of a peer, a short outage of a receiver, and 15 days left.
       - { series: 'quorate_peer_connected{job="a", instance="1", peer="2"}', values: "1x4 0x2 1x50" }
-      - { series: 'quorate_webhook_failing{job="a", instance="1", webhook="mail"}', values: "0x4 1x2 0x50" }
       - { series: 'quorate_certificate_expiry_timestamp_seconds{job="a", instance="1", certificate="node"}', values: "1296000x60" }
-      - { series: 'quorate_webhook_parked_events{job="a", instance="1", webhook="mail"}', values: "0x4 1x2 0x50" }
       # A queue that drains through another node, one that grows but is fast, and a paused one.
       - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="draining", status="ready"}', values: "900-10x60" }
       - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="draining", status="running"}', values: "0x60" }

@@ -40,7 +40,6 @@ const VIEWS = {
   definition: [routes.definition(machine), "pre"],
   simulator: [routes.simulator(machine), "form input"],
   feed: [routes.feed(), "td a"],
-  webhooks: [routes.webhooks, ".card .empty:not(.loading)"],
   cluster: [routes.cluster, "td .badge"],
 } satisfies Record<string, View>;
 

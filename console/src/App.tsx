@@ -1,4 +1,4 @@
-import { Activity, Cog, LayoutDashboard, LogOut, Server, Webhook, Workflow } from "lucide-react";
+import { Activity, Cog, LayoutDashboard, LogOut, Server, Workflow } from "lucide-react";
 import { Link, NavLink, Outlet, Route, Routes, useMatch } from "react-router";
 import { useClockSync } from "./api/clock";
 import { OutageContext, useOutageMonitor } from "./api/health";
@@ -23,7 +23,6 @@ import { Machines } from "./views/Machines";
 import { Overview } from "./views/Overview";
 import { Simulator } from "./views/Simulator";
 import { Tasks } from "./views/tasks/Tasks";
-import { Webhooks } from "./views/Webhooks";
 import { Workers } from "./views/Workers";
 
 export function App() {
@@ -61,7 +60,6 @@ export function App() {
               </Route>
               <Route path="workers" element={<Workers />} />
               <Route path="feed" element={<Feed />} />
-              <Route path="webhooks" element={<Webhooks />} />
               <Route path="cluster" element={<Cluster />} />
               <Route path="*" element={<Empty>There is no such page.</Empty>} />
             </Routes>
@@ -75,7 +73,6 @@ export function App() {
 function Sidebar() {
   const { access, signOut } = useSession();
   const machines = useMachines().data ?? [];
-  const isOperator = useRole("operator");
   return (
     <nav className="sidebar" aria-label="Main">
       <Link className="brand" to="/" aria-label="Quorate">
@@ -104,11 +101,6 @@ function Sidebar() {
       <NavLink to={routes.feed()}>
         <Activity /> Feed
       </NavLink>
-      {isOperator && (
-        <NavLink to={routes.webhooks}>
-          <Webhook /> Webhooks
-        </NavLink>
-      )}
       <NavLink to={routes.cluster}>
         <Server /> Cluster
       </NavLink>

@@ -29,6 +29,4 @@ export const routes = {
   workers: (filter: Parameters = {}) => `/workers${query(filter)}`,
   cluster: "/cluster",
   feed: (filter: Parameters = {}) => `/feed${query(filter)}`,
-  webhooks: "/webhooks",
-  webhook: (name: string) => `/webhooks${query({ name })}`,
 };

@@ -58,10 +58,8 @@ test("a read-only token shows its machines, and no way to change them", async ({
   await page.getByRole("link", { name: "Feed" }).click();
   await expect(page.locator("td a").first()).toHaveText("lifecycle/1");
   await expect(page.getByRole("table")).not.toContainText("jobs");
-  for (const route of [routes.instances("jobs"), routes.webhooks]) {
-    await page.goto(cluster.url(route));
-    await expect(page.getByRole("alert")).toContainText("forbidden");
-  }
+  await page.goto(cluster.url(routes.instances("jobs")));
+  await expect(page.getByRole("alert")).toContainText("forbidden");
   await page.goto(cluster.url(routes.cluster));
   await expect(page.getByText("1 of 1", { exact: true })).toBeVisible();
   await expect(page.getByRole("button", { name: /Kill|write load/ })).toHaveCount(0);

@@ -41,7 +41,6 @@ test("every view says that the quorum is lost, until it is back", async ({ page,
     [routes.simulator(machine), "Step through version 1"],
     [routes.workers(), "0 workers"],
     [routes.feed(), "cannot be shown until the cluster is back"],
-    [routes.webhooks, "There are no webhooks"],
     [routes.cluster, "The cluster cannot accept changes"],
   ] as const;
   for (const [route, content] of views) {

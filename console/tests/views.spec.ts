@@ -45,7 +45,6 @@ test.beforeAll(async () => {
     definition: [routes.definition("support_ticket"), "pre"],
     simulator: [routes.simulator(machine), ".map-label"],
     feed: [routes.feed(), "td a"],
-    webhooks: [routes.webhooks, "td"],
     cluster: [routes.cluster, "canvas"],
   };
 });

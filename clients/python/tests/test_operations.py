@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from support import JOBS, QUEUE, ROOT, TIMEOUT, fake_node, wait_until
+from support import JOBS, QUEUE, ROOT, TIMEOUT, fake_node
 
 import quorate
 from quorate import Client
@@ -41,7 +41,7 @@ def test_every_operation_has_a_method_that_the_server_understands(
 
     monkeypatch.setattr(Transport, "send", record)
     with Server(tls=True) as server, server.client() as client:
-        for use in (use_instances, use_machines, use_tasks, use_webhooks, use_access, use_cluster):
+        for use in (use_instances, use_machines, use_tasks, use_access, use_cluster):
             use(client.with_options(timeout=TIMEOUT))
         assert client.backup(tmp_path / "backup") == (tmp_path / "backup").stat().st_size
     assert [file.name for file in tmp_path.iterdir()] == ["backup"]
@@ -224,18 +224,6 @@ def use_incidents(client: Client) -> None:
     assert resolved["repaired"] == 1
     assert [row["id"] for row in resolved["failed"]] == unknown
     assert client.get("j", "d")["state"] == "Done"
-
-
-def use_webhooks(client: Client) -> None:
-    with fake_node(500, {}) as (address, _):
-        hook = client.set_webhook("hook", f"http://{address}/", max_attempts=1)
-        assert client.rotate_webhook_secret("hook", overlap_ms=1)["secret"] != hook["secret"]
-        client.create("lifecycle", "hooked")
-        wait_until(lambda: client.list_webhooks()["webhooks"][0]["parked"])
-        (parked,) = client.list_parked("hook")
-        assert client.discard_parked("hook", id=parked["id"])["events"] == 1
-        assert client.redeliver_parked("hook", all=True)["events"] == 0
-        client.delete_webhook("hook")
 
 
 def use_access(client: Client) -> None:

@@ -13,7 +13,6 @@ import {
 } from "./operations/stream.js";
 import { Tasks } from "./operations/tasks.js";
 import { type Watch, watch } from "./operations/watch.js";
-import { Webhooks } from "./operations/webhooks.js";
 import { Reads } from "./sharing/reads.js";
 import { Waits } from "./sharing/waits.js";
 import { encodeAppend, Writes } from "./sharing/writes.js";
@@ -243,7 +242,6 @@ export class Client {
   readonly cluster: Cluster;
   readonly node: Node;
   readonly principals: Principals;
-  readonly webhooks: Webhooks;
   readonly #api: Api;
   readonly #writes: () => Writes;
   readonly #reads: () => Reads;
@@ -292,7 +290,6 @@ export class Client {
     this.cluster = new Cluster(this.#api);
     this.node = new Node(this.#api);
     this.principals = new Principals(this.#api);
-    this.webhooks = new Webhooks(this.#api);
   }
 
   /**

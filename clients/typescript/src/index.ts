@@ -40,7 +40,6 @@ export type { Principals } from "./operations/principals.js";
 export type { StreamOptions, StreamPageOptions, StreamReader } from "./operations/stream.js";
 export type { PollOptions, Tasks } from "./operations/tasks.js";
 export type { Watch } from "./operations/watch.js";
-export type { Webhooks } from "./operations/webhooks.js";
 export { Outbox, type Queryable } from "./outbox.js";
 export type {
   Appended,

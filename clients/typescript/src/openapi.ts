@@ -422,8 +422,8 @@ export interface paths {
         put?: never;
         /**
          * Resume a cluster that is paused after a restore
-         * @description Overdue timers then fire, and tasks and webhook deliveries start, even those that the old cluster
-         *     has run since the backup. Queues and webhooks that an operator has paused stay paused.
+         * @description Overdue timers then fire, and tasks start, even those that the old cluster
+         *     has run since the backup. Queues that an operator has paused stay paused.
          */
         post: operations["resume_cluster"];
         delete?: never;
@@ -625,23 +625,6 @@ export interface paths {
         };
         /** Count instances by state */
         get: operations["count_instances"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/machines/{machine}/diagram": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        /** Draw a machine with the number of instances in each state */
-        get: operations["draw_machine"];
         put?: never;
         post?: never;
         delete?: never;
@@ -1603,132 +1586,6 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
-    "/v1/webhooks": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        /** List webhooks with their progress and errors */
-        get: operations["list_webhooks"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/webhooks/{name}": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        /**
-         * Set a webhook
-         * @description Adds it or changes it, and resumes it unless `paused` is set. An existing webhook keeps the other
-         *     settings that are left out. If it is new, the response has its `secret`, which cannot be read
-         *     later.
-         *
-         *     Fails with `invalid_argument` if the URL or the filter is invalid, `machine_not_found`,
-         *     `compacted` if the feed no longer has the events at which it would start, or `limit_reached`.
-         */
-        put: operations["set_webhook"];
-        post?: never;
-        /**
-         * Delete a webhook with its parked events
-         * @description Fails with `refused` if there is no such webhook.
-         */
-        delete: operations["delete_webhook"];
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/webhooks/{name}/parked": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        /** List the parked events of a webhook */
-        get: operations["list_parked"];
-        put?: never;
-        post?: never;
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/webhooks/{name}/parked/discard": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        /**
-         * Discard one parked event, or all
-         * @description Fails with `refused` if there is no such webhook or parked event.
-         */
-        post: operations["discard_parked"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/webhooks/{name}/parked/redeliver": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        /**
-         * Redeliver one parked event, or all
-         * @description Each event gets one more attempt, and stays parked if that fails.
-         *
-         *     Fails with `refused` if there is no such webhook or parked event.
-         */
-        post: operations["redeliver_parked"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
-    "/v1/webhooks/{name}/rotate": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        /**
-         * Replace the signing secret of a webhook
-         * @description Fails with `refused` if there is no such webhook, or `limit_reached` if too many of its secrets
-         *     still overlap.
-         */
-        post: operations["rotate_webhook_secret"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
     "/v1/workers": {
         parameters: {
             query?: never;
@@ -2622,11 +2479,6 @@ export interface components {
             cluster?: string | null;
             /** @description The members that did not respond to the status request, sorted by node id. */
             failed: components["schemas"]["MemberFailure"][];
-            /**
-             * @description The webhooks that are not paused but are not receiving events, sorted by name; absent if
-             *     none.
-             */
-            failing_webhooks?: components["schemas"]["FailingWebhook"][];
             leader?: components["schemas"]["NodeId"] | null;
             /**
              * Format: int64
@@ -3157,8 +3009,6 @@ export interface components {
          * @enum {string}
          */
         DeploymentResult: "new" | "changed" | "unchanged" | "superseded";
-        /** @enum {string} */
-        DiagramFormat: "mermaid" | "dot";
         /**
          * @description The transitions from one leaf state to another, or to the same one.
          *
@@ -3250,17 +3100,6 @@ export interface components {
          * @enum {string}
          */
         EventCauseKind: "message" | "parent";
-        /** @description Selects events of the feed. An event must match all fields that are set. */
-        EventFilter: {
-            /** @description Only events of this instance. */
-            id?: string | null;
-            /** @description Whether to select only the events about incidents. It cannot be combined with `state`. */
-            incidents?: boolean;
-            /** @description Only events of this machine. */
-            machine?: string | null;
-            /** @description Only events that lead into this state or one of its descendants. */
-            state?: string | null;
-        };
         Event_committed: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
@@ -4066,21 +3905,6 @@ export interface components {
              */
             id: number;
         };
-        /**
-         * @description A webhook that is not receiving events. Its URL and its error are only shown to operators, in
-         *     `GET /v1/webhooks`.
-         */
-        FailingWebhook: {
-            /**
-             * Format: int64
-             * @description The number of events of the webhook's machine after its position.
-             */
-            lag: number;
-            /** @description The webhook name. */
-            name: string;
-            /** @description `active` if deliveries fail and are retried; otherwise the reason why they have stopped. */
-            state: components["schemas"]["WebhookState"];
-        };
         /** @description The response to `GET /v1/cluster/findings`. */
         FindingList: {
             /** @description The problems of the cluster, errors first. Empty if it is healthy. */
@@ -4123,7 +3947,7 @@ export interface components {
          * @description The machine-readable form of a hint. Codes added by a newer server deserialize as `Other`.
          * @enum {string}
          */
-        HintCode: "cluster_status" | "list_routes" | "list_machines" | "list_instances" | "list_states" | "omit_version" | "history_from" | "check_cluster" | "list_webhooks" | "webhook_from" | "storage_quota" | "other";
+        HintCode: "cluster_status" | "list_routes" | "list_machines" | "list_instances" | "list_states" | "omit_version" | "history_from" | "check_cluster" | "storage_quota" | "other";
         /** @description The kind of a record in the history of an instance. */
         HistoryKind: components["schemas"]["HistoryKind_created"] | components["schemas"]["HistoryKind_committed"] | components["schemas"]["HistoryKind_timed_out"] | components["schemas"]["HistoryKind_forced"] | components["schemas"]["HistoryKind_migrated"] | components["schemas"]["HistoryKind_deleted"] | components["schemas"]["HistoryKind_defined"] | components["schemas"]["HistoryKind_incident"] | components["schemas"]["HistoryKind_rejected"];
         /** @description A proposal was accepted or a task ended, and the instance made a transition. */
@@ -6717,49 +6541,6 @@ export interface components {
             /** @description Whether the parent still waits for the child's outcome. */
             waiting: boolean;
         };
-        /** @description The response to a request that redelivers or discards parked events. */
-        ParkedChanged: {
-            /**
-             * Format: int64
-             * @description The number of events that were discarded, or scheduled for redelivery.
-             */
-            events: number;
-            /**
-             * Format: int64
-             * @description The log index of the change.
-             */
-            index: number;
-            /** @description The webhook name. */
-            name: string;
-        };
-        /** @description An event that a webhook has given up on. It is kept until it is redelivered or discarded. */
-        ParkedEvent: {
-            /**
-             * Format: int32
-             * @description The number of failed attempts, including redeliveries.
-             */
-            attempts: number;
-            /** @description Why the last attempt failed. */
-            error: string;
-            /** @description The event. */
-            event: components["schemas"]["Event"];
-            /**
-             * Format: int64
-             * @description When the last attempt failed, in milliseconds since the Unix epoch.
-             */
-            failed_ms: number;
-            /** @description The `webhook-id` of its message. */
-            id: string;
-            /** @description Whether a redelivery was requested and is still pending. */
-            redelivering: boolean;
-        };
-        /** @description The response to `GET /v1/webhooks/{name}/parked`. */
-        ParkedPage: {
-            /** @description Requests the next page. Absent on the last one. */
-            cursor?: string | null;
-            /** @description The parked events, oldest first. */
-            parked: components["schemas"]["ParkedEvent"][];
-        };
         /** @description Whether the cluster is paused after a restore. */
         PauseStatus: {
             /** @description If true, the cluster can be read, but rejects proposals and does no work. */
@@ -7468,59 +7249,10 @@ export interface components {
             /** @description Selects only tasks with this name. */
             task?: string | null;
         };
-        /** @description The body of `POST /v1/webhooks/{name}/rotate`: replaces the signing secret. */
-        RotateSecret: {
-            /**
-             * Format: int64
-             * @description For how many milliseconds messages are also signed with the earlier secrets; by default one
-             *     day.
-             */
-            overlap_ms?: number | null;
-            /** @description The new secret: `whsec_` and 24 to 64 bytes in base64. By default a random one. */
-            secret?: string | null;
-        };
-        /**
-         * @description The body of `POST /v1/webhooks/{name}/parked/redeliver` and `.../discard`. Exactly one field
-         *     must be set.
-         */
-        SelectParked: {
-            /** @description Selects all parked events. */
-            all?: boolean;
-            /** @description Selects the parked event with this id. */
-            id?: string | null;
-        };
         /** @description The response to `POST /v1/sessions`. */
         SessionOpened: {
             /** @description The session id. */
             id: string;
-        };
-        /** @description The body of `PUT /v1/webhooks/{name}`: adds a webhook or changes it. */
-        SetWebhook: {
-            filter?: components["schemas"]["EventFilter"] | null;
-            from?: components["schemas"]["Start"] | null;
-            /**
-             * @description Headers to send with each message, such as `Authorization`. No response shows their values.
-             *     By default an existing webhook keeps its headers, unless its URL changes.
-             */
-            headers?: {
-                [key: string]: string;
-            } | null;
-            /**
-             * Format: int32
-             * @description The number of failed attempts after which an event is parked. With 0, no event is ever
-             *     parked, and later events wait. By default an existing webhook keeps its number, and a new
-             *     one gets 10.
-             */
-            max_attempts?: number | null;
-            /** @description Whether to pause delivery. Otherwise a webhook that has stopped is resumed. */
-            paused?: boolean;
-            /**
-             * @description The signing secret: `whsec_` and 24 to 64 bytes in base64. It replaces all earlier secrets
-             *     at once. By default an existing webhook keeps its secret, and a new one gets a random one.
-             */
-            secret?: string | null;
-            /** @description The URL to which events are sent: `http://` or `https://`. */
-            url: string;
         };
         /** @description A setting of a node. */
         SettingValue: {
@@ -7646,7 +7378,6 @@ export interface components {
             id: components["schemas"]["TaskId"];
             status?: components["schemas"]["TaskStatus"] | null;
         };
-        Start: string;
         /**
          * @description A checksum of the results of all commands up to an index. Nodes with different values at the
          *     same index have diverged.
@@ -8826,71 +8557,6 @@ export interface components {
          * @enum {string}
          */
         WasApplied: "no" | "unknown" | "yes";
-        /** @description The response to a request that changes a webhook. */
-        WebhookChanged: {
-            /**
-             * Format: int64
-             * @description The log index of the change.
-             */
-            index: number;
-            /** @description The webhook name. */
-            name: string;
-            /** @description The signing secret. Present only if the request created the webhook or rotated its secret. */
-            secret?: string | null;
-        };
-        /** @description The response to `GET /v1/webhooks`. */
-        WebhookList: {
-            /** @description All webhooks, sorted by name. */
-            webhooks: components["schemas"]["WebhookStatus"][];
-        };
-        /**
-         * @description Whether the cluster delivers events to a webhook.
-         * @enum {string}
-         */
-        WebhookState: "active" | "paused" | "compacted" | "disabled";
-        /** @description The settings and the delivery progress of one webhook. */
-        WebhookStatus: {
-            /**
-             * Format: int32
-             * @description The failed attempts to deliver the next event that count towards `max_attempts`.
-             */
-            attempts: number;
-            /** @description Why the next event could not be delivered. */
-            error?: string | null;
-            /**
-             * Format: int64
-             * @description The number of failed attempts of any kind since the webhook was created.
-             */
-            failures: number;
-            /** @description Selects the events that the webhook receives. */
-            filter?: components["schemas"]["EventFilter"];
-            /** @description The names of its additional headers. */
-            headers?: string[];
-            /**
-             * Format: int64
-             * @description The number of events after `position`, including those that the filter skips because of
-             *     their instance or state. Events of other machines do not count.
-             */
-            lag: number;
-            /**
-             * Format: int32
-             * @description The number of failed attempts after which an event is parked, or 0 for never.
-             */
-            max_attempts: number;
-            /** @description The webhook name. */
-            name: string;
-            /**
-             * Format: int64
-             * @description The number of parked events.
-             */
-            parked: number;
-            /** @description The events up to this position were delivered or parked. */
-            position: components["schemas"]["Position"];
-            /** @description Whether the webhook receives events, or why not. */
-            state: components["schemas"]["WebhookState"];
-            /** @description The URL to which events are sent. */
-            url: string;
-        };
         /**
          * @description A kind of work that a write can cause.
          * @enum {string}
@@ -10355,58 +10021,6 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Count"];
-                };
-            };
-            /** @description An error. */
-            default: {
-                headers: {
-                    /** @description With 429 and 503: the seconds to wait before a retry. */
-                    "Retry-After"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    draw_machine: {
-        parameters: {
-            query?: {
-                /** @description Defaults to `mermaid`. */
-                format?: components["schemas"]["DiagramFormat"];
-                /** @description The version of the definition. Defaults to the latest. */
-                version?: number;
-                /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
-                 */
-                consistency?: string;
-                /** @description How long to wait, such as `2s` or `500ms`. */
-                timeout?: string;
-            };
-            header?: never;
-            path: {
-                /** @description The name of the machine. */
-                machine: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            /** @description The source of the diagram. */
-            200: {
-                headers: {
-                    /** @description Stale reads: the last applied entry, as `term:index`. */
-                    "Quorate-Applied"?: string;
-                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
-                    "Quorate-Applied-Ms"?: number;
-                    /** @description Stale reads: the milliseconds since contact with the leader. */
-                    "Quorate-Contact-Ms"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "text/plain": string;
                 };
             };
             /** @description An error. */
@@ -12528,7 +12142,7 @@ export interface operations {
                 "Quorate-Actor"?: string;
             };
             path: {
-                /** @description The name of the principal or webhook. */
+                /** @description The name of the principal. */
                 name: string;
             };
             cookie?: never;
@@ -12580,7 +12194,7 @@ export interface operations {
                 "Quorate-Actor"?: string;
             };
             path: {
-                /** @description The name of the principal or webhook. */
+                /** @description The name of the principal. */
                 name: string;
             };
             cookie?: never;
@@ -12628,7 +12242,7 @@ export interface operations {
                 "Quorate-Actor"?: string;
             };
             path: {
-                /** @description The name of the principal or webhook. */
+                /** @description The name of the principal. */
                 name: string;
             };
             cookie?: never;
@@ -12680,7 +12294,7 @@ export interface operations {
                 "Quorate-Actor"?: string;
             };
             path: {
-                /** @description The name of the principal or webhook. */
+                /** @description The name of the principal. */
                 name: string;
             };
             cookie?: never;
@@ -13502,359 +13116,6 @@ export interface operations {
                 };
                 content: {
                     "text/event-stream": components["schemas"]["Event"];
-                };
-            };
-            /** @description An error. */
-            default: {
-                headers: {
-                    /** @description With 429 and 503: the seconds to wait before a retry. */
-                    "Retry-After"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    list_webhooks: {
-        parameters: {
-            query?: {
-                /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
-                 */
-                consistency?: string;
-                /** @description How long to wait, such as `2s` or `500ms`. */
-                timeout?: string;
-            };
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            /** @description All webhooks. */
-            200: {
-                headers: {
-                    /** @description Stale reads: the last applied entry, as `term:index`. */
-                    "Quorate-Applied"?: string;
-                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
-                    "Quorate-Applied-Ms"?: number;
-                    /** @description Stale reads: the milliseconds since contact with the leader. */
-                    "Quorate-Contact-Ms"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["WebhookList"];
-                };
-            };
-            /** @description An error. */
-            default: {
-                headers: {
-                    /** @description With 429 and 503: the seconds to wait before a retry. */
-                    "Retry-After"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    set_webhook: {
-        parameters: {
-            query?: {
-                /** @description How long to wait, such as `2s` or `500ms`. */
-                timeout?: string;
-            };
-            header?: {
-                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
-                "Idempotency-Key"?: string;
-                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
-                "Quorate-Request"?: string;
-                /** @description On a retry, the milliseconds since the first attempt. */
-                "Quorate-Age-Ms"?: number;
-                /** @description The user on whose behalf the request is made. It is recorded in the history. */
-                "Quorate-Actor"?: string;
-            };
-            path: {
-                /** @description The name of the principal or webhook. */
-                name: string;
-            };
-            cookie?: never;
-        };
-        requestBody: {
-            content: {
-                "application/json": components["schemas"]["SetWebhook"];
-            };
-        };
-        responses: {
-            /** @description The webhook was set. */
-            200: {
-                headers: {
-                    /** @description Whether the responding node is the leader. */
-                    "Quorate-Is-Leader"?: boolean;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["WebhookChanged"];
-                };
-            };
-            /** @description An error. */
-            default: {
-                headers: {
-                    /** @description With 429 and 503: the seconds to wait before a retry. */
-                    "Retry-After"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    delete_webhook: {
-        parameters: {
-            query?: {
-                /** @description How long to wait, such as `2s` or `500ms`. */
-                timeout?: string;
-            };
-            header?: {
-                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
-                "Idempotency-Key"?: string;
-                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
-                "Quorate-Request"?: string;
-                /** @description On a retry, the milliseconds since the first attempt. */
-                "Quorate-Age-Ms"?: number;
-                /** @description The user on whose behalf the request is made. It is recorded in the history. */
-                "Quorate-Actor"?: string;
-            };
-            path: {
-                /** @description The name of the principal or webhook. */
-                name: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            /** @description The webhook was deleted. */
-            200: {
-                headers: {
-                    /** @description Whether the responding node is the leader. */
-                    "Quorate-Is-Leader"?: boolean;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["WebhookChanged"];
-                };
-            };
-            /** @description An error. */
-            default: {
-                headers: {
-                    /** @description With 429 and 503: the seconds to wait before a retry. */
-                    "Retry-After"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    list_parked: {
-        parameters: {
-            query?: {
-                /** @description The maximum number of items on the page. */
-                limit?: number;
-                /** @description The `cursor` of the previous page. */
-                cursor?: string;
-                /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
-                 */
-                consistency?: string;
-                /** @description How long to wait, such as `2s` or `500ms`. */
-                timeout?: string;
-            };
-            header?: never;
-            path: {
-                /** @description The name of the principal or webhook. */
-                name: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            /** @description One page of parked events. */
-            200: {
-                headers: {
-                    /** @description Stale reads: the last applied entry, as `term:index`. */
-                    "Quorate-Applied"?: string;
-                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
-                    "Quorate-Applied-Ms"?: number;
-                    /** @description Stale reads: the milliseconds since contact with the leader. */
-                    "Quorate-Contact-Ms"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["ParkedPage"];
-                };
-            };
-            /** @description An error. */
-            default: {
-                headers: {
-                    /** @description With 429 and 503: the seconds to wait before a retry. */
-                    "Retry-After"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    discard_parked: {
-        parameters: {
-            query?: {
-                /** @description How long to wait, such as `2s` or `500ms`. */
-                timeout?: string;
-            };
-            header?: {
-                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
-                "Idempotency-Key"?: string;
-                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
-                "Quorate-Request"?: string;
-                /** @description On a retry, the milliseconds since the first attempt. */
-                "Quorate-Age-Ms"?: number;
-                /** @description The user on whose behalf the request is made. It is recorded in the history. */
-                "Quorate-Actor"?: string;
-            };
-            path: {
-                /** @description The name of the principal or webhook. */
-                name: string;
-            };
-            cookie?: never;
-        };
-        requestBody: {
-            content: {
-                "application/json": components["schemas"]["SelectParked"];
-            };
-        };
-        responses: {
-            /** @description The events were discarded. */
-            200: {
-                headers: {
-                    /** @description Whether the responding node is the leader. */
-                    "Quorate-Is-Leader"?: boolean;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["ParkedChanged"];
-                };
-            };
-            /** @description An error. */
-            default: {
-                headers: {
-                    /** @description With 429 and 503: the seconds to wait before a retry. */
-                    "Retry-After"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    redeliver_parked: {
-        parameters: {
-            query?: {
-                /** @description How long to wait, such as `2s` or `500ms`. */
-                timeout?: string;
-            };
-            header?: {
-                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
-                "Idempotency-Key"?: string;
-                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
-                "Quorate-Request"?: string;
-                /** @description On a retry, the milliseconds since the first attempt. */
-                "Quorate-Age-Ms"?: number;
-                /** @description The user on whose behalf the request is made. It is recorded in the history. */
-                "Quorate-Actor"?: string;
-            };
-            path: {
-                /** @description The name of the principal or webhook. */
-                name: string;
-            };
-            cookie?: never;
-        };
-        requestBody: {
-            content: {
-                "application/json": components["schemas"]["SelectParked"];
-            };
-        };
-        responses: {
-            /** @description The redelivery was scheduled. */
-            200: {
-                headers: {
-                    /** @description Whether the responding node is the leader. */
-                    "Quorate-Is-Leader"?: boolean;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["ParkedChanged"];
-                };
-            };
-            /** @description An error. */
-            default: {
-                headers: {
-                    /** @description With 429 and 503: the seconds to wait before a retry. */
-                    "Retry-After"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
-    rotate_webhook_secret: {
-        parameters: {
-            query?: {
-                /** @description How long to wait, such as `2s` or `500ms`. */
-                timeout?: string;
-            };
-            header?: {
-                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
-                "Idempotency-Key"?: string;
-                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
-                "Quorate-Request"?: string;
-                /** @description On a retry, the milliseconds since the first attempt. */
-                "Quorate-Age-Ms"?: number;
-                /** @description The user on whose behalf the request is made. It is recorded in the history. */
-                "Quorate-Actor"?: string;
-            };
-            path: {
-                /** @description The name of the principal or webhook. */
-                name: string;
-            };
-            cookie?: never;
-        };
-        requestBody: {
-            content: {
-                "application/json": components["schemas"]["RotateSecret"];
-            };
-        };
-        responses: {
-            /** @description The new secret. */
-            200: {
-                headers: {
-                    /** @description Whether the responding node is the leader. */
-                    "Quorate-Is-Leader"?: boolean;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["WebhookChanged"];
                 };
             };
             /** @description An error. */

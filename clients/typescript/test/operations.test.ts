@@ -30,7 +30,6 @@ test("machines and instances", async () => {
   const definition = { format: 1, machine: "m", version: 1, initial: "A", states, streams };
   assert.equal((await client.apply("m", definition)).created, true);
   assert((await collect(client.machines.list())).some((one) => one.machine === "m"));
-  assert.match(await client.machines.diagram("m", { format: "mermaid" }), /^stateDiagram/);
 
   const changes = await client.watch({ machine: "m" });
   const request = `${await client.openSession()}:1`;
@@ -131,23 +130,6 @@ test("tasks, their queues and their incidents", async () => {
   assert.equal(failed.length, unknown.length);
   assert.equal((await incidents.retry("jobs", { filter: { code: "bad" } })).repaired, 1);
   assert.equal((await tasks.queues({ machine: "jobs" })).queues[0]?.counts.ready, 1);
-});
-
-test("webhooks", async (t) => {
-  const receiver = createServer((_, response) => response.writeHead(400).end());
-  await once(receiver.listen(0, "127.0.0.1"), "listening");
-  t.after(() => receiver.close().closeAllConnections());
-  const url = `http://127.0.0.1:${(receiver.address() as AddressInfo).port}/`;
-  const { webhooks } = client;
-  const { secret } = await webhooks.set("w", { url, max_attempts: 1 });
-  assert.notEqual((await webhooks.rotateSecret("w")).secret, secret);
-  await client.create("lifecycle");
-  await until(async () => (await collect(webhooks.parked("w"))).length === 1);
-  await webhooks.set("w", { url, paused: true });
-  assert.equal((await webhooks.redeliver("w", { all: true })).events, 1);
-  assert.equal((await webhooks.discard("w", { all: true })).events, 1);
-  await webhooks.delete("w");
-  assert.deepEqual((await webhooks.list()).webhooks, []);
 });
 
 test("the cluster and the node", async () => {

@@ -98,6 +98,14 @@ connector:
     requests: { cpu: 100m, memory: 128Mi }
     limits: { memory: 512Mi }
 
+# Clients that post to a URL, by name. Each runs `quorate task run` or `quorate watch` with its `args`,
+# as the principal NAME. The keys of the Secret `secretName` are files in its working directory.
+#   mail: { args: [order/send_mail, --url, "https://example.com/mail", --secret-file, secret], secretName: mail, replicas: 2 }
+workers: {}
+# Each has a small volume for its position.
+#   audit: { args: [order, --url, "https://example.com/events"] }
+watches: {}
+
 # Further environment variables for the nodes and the restore.
 env: []
 # Further volumes for the nodes and the restore, such as a private CA or a share for backups.

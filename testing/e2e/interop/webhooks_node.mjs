@@ -1,37 +1,18 @@
-// Receives a webhook during a rotation, and verifies it with the standardwebhooks package.
+// Verifies each request with the standardwebhooks package, and prints its type.
 //
-// Usage: node webhooks_node.mjs NODE_ADDRESS
-import assert from "node:assert/strict";
-import { once } from "node:events";
+// Usage: WEBHOOK_SECRET=whsec_... node webhooks_node.mjs HOST PORT
 import http from "node:http";
 import { buffer } from "node:stream/consumers";
 import { Webhook } from "standardwebhooks";
 
-async function call(method, path, body) {
-  const response = await fetch(`http://${process.argv[2]}/v1/${path}`, {
-    method,
-    headers: { "Content-Type": "application/json" },
-    body: JSON.stringify(body),
-  });
-  assert.ok(response.ok, `${path}: ${response.status}`);
-  return response.json();
-}
-
-const server = http.createServer().listen(0, "127.0.0.1");
-await once(server, "listening");
-const url = `http://127.0.0.1:${server.address().port}/`;
-const created = await call("PUT", "webhooks/mail", { url, paused: true });
-const rotated = await call("POST", "webhooks/mail/rotate", {});
-await call("POST", "machines/lifecycle/instances", { id: "Zoë.🦀" });
-const arrived = once(server, "request", { signal: AbortSignal.timeout(120_000) });
-await call("PUT", "webhooks/mail", { url });
-
-const [request] = await arrived;
-const body = await buffer(request);
-for (const { secret } of [created, rotated]) {
-  const message = new Webhook(secret).verify(body, request.headers);
-  assert.equal(message.data.id, "Zoë.🦀");
-  assert.equal(Date.parse(message.timestamp), message.data.time_ms);
-  assert.throws(() => new Webhook(secret).verify(`${body} `, request.headers));
-}
-process.exit(0);
+const webhook = new Webhook(process.env.WEBHOOK_SECRET);
+const server = http.createServer(async (request, response) => {
+  try {
+    const { type, data } = webhook.verify(await buffer(request), request.headers);
+    console.log(type, data.instance ?? data.id);
+    response.end(JSON.stringify({ receipt: "r-1" }));
+  } catch {
+    response.writeHead(401).end();
+  }
+});
+server.listen(Number(process.argv[3]), process.argv[2]);

@@ -9,7 +9,7 @@ use quorate_machine::task::{Operation, TaskCommand, TaskReply};
 use quorate_machine::{
     AppendCommand, BulkAction, BulkCommand, ClockCommand, Command, EventFilter, Expect, Filter,
     ImportCommand, Limits, MAX_FEATURE_LEVEL, QueryError, Registry, Reply, StorageChange,
-    Transacted, View, WebhookChange,
+    Transacted, View,
 };
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Codec, Context, OnDisk, StateMachine};
@@ -367,9 +367,6 @@ impl Checked {
                 .iter()
                 .for_each(|event| drop(event.record()));
         }
-        for (_, webhook) in view.webhooks().iter() {
-            view.parked(webhook, webhook.parked.positions(None))?;
-        }
         view.counters();
         view.state_usage().map(drop)
     }
@@ -440,10 +437,6 @@ impl Checked {
                 }))?;
             }
             self.send(&Command::Drop { machine: machine.to_owned(), force: true })?;
-            self.send(&Command::Webhook {
-                name: machine.to_owned(),
-                change: WebhookChange::Remove,
-            })?;
         }
         self.come_to_rest()?;
 

@@ -223,9 +223,7 @@ fn is_accepted(reply: &Reply) -> bool {
     match reply {
         Reply::Rejected(_) => false,
         Reply::Defined(defined) => defined.outcome == DefineOutcome::New,
-        Reply::Table(changed) => {
-            matches!(changed.outcome, TableOutcome::Done | TableOutcome::Selected { len: 1.. })
-        }
+        Reply::Table(changed) => changed.outcome == TableOutcome::Done,
         Reply::Transacted(transacted) => transacted.failed.is_none(),
         Reply::Migrated(migrated) => migrated.moved > 0,
         Reply::Bulk(bulk) => bulk.counts.committed > 0,

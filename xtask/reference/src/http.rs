@@ -26,7 +26,7 @@ const SECTIONS: [(&str, &str); 12] = [
     ("tasks", "Tasks"),
     ("incidents", "Incidents"),
     ("streams", "Streams"),
-    ("feed", "The feed and webhooks"),
+    ("feed", "The feed"),
     ("access", "Access"),
     ("cluster", "Cluster"),
     ("node", "Node"),

@@ -75,7 +75,6 @@ fn remove_fallbacks(schemas: &mut Value) {
         ("StepKind", "oneOf", "/properties/step/enum/0"),
         ("AttemptEnd", "enum", ""),
         ("StreamEndReason", "enum", ""),
-        ("WebhookState", "enum", ""),
         ("FindingSeverity", "enum", ""),
     ] {
         if let Some(variants) = schemas[name][list].as_array_mut() {

@@ -19,7 +19,13 @@ pub(super) fn build(release: &Release, stage: &Path) -> Result<Vec<PathBuf>> {
         release.write_completions(shell, &top.join("completions").join(file))?;
     }
     files::copy(&release.root.join("crates/platform/cli/README.md"), &top.join("README.md"))?;
-    for file in ["CHANGELOG.md", "deploy/quorate.service", "deploy/quorate.toml"] {
+    for file in [
+        "CHANGELOG.md",
+        "deploy/quorate.service",
+        "deploy/quorate-watch@.service",
+        "deploy/quorate-worker@.service",
+        "deploy/quorate.toml",
+    ] {
         files::copy(&release.root.join(file), &top.join(file))?;
     }
     files::normalize_modes(&top)?;

@@ -57,6 +57,8 @@ fn install(release: &Release, version: &str, tree: &Path) -> Result<()> {
     for (from, to) in [
         ("deploy/quorate.toml", "etc/quorate/quorate.toml"),
         ("deploy/quorate.service", "usr/lib/systemd/system/quorate.service"),
+        ("deploy/quorate-watch@.service", "usr/lib/systemd/system/quorate-watch@.service"),
+        ("deploy/quorate-worker@.service", "usr/lib/systemd/system/quorate-worker@.service"),
         ("packaging/debian/copyright", "usr/share/doc/quorate/copyright"),
         ("packaging/debian/lintian-overrides", "usr/share/lintian/overrides/quorate"),
         ("CHANGELOG.md", "usr/share/doc/quorate/NEWS"),

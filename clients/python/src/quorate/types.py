@@ -608,7 +608,6 @@ DeploymentResult: TypeAlias = Literal["new", "changed", "unchanged", "superseded
 """
 What a definition does to its machine.
 """
-DiagramFormat: TypeAlias = Literal["mermaid", "dot"]
 EdgeStatistics = TypedDict(
     "EdgeStatistics",
     {
@@ -625,29 +624,6 @@ EventCauseKind: TypeAlias = Literal["message", "parent"]
 """
 How one instance has caused a change to another.
 """
-
-
-class EventFilter(TypedDict):
-    """
-    Selects events of the feed. An event must match all fields that are set.
-    """
-
-    id: NotRequired[str | None]
-    """
-    Only events of this instance.
-    """
-    incidents: NotRequired[bool]
-    """
-    Whether to select only the events about incidents. It cannot be combined with `state`.
-    """
-    machine: NotRequired[str | None]
-    """
-    Only events of this machine.
-    """
-    state: NotRequired[str | None]
-    """
-    Only events that lead into this state or one of its descendants.
-    """
 
 
 class Expect(TypedDict):
@@ -813,8 +789,6 @@ HintCode: TypeAlias = Literal[
     "omit_version",
     "history_from",
     "check_cluster",
-    "list_webhooks",
-    "webhook_from",
     "storage_quota",
     "other",
 ]
@@ -1788,25 +1762,6 @@ class Parent(TypedDict):
     """
 
 
-class ParkedChanged(TypedDict):
-    """
-    The response to a request that redelivers or discards parked events.
-    """
-
-    events: int
-    """
-    The number of events that were discarded, or scheduled for redelivery.
-    """
-    index: int
-    """
-    The log index of the change.
-    """
-    name: str
-    """
-    The webhook name.
-    """
-
-
 class PauseStatus(TypedDict):
     """
     Whether the cluster is paused after a restore.
@@ -2132,38 +2087,6 @@ class ReportRelease(TypedDict):
     """
 
 
-class RotateSecret(TypedDict):
-    """
-    The body of `POST /v1/webhooks/{name}/rotate`: replaces the signing secret.
-    """
-
-    overlap_ms: NotRequired[int | None]
-    """
-    For how many milliseconds messages are also signed with the earlier secrets; by default one
-    day.
-    """
-    secret: NotRequired[str | None]
-    """
-    The new secret: `whsec_` and 24 to 64 bytes in base64. By default a random one.
-    """
-
-
-class SelectParked(TypedDict):
-    """
-    The body of `POST /v1/webhooks/{name}/parked/redeliver` and `.../discard`. Exactly one field
-    must be set.
-    """
-
-    all: NotRequired[bool]
-    """
-    Selects all parked events.
-    """
-    id: NotRequired[str | None]
-    """
-    Selects the parked event with this id.
-    """
-
-
 class SessionOpened(TypedDict):
     """
     The response to `POST /v1/sessions`.
@@ -2330,9 +2253,6 @@ class SimulationStep(TypedDict):
     """
     Advances the clock to a time such as `2030-01-31T09:00:00Z`. Without an offset, it is in UTC.
     """
-
-
-Start: TypeAlias = str
 
 
 class StateChecksum(TypedDict):
@@ -3309,89 +3229,6 @@ WasApplied: TypeAlias = Literal["no", "unknown", "yes"]
 """
 Whether a failed request was applied.
 """
-
-
-class WebhookChanged(TypedDict):
-    """
-    The response to a request that changes a webhook.
-    """
-
-    index: int
-    """
-    The log index of the change.
-    """
-    name: str
-    """
-    The webhook name.
-    """
-    secret: NotRequired[str | None]
-    """
-    The signing secret. Present only if the request created the webhook or rotated its secret.
-    """
-
-
-WebhookState: TypeAlias = Literal["active", "paused", "compacted", "disabled"]
-"""
-Whether the cluster delivers events to a webhook.
-"""
-
-
-class WebhookStatus(TypedDict):
-    """
-    The settings and the delivery progress of one webhook.
-    """
-
-    attempts: int
-    """
-    The failed attempts to deliver the next event that count towards `max_attempts`.
-    """
-    error: NotRequired[str | None]
-    """
-    Why the next event could not be delivered.
-    """
-    failures: int
-    """
-    The number of failed attempts of any kind since the webhook was created.
-    """
-    filter: NotRequired[EventFilter]
-    """
-    Selects the events that the webhook receives.
-    """
-    headers: NotRequired[list[str]]
-    """
-    The names of its additional headers.
-    """
-    lag: int
-    """
-    The number of events after `position`, including those that the filter skips because of
-    their instance or state. Events of other machines do not count.
-    """
-    max_attempts: int
-    """
-    The number of failed attempts after which an event is parked, or 0 for never.
-    """
-    name: str
-    """
-    The webhook name.
-    """
-    parked: int
-    """
-    The number of parked events.
-    """
-    position: Position
-    """
-    The events up to this position were delivered or parked.
-    """
-    state: WebhookState
-    """
-    Whether the webhook receives events, or why not.
-    """
-    url: str
-    """
-    The URL to which events are sent.
-    """
-
-
 WorkKind: TypeAlias = Literal["task", "child", "timer", "message", "deferred_event", "transition"]
 """
 A kind of work that a write can cause.
@@ -5061,26 +4898,6 @@ class FailedRepair(TypedDict):
     id: int
     """
     The id of the incident.
-    """
-
-
-class FailingWebhook(TypedDict):
-    """
-    A webhook that is not receiving events. Its URL and its error are only shown to operators, in
-    `GET /v1/webhooks`.
-    """
-
-    lag: int
-    """
-    The number of events of the webhook's machine after its position.
-    """
-    name: str
-    """
-    The webhook name.
-    """
-    state: WebhookState
-    """
-    `active` if deliveries fail and are retried; otherwise the reason why they have stopped.
     """
 
 
@@ -6958,20 +6775,6 @@ class RetryTasks(TypedDict):
     """
 
 
-SetWebhook = TypedDict(
-    "SetWebhook",
-    {
-        "filter": NotRequired[EventFilter | None],
-        "from": NotRequired[Start | None],
-        "headers": NotRequired[dict[str, str]],
-        "max_attempts": NotRequired[int | None],
-        "paused": NotRequired[bool],
-        "secret": NotRequired[str | None],
-        "url": str,
-    },
-)
-
-
 class Simulate(TypedDict):
     """
     A simulation of the instance `1`, which starts now. The machines that it invokes or sends
@@ -7348,17 +7151,6 @@ class Waits(TypedDict):
     waits: list[InstanceWait]
     """
     At most 1,000 waits, which are independent. An invalid one fails by itself.
-    """
-
-
-class WebhookList(TypedDict):
-    """
-    The response to `GET /v1/webhooks`.
-    """
-
-    webhooks: list[WebhookStatus]
-    """
-    All webhooks, sorted by name.
     """
 
 
@@ -7958,52 +7750,6 @@ A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored`, `De
 """
 
 
-class ParkedEvent(TypedDict):
-    """
-    An event that a webhook has given up on. It is kept until it is redelivered or discarded.
-    """
-
-    attempts: int
-    """
-    The number of failed attempts, including redeliveries.
-    """
-    error: str
-    """
-    Why the last attempt failed.
-    """
-    event: Event
-    """
-    The event.
-    """
-    failed_ms: int
-    """
-    When the last attempt failed, in milliseconds since the Unix epoch.
-    """
-    id: str
-    """
-    The `webhook-id` of its message.
-    """
-    redelivering: bool
-    """
-    Whether a redelivery was requested and is still pending.
-    """
-
-
-class ParkedPage(TypedDict):
-    """
-    The response to `GET /v1/webhooks/{name}/parked`.
-    """
-
-    cursor: NotRequired[str | None]
-    """
-    Requests the next page. Absent on the last one.
-    """
-    parked: list[ParkedEvent]
-    """
-    The parked events, oldest first.
-    """
-
-
 class Polled(TypedDict):
     """
     The response to a poll.
@@ -8311,11 +8057,6 @@ class ClusterStatus(TypedDict):
     failed: list[MemberFailure]
     """
     The members that did not respond to the status request, sorted by node id.
-    """
-    failing_webhooks: NotRequired[list[FailingWebhook]]
-    """
-    The webhooks that are not paused but are not receiving events, sorted by name; absent if
-    none.
     """
     leader: NotRequired[NodeId | None]
     log_time_offset_ms: NotRequired[int | None]

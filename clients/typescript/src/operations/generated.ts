@@ -182,8 +182,8 @@ export class GeneratedCluster extends Group {
   /**
    * Resumes a cluster that is paused after a restore.
    *
-   * Overdue timers then fire, and tasks and webhook deliveries start, even those that the old
-   * cluster has run since the backup. Queues and webhooks that an operator has paused stay paused.
+   * Overdue timers then fire, and tasks start, even those that the old cluster has run since the
+   * backup. Queues that an operator has paused stay paused.
    *
    * It needs the role `operator`. An idempotency key makes its retries safe.
    */
@@ -616,118 +616,5 @@ export class GeneratedTasks extends Group {
     const parameters = { machine: machine && nameOf(machine) };
     const request = { method: "GET", path: "/v1/workers", waitMs: 1000 } as const;
     return this.api.send<Schemas["WorkerList"]>(request, rest, parameters);
-  }
-}
-
-export class GeneratedWebhooks extends Group {
-  /**
-   * Deletes a webhook with its parked events.
-   *
-   * It needs the role `operator`. An idempotency key makes its retries safe.
-   *
-   * @throws {QuorateError} Fails with `refused` if there is no such webhook.
-   */
-  async delete(name: string, options: WriteOptions = {}): Promise<Schemas["WebhookChanged"]> {
-    const request = { method: "DELETE", path: path`/v1/webhooks/${name}` } as const;
-    return this.api.send<Schemas["WebhookChanged"]>(request, keyed(options));
-  }
-
-  /**
-   * Discards one parked event, or all.
-   *
-   * It needs the role `operator`. An idempotency key makes its retries safe.
-   *
-   * @throws {QuorateError} Fails with `refused` if there is no such webhook or parked event.
-   */
-  async discard(
-    name: string,
-    options: WriteOptions & Schemas["SelectParked"] = {},
-  ): Promise<Schemas["ParkedChanged"]> {
-    const { call, fields } = split(options);
-    const request = {
-      method: "POST",
-      path: path`/v1/webhooks/${name}/parked/discard`,
-      body: toJson(fields),
-    } as const;
-    return this.api.send<Schemas["ParkedChanged"]>(request, keyed(call));
-  }
-
-  /**
-   * Lists webhooks with their progress and errors.
-   *
-   * It needs the role `operator`.
-   */
-  async list(options: ReadOptions = {}): Promise<Schemas["WebhookList"]> {
-    const request = { method: "GET", path: "/v1/webhooks" } as const;
-    return this.api.send<Schemas["WebhookList"]>(request, options);
-  }
-
-  /**
-   * Redelivers one parked event, or all.
-   *
-   * Each event gets one more attempt, and stays parked if that fails.
-   *
-   * It needs the role `operator`. An idempotency key makes its retries safe.
-   *
-   * @throws {QuorateError} Fails with `refused` if there is no such webhook or parked event.
-   */
-  async redeliver(
-    name: string,
-    options: WriteOptions & Schemas["SelectParked"] = {},
-  ): Promise<Schemas["ParkedChanged"]> {
-    const { call, fields } = split(options);
-    const request = {
-      method: "POST",
-      path: path`/v1/webhooks/${name}/parked/redeliver`,
-      body: toJson(fields),
-    } as const;
-    return this.api.send<Schemas["ParkedChanged"]>(request, keyed(call));
-  }
-
-  /**
-   * Replaces the signing secret of a webhook.
-   *
-   * It needs the role `operator`. An idempotency key makes its retries safe.
-   *
-   * @throws {QuorateError} Fails with `refused` if there is no such webhook, or `limit_reached` if
-   * too many of its secrets still overlap.
-   */
-  async rotateSecret(
-    name: string,
-    options: WriteOptions & Schemas["RotateSecret"] = {},
-  ): Promise<Schemas["WebhookChanged"]> {
-    const { call, fields } = split(options);
-    const request = {
-      method: "POST",
-      path: path`/v1/webhooks/${name}/rotate`,
-      body: toJson(fields),
-    } as const;
-    return this.api.send<Schemas["WebhookChanged"]>(request, keyed(call));
-  }
-
-  /**
-   * Sets a webhook.
-   *
-   * Adds it or changes it, and resumes it unless `paused` is set. An existing webhook keeps the
-   * other settings that are left out. If it is new, the response has its `secret`, which cannot be
-   * read later.
-   *
-   * It needs the role `operator`. An idempotency key makes its retries safe.
-   *
-   * @throws {QuorateError} Fails with `invalid_argument` if the URL or the filter is invalid,
-   * `machine_not_found`, `compacted` if the feed no longer has the events at which it would start,
-   * or `limit_reached`.
-   */
-  async set(
-    name: string,
-    options: WriteOptions & Schemas["SetWebhook"],
-  ): Promise<Schemas["WebhookChanged"]> {
-    const { call, fields } = split(options);
-    const request = {
-      method: "PUT",
-      path: path`/v1/webhooks/${name}`,
-      body: toJson(fields),
-    } as const;
-    return this.api.send<Schemas["WebhookChanged"]>(request, keyed(call));
   }
 }

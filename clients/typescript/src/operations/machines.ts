@@ -21,14 +21,6 @@ export class Machines extends GeneratedMachines {
     return this.api.get<Schemas["MachineDefinition"]>(path`/v1/machines/${machine}`, options);
   }
 
-  /** Draws a machine, with the number of instances in each state. */
-  async diagram(
-    machine: MachineRef,
-    options: ReadOptions & { format?: Schemas["DiagramFormat"]; version?: number } = {},
-  ): Promise<string> {
-    return this.api.text({ method: "GET", path: path`/v1/machines/${machine}/diagram` }, options);
-  }
-
   /**
    * Runs one instance in the memory of a node, by default with the latest version. Nothing is
    * stored. Rejected steps do not throw: check `rejections`.

@@ -155,17 +155,6 @@ impl ClientTls {
         ClientTls { config: Arc::new(config), source: None }
     }
 
-    /// TLS settings for servers outside of the cluster: trusts the certificate authorities in the
-    /// file `roots`.
-    ///
-    /// # Errors
-    /// If the file is missing or has no certificates.
-    pub fn public(roots: &Path) -> Result<ClientTls, TlsError> {
-        let bytes = std::fs::read(roots)
-            .map_err(|error| TlsError(format!("{}: {error}", roots.display())))?;
-        Ok(ClientTls::trusting(certificates(&bytes, &roots.to_string_lossy())?))
-    }
-
     /// TLS settings for a proxy with a public certificate: trusts the system's certificate
     /// authorities, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR` if either is set. Those that
     /// cannot be read are logged and left out.
@@ -205,7 +194,7 @@ impl Default for ClientTls {
 )]
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
-    // P-384 is slow, so it comes last. Some webhook servers and clients support nothing else.
+    // P-384 is slow, so it comes last. Some servers and clients support nothing else.
     provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
     Arc::new(provider)
 }

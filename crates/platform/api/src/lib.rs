@@ -27,9 +27,7 @@ pub mod stream;
 pub mod task;
 mod writes;
 
-pub use admin::{
-    access, cluster, diagnosis, log, monitoring, storage, test_clock, time_zones, webhooks,
-};
+pub use admin::{access, cluster, diagnosis, log, monitoring, storage, test_clock, time_zones};
 pub use machines::{
     definition, deployment, feed, history, incident, instance, migration, open_work, read,
     relations, simulation, statistics, wait,

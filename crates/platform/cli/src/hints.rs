@@ -37,10 +37,6 @@ fn for_code(code: HintCode, machine: &str) -> Option<String> {
         HintCode::ListStates => format!("run `quorate list {machine} --count` to see its states"),
         HintCode::OmitVersion => "omit --version to get the latest version".to_owned(),
         HintCode::HistoryFrom => "omit --from to start at the oldest retained revision".to_owned(),
-        HintCode::ListWebhooks => "run `quorate webhook list` to see all webhooks".to_owned(),
-        HintCode::WebhookFrom => {
-            "resynchronize the receiver, then pass --from with the position of a list, or --from oldest".to_owned()
-        }
         HintCode::StorageQuota => {
             "delete finished instances or unused machines, or raise the quota with `quorate storage set --quota`".to_owned()
         }

@@ -22,6 +22,7 @@ mod signals;
 mod status;
 mod target;
 mod time;
+mod webhook;
 
 use std::pin::Pin;
 use std::process::ExitCode;

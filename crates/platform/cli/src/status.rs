@@ -98,7 +98,7 @@ fn reason(responses: &[StatusResult]) -> String {
     leader.into_iter().chain(problems).collect::<Vec<_>>().join("; ")
 }
 
-/// Whether a problem can keep a node from responding, unlike those of tasks, webhooks and settings.
+/// Whether a problem can keep a node from responding, unlike those of tasks and settings.
 fn can_stall(code: FindingCode) -> bool {
     !matches!(
         code,
@@ -106,7 +106,6 @@ fn can_stall(code: FindingCode) -> bool {
             | FindingCode::ClusterPaused
             | FindingCode::TasksUnpolled
             | FindingCode::WorkWaiting
-            | FindingCode::WebhookFailing
             | FindingCode::StorageQuota
             | FindingCode::TimeZonesOutdated
             | FindingCode::TokensIgnored
@@ -158,8 +157,7 @@ mod tests {
     #[test]
     fn a_problem_that_cannot_delay_a_request_is_not_its_reason() {
         let mut status = status(Some(2), &[1, 2, 3], &[]);
-        let webhook = json!({"name": "audit", "state": "active", "lag": 5});
-        status.failing_webhooks.push(serde_json::from_value(webhook).expect("it is a webhook"));
+        status.paused = true;
         assert_eq!(reason(&[Ok(status)]), "node 2 is the leader but has not responded yet");
     }
 

@@ -99,7 +99,6 @@ pub use machine::{AnyEvent, Machine, TaskType};
 pub use operations::admin::backup::Download;
 pub use operations::admin::test_clock::{AdvanceError, TestClock};
 pub use operations::draft::random_id;
-pub use operations::machines::definitions::DiagramFormat;
 pub use operations::reads::list::{Items, ListedInstance};
 pub use operations::reads::stream::StreamReader;
 pub use operations::reads::watch::Watch;

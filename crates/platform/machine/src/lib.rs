@@ -37,7 +37,7 @@
 //! | `scheduler` | does the background work: machines take turns, within one budget |
 //! | `repair` | retries, resolves and discards incidents |
 //! | `migration`, `bulk` | commands that change many instances |
-//! | `webhook`, `access` | webhooks; principals and signed proposals |
+//! | `access` | principals and signed proposals |
 //! | `upgrade` | numbered migrations of the table |
 //! | `state` | the [`Registry`]: decodes commands, dispatches them and rolls them back; the [`View`] |
 //! | [`simulation`] | one machine in memory, with a simulated clock |
@@ -75,7 +75,6 @@ mod test_clock;
 mod time_zone;
 mod transition;
 mod upgrade;
-mod webhook;
 mod worker;
 
 pub use access::{
@@ -129,7 +128,3 @@ pub use statistics::{
 pub use stream::{AppendCommand, RecordContent, StoredRecord, StreamStart};
 pub use test_clock::{ClockCommand, PendingWork};
 pub use time_zone::{TimeZoneError, TimeZones};
-pub use webhook::{
-    DeliveryFailure, FailureKind, MAX_PARKED_BYTES, MAX_PARKED_EVENTS, MAX_WEBHOOK_ERROR_BYTES,
-    MAX_WEBHOOKS, Parked, ParkedEvents, Retry, Webhook, WebhookChange, WebhookSettings, Webhooks,
-};

@@ -1,8 +1,8 @@
 //! A clock for tests, which stands still until a command moves it (ADR 118).
 //!
 //! The registry applies each entry as if the time of this clock were its timestamp, so most features
-//! know nothing about it. Only what is agreed with another process stays on log time: leases,
-//! signatures and webhooks.
+//! know nothing about it. Only what is agreed with another process stays on log time: leases and
+//! signatures.
 
 use std::fmt;
 

@@ -29,7 +29,7 @@
 //! - `http/`: the handlers, which only convert types
 //! - `service/`: one typed function for each operation, with its authorization check
 //! - `auth/`: principals and the audit log
-//! - `feed/`: readers of the change feed, and webhook delivery
+//! - `feed/`: readers of the change feed
 //! - `backup/`: continuous backups, backup files, and restores from them
 //! - `query.rs`: runs reads that may touch the disk, off the thread that applies commands
 //! - `config/`, `telemetry/`: settings; logs, metrics and traces
@@ -65,7 +65,7 @@ pub use config::{
     AccessSettings, AdvertiseSettings, BackupSettings, ClusterSettings, ConfigError,
     EffectiveSetting, InvalidSetting, LimitSettings, ListenSettings, LogFormat, LogSettings,
     MemberSettings, NodeSettings, OidcSettings, Origin, Override, ReadSettings, ServerConfig,
-    StorageSettings, TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
+    StorageSettings, TimeoutSettings, TlsSettings, TraceSettings,
 };
 #[cfg(feature = "schemas")]
 pub use http::annotated_openapi;

@@ -17,7 +17,6 @@ use tokio_util::task::TaskTracker;
 
 use crate::auth::observed_registry;
 use crate::config::{ConfigError, ServerConfig};
-use crate::feed::WebhookSender;
 use crate::integration::Integrations;
 use crate::middleware::{AllowedHosts, App};
 use crate::net::accept::Acceptor;
@@ -308,12 +307,6 @@ fn node_builder(
 
 fn spawn_background_tasks(service: &Service, config: &ServerConfig, tls: Option<&Tls>) {
     tokio::spawn(export_proposal_traces(service.node.traces()));
-    let webhooks = WebhookSender::new(
-        Arc::clone(&service.feed),
-        Arc::clone(&service.telemetry.webhooks),
-        &config.webhooks,
-    );
-    service.spawn(webhooks.run());
     if let Some(url) = &config.backup.url {
         // The settings have been validated, so every name parses.
         let skipped = config.node.skip.iter().filter_map(|name| name.parse().ok()).collect();

@@ -61,7 +61,8 @@ spec:
   privateKey: { algorithm: ECDSA, size: 256, encoding: PKCS8, rotationPolicy: Always }
   issuerRef: {{ toJson $issuer }}
 {{- end }}
-{{- range $client, $isNeeded := dict "admin" true "metrics" .Values.serviceMonitor.enabled "postgres" .Values.connector.enabled }}
+{{- $clients := dict "admin" true "metrics" .Values.serviceMonitor.enabled "postgres" .Values.connector.enabled }}
+{{- range $client, $isNeeded := merge $clients .Values.workers .Values.watches }}
 {{- if $isNeeded }}
 ---
 apiVersion: cert-manager.io/v1

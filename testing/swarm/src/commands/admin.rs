@@ -1,14 +1,11 @@
-//! Draws the commands about principals, webhooks, storage and time.
+//! Draws the commands about principals, storage and time.
 
 use std::sync::LazyLock;
 
-use quorate_api::feed::Start;
 use quorate_api::signed::PURPOSE;
-use quorate_api::webhooks::{Secret, SecretHeaders};
 use quorate_machine::{
-    AccessChange, ClockCommand, Command, DeliveryFailure, EventFilter, FailureKind, Hash,
-    LogPosition, Position, Principal, PublicKey, Requester, SignedProposal, StorageChange,
-    TimeZones, Webhook, WebhookChange, WebhookSettings,
+    AccessChange, ClockCommand, Command, Hash, Principal, PublicKey, Requester, SignedProposal,
+    StorageChange, TimeZones,
 };
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::json;
@@ -81,102 +78,6 @@ impl Draft<'_> {
         let signature = KEY_PAIR.sign(text.as_bytes());
         let signature = signature.as_ref().try_into().expect("a signature has 64 bytes");
         Command::Signed(SignedProposal { text, signature })
-    }
-}
-
-/// # Webhooks
-///
-/// There is one for each machine, with the machine's name.
-impl Draft<'_> {
-    pub(super) fn webhook(&mut self, change: fn(&mut Self) -> WebhookChange) -> Command {
-        Command::Webhook { name: self.subject.machine.to_owned(), change: change(self) }
-    }
-
-    fn stored_webhook(&self) -> Option<Webhook> {
-        self.view.webhooks().get(self.subject.machine).cloned()
-    }
-
-    fn generation(&mut self) -> u64 {
-        let is_current = self.rng.chance(900);
-        self.stored_webhook().filter(|_| is_current).map_or(0, |webhook| webhook.generation)
-    }
-
-    /// The event that the webhook must deliver next, or else the newest one.
-    fn next_event(&self) -> LogPosition {
-        let page = self.stored_webhook().and_then(|webhook| {
-            self.view.feed_after(webhook.position, &webhook.settings.filter, 1).ok()
-        });
-        let next = page.and_then(|page| Some(page.events.first()?.position));
-        next.or(self.view.feed_end()).map(|position| position.log).unwrap_or_default()
-    }
-
-    pub(super) fn parked(&mut self) -> Option<Position> {
-        let oldest = self.stored_webhook()?.parked.positions(None).next()?;
-        self.maybe(700, |it| it.view.position(oldest))
-    }
-
-    pub(super) fn secret(&mut self) -> Secret {
-        Secret::from([self.one_of(&[1, 2, 3]); 32])
-    }
-
-    pub(super) fn set_webhook(&mut self) -> WebhookChange {
-        let settings = WebhookSettings {
-            url: self.one_of(&["https://a.example", "https://b.example"]).to_owned(),
-            filter: EventFilter {
-                machine: self.maybe(600, |it| it.subject.machine.to_owned()),
-                id: self.maybe(100, |it| it.subject.id.clone()),
-                state: self.maybe(100, Self::state),
-                incidents: self.rng.chance(100),
-            },
-            is_paused: self.rng.chance(100),
-            max_attempts: self.one_of(&[0, 1, 1, 2]),
-        };
-        let time = Start::TimeMs(self.now_ms.saturating_sub(self.milliseconds()));
-        let end = self.view.feed_end().map(Start::After);
-        WebhookChange::Set {
-            settings,
-            from: self.one_of(&[None, Some(Start::Oldest), Some(time), end]),
-            secret: self.maybe(700, Self::secret),
-            headers: self.maybe(300, |_| SecretHeaders::default()),
-        }
-    }
-
-    pub(super) fn rotate_secret(&mut self) -> WebhookChange {
-        WebhookChange::Rotate {
-            secret: self.maybe(500, Self::secret),
-            overlap_ms: self.milliseconds(),
-        }
-    }
-
-    fn delivery_failure(&mut self) -> DeliveryFailure {
-        let rare = self.one_of(&[FailureKind::Unavailable, FailureKind::Gone]);
-        let kind = if self.rng.chance(200) { rare } else { FailureKind::Failed };
-        DeliveryFailure { kind, error: "on purpose".to_owned() }
-    }
-
-    pub(super) fn delivered(&mut self) -> WebhookChange {
-        WebhookChange::Report {
-            generation: self.generation(),
-            position: self.next_event(),
-            has_delivered: self.rng.chance(800),
-        }
-    }
-
-    pub(super) fn not_delivered(&mut self) -> WebhookChange {
-        WebhookChange::Failed {
-            generation: self.generation(),
-            event: self.next_event(),
-            failure: self.delivery_failure(),
-            delay_ms: self.milliseconds(),
-        }
-    }
-
-    pub(super) fn redelivered(&mut self) -> WebhookChange {
-        WebhookChange::Redelivered {
-            generation: self.generation(),
-            event: self.parked().map(|position| position.log).unwrap_or_default(),
-            failure: self.maybe(500, Self::delivery_failure),
-        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use quorate_machine::task::{Action, Operation};
 use quorate_machine::{
-    AccessChange, BulkAction, ClockCommand, Command, ImportCommand, Remedy, Trigger, WebhookChange,
+    AccessChange, BulkAction, ClockCommand, Command, ImportCommand, Remedy, Trigger,
 };
 use strum::VariantArray;
 
@@ -48,15 +48,6 @@ pub enum Kind {
     RevokePrincipal,
     SetKey,
     AccessBy,
-    WebhookSet,
-    WebhookRemove,
-    WebhookSeed,
-    WebhookRotate,
-    WebhookRedeliver,
-    WebhookDiscard,
-    WebhookReport,
-    WebhookFailed,
-    WebhookRedelivered,
     Configure,
     UpdateTimeZones,
     Compact,
@@ -107,17 +98,6 @@ impl Kind {
             Command::Access(AccessChange::Revoke { .. }) => Kind::RevokePrincipal,
             Command::Access(AccessChange::Key { .. }) => Kind::SetKey,
             Command::AccessBy { .. } => Kind::AccessBy,
-            Command::Webhook { change, .. } => match change {
-                WebhookChange::Set { .. } => Kind::WebhookSet,
-                WebhookChange::Remove => Kind::WebhookRemove,
-                WebhookChange::Seed(_) => Kind::WebhookSeed,
-                WebhookChange::Rotate { .. } => Kind::WebhookRotate,
-                WebhookChange::Redeliver(_) => Kind::WebhookRedeliver,
-                WebhookChange::Discard(_) => Kind::WebhookDiscard,
-                WebhookChange::Report { .. } => Kind::WebhookReport,
-                WebhookChange::Failed { .. } => Kind::WebhookFailed,
-                WebhookChange::Redelivered { .. } => Kind::WebhookRedelivered,
-            },
             Command::Configure(_) => Kind::Configure,
             Command::UpdateTimeZones(_) => Kind::UpdateTimeZones,
             Command::Compact => Kind::Compact,
@@ -168,9 +148,6 @@ impl Kind {
             Kind::ImportInstance | Kind::ImportRecords => &[Kind::ImportRecords],
             Kind::Migrate => &[Kind::Poll, Kind::Retry],
             Kind::AddPrincipal | Kind::SetKey => &[Kind::Signed],
-            Kind::WebhookSet => &[Kind::WebhookFailed],
-            Kind::WebhookFailed => &[Kind::WebhookFailed, Kind::WebhookRedeliver],
-            Kind::WebhookRedeliver => &[Kind::WebhookRedelivered, Kind::WebhookDiscard],
             _ => &[],
         }
     }

@@ -17,7 +17,7 @@ use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
 use quorate_api::task::{Lease, Task, TaskStatus};
 use quorate_machine::task::TaskReply;
-use quorate_machine::{BulkAction, Command, Filter, Remedy, Reply, Trigger, View, WebhookChange};
+use quorate_machine::{BulkAction, Command, Filter, Remedy, Reply, Trigger, View};
 use quorate_sim::rng::Rng;
 
 pub(crate) use self::admin::PRINCIPALS;
@@ -308,15 +308,6 @@ impl Draft<'_> {
             Kind::RevokePrincipal => Command::Access(self.revoke_principal()),
             Kind::SetKey => Command::Access(self.set_key()),
             Kind::AccessBy => self.access_by(),
-            Kind::WebhookSet => self.webhook(Self::set_webhook),
-            Kind::WebhookRemove => self.webhook(|_| WebhookChange::Remove),
-            Kind::WebhookSeed => self.webhook(|it| WebhookChange::Seed(it.secret())),
-            Kind::WebhookRotate => self.webhook(Self::rotate_secret),
-            Kind::WebhookRedeliver => self.webhook(|it| WebhookChange::Redeliver(it.parked())),
-            Kind::WebhookDiscard => self.webhook(|it| WebhookChange::Discard(it.parked())),
-            Kind::WebhookReport => self.webhook(Self::delivered),
-            Kind::WebhookFailed => self.webhook(Self::not_delivered),
-            Kind::WebhookRedelivered => self.webhook(Self::redelivered),
             Kind::Configure => self.configure(),
             Kind::UpdateTimeZones => self.time_zones(),
             Kind::StartClock => self.start_clock(),

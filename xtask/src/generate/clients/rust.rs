@@ -18,7 +18,7 @@ pub(super) fn module(root: &Path, operations: &[Operation]) -> Result<String> {
 
         use quorate_api::{{
             access::*, cluster::*, definition::*, incident::*, log::*, monitoring::*, statistics::*,
-            storage::*, task::*, time_zones::*, webhooks::*,
+            storage::*, task::*, time_zones::*,
         }};
 
         use crate::http::Operation;

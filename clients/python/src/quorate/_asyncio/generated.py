@@ -183,9 +183,8 @@ class AsyncGenerated(AsyncBase):
     async def resume_cluster(self) -> types.ClusterResumed:
         """Resumes a cluster that is paused after a restore.
 
-        Overdue timers then fire, and tasks and webhook deliveries start, even those that the old
-        cluster has run since the backup. Queues and webhooks that an operator has paused stay
-        paused.
+        Overdue timers then fire, and tasks start, even those that the old cluster has run since the
+        backup. Queues that an operator has paused stay paused.
 
         It needs the role `operator`. An idempotency key makes its retries safe.
         """
@@ -410,7 +409,7 @@ class AsyncGenerated(AsyncBase):
         It needs the role `operator`. An idempotency key makes its retries safe.
 
         Args:
-            name: The name of the principal or webhook.
+            name: The name of the principal.
             roles: The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
             expires_ms: When the principal expires, in milliseconds since the Unix epoch. By default
                 never.
@@ -511,7 +510,7 @@ class AsyncGenerated(AsyncBase):
         It needs the role `operator`. An idempotency key makes its retries safe.
 
         Args:
-            name: The name of the principal or webhook.
+            name: The name of the principal.
 
         Raises:
             QuorateError: Fails with `refused` if there is no such principal, or no operator would
@@ -528,7 +527,7 @@ class AsyncGenerated(AsyncBase):
         It needs the role `operator`. An idempotency key makes its retries safe.
 
         Args:
-            name: The name of the principal or webhook.
+            name: The name of the principal.
 
         Raises:
             QuorateError: Fails with `refused` if there is no such principal.
@@ -652,175 +651,3 @@ class AsyncGenerated(AsyncBase):
         query = {"machine": None if machine is None else name_of(machine)}
         result = await self._call("GET", path("workers"), query=query, wait=1)
         return cast(types.WorkerList, result)
-
-    async def delete_webhook(self, name: str) -> types.WebhookChanged:
-        """Deletes a webhook with its parked events.
-
-        It needs the role `operator`. An idempotency key makes its retries safe.
-
-        Args:
-            name: The name of the principal or webhook.
-
-        Raises:
-            QuorateError: Fails with `refused` if there is no such webhook.
-        """
-        result = await self._call("DELETE", path("webhooks", name), key=random_id())
-        return cast(types.WebhookChanged, result)
-
-    async def discard_parked(
-        self,
-        name: str,
-        *,
-        all: bool | None = None,
-        id: str | None = None,
-    ) -> types.ParkedChanged:
-        """Discards one parked event, or all.
-
-        It needs the role `operator`. An idempotency key makes its retries safe.
-
-        Args:
-            name: The name of the principal or webhook.
-            all: Selects all parked events.
-            id: Selects the parked event with this id.
-
-        Raises:
-            QuorateError: Fails with `refused` if there is no such webhook or parked event.
-        """
-        body = {"all": all, "id": id}
-        result = await self._call(
-            "POST",
-            path("webhooks", name, "parked", "discard"),
-            body=present(**body),
-            key=random_id(),
-        )
-        return cast(types.ParkedChanged, result)
-
-    async def list_webhooks(self) -> types.WebhookList:
-        """Lists webhooks with their progress and errors.
-
-        It needs the role `operator`.
-        """
-        query = {"consistency": self._consistency}
-        result = await self._call("GET", path("webhooks"), query=query)
-        return cast(types.WebhookList, result)
-
-    async def redeliver_parked(
-        self,
-        name: str,
-        *,
-        all: bool | None = None,
-        id: str | None = None,
-    ) -> types.ParkedChanged:
-        """Redelivers one parked event, or all.
-
-        Each event gets one more attempt, and stays parked if that fails.
-
-        It needs the role `operator`. An idempotency key makes its retries safe.
-
-        Args:
-            name: The name of the principal or webhook.
-            all: Selects all parked events.
-            id: Selects the parked event with this id.
-
-        Raises:
-            QuorateError: Fails with `refused` if there is no such webhook or parked event.
-        """
-        body = {"all": all, "id": id}
-        result = await self._call(
-            "POST",
-            path("webhooks", name, "parked", "redeliver"),
-            body=present(**body),
-            key=random_id(),
-        )
-        return cast(types.ParkedChanged, result)
-
-    async def rotate_webhook_secret(
-        self,
-        name: str,
-        *,
-        overlap_ms: int | None = None,
-        secret: str | None = None,
-    ) -> types.WebhookChanged:
-        """Replaces the signing secret of a webhook.
-
-        It needs the role `operator`. An idempotency key makes its retries safe.
-
-        Args:
-            name: The name of the principal or webhook.
-            overlap_ms: For how many milliseconds messages are also signed with the earlier secrets;
-                by default one day.
-            secret: The new secret: `whsec_` and 24 to 64 bytes in base64. By default a random one.
-
-        Raises:
-            QuorateError: Fails with `refused` if there is no such webhook, or `limit_reached` if
-                too many of its secrets still overlap.
-        """
-        body = {"overlap_ms": overlap_ms, "secret": secret}
-        result = await self._call(
-            "POST",
-            path("webhooks", name, "rotate"),
-            body=present(**body),
-            key=random_id(),
-        )
-        return cast(types.WebhookChanged, result)
-
-    async def set_webhook(
-        self,
-        name: str,
-        url: str,
-        *,
-        filter: types.EventFilter | None = None,
-        from_: types.Start | None = None,
-        headers: Mapping[str, str] | None = None,
-        max_attempts: int | None = None,
-        paused: bool | None = None,
-        secret: str | None = None,
-    ) -> types.WebhookChanged:
-        """Sets a webhook.
-
-        Adds it or changes it, and resumes it unless `paused` is set. An existing webhook keeps the
-        other settings that are left out. If it is new, the response has its `secret`, which cannot
-        be read later.
-
-        It needs the role `operator`. An idempotency key makes its retries safe.
-
-        Args:
-            name: The name of the principal or webhook.
-            url: The URL to which events are sent: `http://` or `https://`.
-            filter: Selects the events that the webhook receives; an empty filter selects all. By
-                default an existing webhook keeps its filter, and a new one gets all events.
-            from_: Where delivery starts: after a position, at `oldest`, or at an RFC 3339 time in
-                UTC. By default an existing webhook keeps its position, and a new webhook gets only
-                future events.
-            headers: Headers to send with each message, such as `Authorization`. No response shows
-                their values. By default an existing webhook keeps its headers, unless its URL
-                changes.
-            max_attempts: The number of failed attempts after which an event is parked. With 0, no
-                event is ever parked, and later events wait. By default an existing webhook keeps
-                its number, and a new one gets 10.
-            paused: Whether to pause delivery. Otherwise a webhook that has stopped is resumed.
-            secret: The signing secret: `whsec_` and 24 to 64 bytes in base64. It replaces all
-                earlier secrets at once. By default an existing webhook keeps its secret, and a new
-                one gets a random one.
-
-        Raises:
-            QuorateError: Fails with `invalid_argument` if the URL or the filter is invalid,
-                `machine_not_found`, `compacted` if the feed no longer has the events at which it
-                would start, or `limit_reached`.
-        """
-        body = {
-            "filter": filter,
-            "from": from_,
-            "headers": headers,
-            "max_attempts": max_attempts,
-            "paused": paused,
-            "secret": secret,
-            "url": url,
-        }
-        result = await self._call(
-            "PUT",
-            path("webhooks", name),
-            body=present(**body),
-            key=random_id(),
-        )
-        return cast(types.WebhookChanged, result)

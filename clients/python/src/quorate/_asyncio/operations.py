@@ -951,17 +951,6 @@ class AsyncOperations(AsyncGenerated):
         """Returns a definition in canonical form, by default the latest version."""
         return cast(types.MachineDefinition, await self._read(_machine(machine), version=version))
 
-    async def draw_machine(
-        self,
-        machine: AnyMachine,
-        *,
-        format: types.DiagramFormat = "mermaid",
-        version: int | None = None,
-    ) -> str:
-        """Returns the source of a diagram of a machine."""
-        query = {"format": format, "version": version, "consistency": self._consistency}
-        return await self._text(Request("GET", _machine(machine, "diagram"), query))
-
     async def simulate(
         self, machine: AnyMachine, simulation: types.Simulate, *, version: int | None = None
     ) -> types.Simulated:
@@ -1039,12 +1028,6 @@ class AsyncOperations(AsyncGenerated):
             with _after_earlier_steps(body):
                 total = _add_migration_step(total, await self._write("POST", route, body))
         return total
-
-    # Webhooks
-
-    def list_parked(self, name: str) -> AsyncIterator[types.ParkedEvent]:
-        """Yields the events that a webhook has given up on."""
-        return self._pages(path("webhooks", name, "parked"), "parked")
 
     # Access
 

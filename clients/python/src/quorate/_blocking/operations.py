@@ -946,17 +946,6 @@ class Operations(Generated):
         """Returns a definition in canonical form, by default the latest version."""
         return cast(types.MachineDefinition, self._read(_machine(machine), version=version))
 
-    def draw_machine(
-        self,
-        machine: AnyMachine,
-        *,
-        format: types.DiagramFormat = "mermaid",
-        version: int | None = None,
-    ) -> str:
-        """Returns the source of a diagram of a machine."""
-        query = {"format": format, "version": version, "consistency": self._consistency}
-        return self._text(Request("GET", _machine(machine, "diagram"), query))
-
     def simulate(
         self, machine: AnyMachine, simulation: types.Simulate, *, version: int | None = None
     ) -> types.Simulated:
@@ -1034,12 +1023,6 @@ class Operations(Generated):
             with _after_earlier_steps(body):
                 total = _add_migration_step(total, self._write("POST", route, body))
         return total
-
-    # Webhooks
-
-    def list_parked(self, name: str) -> Iterator[types.ParkedEvent]:
-        """Yields the events that a webhook has given up on."""
-        return self._pages(path("webhooks", name, "parked"), "parked")
 
     # Access
 

@@ -140,10 +140,10 @@ async fn a_client_of_another_domain_learns_that_its_certificate_was_rejected() {
 }
 
 #[tokio::test]
-async fn a_webhook_server_that_only_supports_p384_is_reached() {
+async fn a_server_that_only_supports_p384_is_reached() {
     let ca = ForeignCa::new();
     let dir = ca.issue("https://example.com", &[ServerAuth]);
-    let client = ClientTls::public(&dir.join("ca.crt")).expect("a CA");
+    let client = ClientTls::open(&ca.issue("quorate://jobs/client/alice", BOTH)).expect("a CA");
     for version in rustls::ALL_VERSIONS {
         let (near, far) = pair().await;
         let (accepted, connected) = tokio::join!(

@@ -11,7 +11,6 @@ use crate::incident::WorkProblems;
 use crate::storage::{BackupStatus, NodeStorage, StorageUsage};
 use crate::task::TaskQueueProblems;
 use crate::time_zones::TimeZoneRules;
-use crate::webhooks::WebhookState;
 
 /// The id of a node: a number in JSON. Ids start at 1, and a cluster never reuses one. The server
 /// rejects ids that are out of range.
@@ -69,10 +68,6 @@ pub struct ClusterStatus {
     pub members: Vec<Member>,
     /// The members that did not respond to the status request, sorted by node id.
     pub failed: Vec<MemberFailure>,
-    /// The webhooks that are not paused but are not receiving events, sorted by name; absent if
-    /// none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub failing_webhooks: Vec<FailingWebhook>,
     /// The task queues that need an operator, sorted by machine and task; absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub task_problems: Vec<TaskQueueProblems>,
@@ -113,20 +108,6 @@ pub struct ClusterStatus {
     /// leader did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_time_offset_ms: Option<i64>,
-}
-
-/// A webhook that is not receiving events. Its URL and its error are only shown to operators, in
-/// `GET /v1/webhooks`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct FailingWebhook {
-    /// The webhook name.
-    pub name: String,
-    /// `active` if deliveries fail and are retried; otherwise the reason why they have stopped.
-    pub state: WebhookState,
-    /// The number of events of the webhook's machine after its position.
-    pub lag: u64,
 }
 
 impl ClusterStatus {

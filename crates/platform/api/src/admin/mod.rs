@@ -1,4 +1,4 @@
-//! Cluster administration: members, principals, webhooks, logging and diagnosis.
+//! Cluster administration: members, principals, logging and diagnosis.
 
 pub mod access;
 pub mod cluster;
@@ -8,4 +8,3 @@ pub mod monitoring;
 pub mod storage;
 pub mod test_clock;
 pub mod time_zones;
-pub mod webhooks;

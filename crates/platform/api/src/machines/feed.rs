@@ -177,7 +177,7 @@ impl<'de> Deserialize<'de> for Position {
     }
 }
 
-/// Where a watch or a webhook starts. As text, it is a position, `oldest`, or an RFC 3339 time in
+/// Where a watch starts. As text, it is a position, `oldest`, or an RFC 3339 time in
 /// UTC.
 ///
 /// ```

@@ -165,10 +165,6 @@ pub enum HintCode {
     HistoryFrom,
     /// Check whether this is another cluster than the position's, or was restored or copied.
     CheckCluster,
-    /// List the webhooks.
-    ListWebhooks,
-    /// Give the webhook a new start.
-    WebhookFrom,
     /// Delete data, or raise the storage quota.
     StorageQuota,
     /// A code that this client does not know.

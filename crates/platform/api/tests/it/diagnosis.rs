@@ -242,15 +242,6 @@ fn risks_are_named_before_they_cause_an_outage() {
         });
         check(&[ClusterStatus { storage, ..healthy.clone() }], expected, words);
     }
-    for (state, words) in [("active", "deliveries are failing"), ("compacted", "compacted")] {
-        let webhook =
-            serde_json::from_value(json!({"name": "mail", "state": state, "lag": 4})).unwrap();
-        check(
-            &[ClusterStatus { failing_webhooks: vec![webhook], ..healthy.clone() }],
-            &["webhook_failing null"],
-            words,
-        );
-    }
 }
 
 #[test]

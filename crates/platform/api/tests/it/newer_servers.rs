@@ -3,7 +3,6 @@
 use quorate_api::feed::Event;
 use quorate_api::history::HistoryKind;
 use quorate_api::outcome::{ExplainStep, StepKind};
-use quorate_api::webhooks::{SetWebhook, WebhookState, WebhookStatus};
 use serde_json::{from_value, json};
 
 #[test]
@@ -21,16 +20,4 @@ fn an_unknown_step_does_not_hide_the_outcome_of_a_proposal() {
     let step: ExplainStep =
         from_value(json!({ "node": 1, "at_us": 2, "step": "routed", "shard": 3 })).unwrap();
     assert_eq!(step.step, StepKind::Other);
-}
-
-#[test]
-fn a_filter_may_have_unknown_fields_only_in_a_response() {
-    let filter = json!({ "machine": "m", "event": "pay" });
-    let status: WebhookStatus = from_value(json!({
-        "name": "a", "url": "http://a", "filter": filter, "state": "throttled", "max_attempts": 1,
-        "position": "00000000000000ab-7.0", "lag": 0, "parked": 0, "attempts": 0, "failures": 0,
-    }))
-    .unwrap();
-    assert_eq!((status.state, status.filter.machine.as_deref()), (WebhookState::Other, Some("m")));
-    assert!(from_value::<SetWebhook>(json!({ "url": "http://a", "filter": filter })).is_err());
 }

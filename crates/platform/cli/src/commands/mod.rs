@@ -17,7 +17,6 @@ pub(crate) mod stream;
 mod task;
 mod time_zones;
 mod watch;
-mod webhook;
 
 use clap::{CommandFactory, Parser};
 use quorate_api::status_codes::Exit;
@@ -184,9 +183,6 @@ pub(crate) enum Command {
     /// Run, inspect and pause the tasks that states invoke
     #[command(subcommand, arg_required_else_help = true)]
     Task(task::TaskCommand),
-    /// Manage webhooks
-    #[command(subcommand, arg_required_else_help = true)]
-    Webhook(webhook::WebhookCommand),
 
     /// Sign in with your browser, through the cluster's OpenID provider
     Login(auth::login::LoginArgs),
@@ -278,7 +274,6 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Watch(args) => watch::run(&mut context()?, args).await,
         Command::Stream(command) => stream::run(&mut context()?, command).await,
         Command::Task(command) => task::run(global, command).await,
-        Command::Webhook(command) => webhook::run(&mut context()?, command).await,
         Command::Import(args) => import::run(&mut context()?, global, args).await,
         Command::Export(args) => export::run(global, args).await,
         Command::Doctor => doctor::run(output, global).await,

@@ -1,7 +1,4 @@
-//! Lists by prefix and by age, the secret headers of webhooks, and `quorate dev --watch`.
-
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
+//! Lists by prefix and by age, and `quorate dev --watch`.
 
 use quorate_e2e::wait_until;
 
@@ -37,47 +34,6 @@ fn a_list_can_start_with_the_newest_instance() {
     assert_eq!(list(&["--prefix", "119", "--limit", "2"]), ["119", "1190"]);
     dev.run(&["list", "lifecycle", "--order", "id", "--older-than", "1s"])
         .check(2, &["err:sorted by id"]);
-}
-
-#[test]
-fn secret_headers_reach_only_their_url() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(1, &dir.path().join("data"));
-    let receiver = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let url = format!("http://{}", receiver.local_addr().expect("it is bound"));
-    // A delivery may be repeated, so this skips the requests to other paths.
-    let request_to = |path: &str| loop {
-        let (mut stream, _) = receiver.accept().expect("the leader connects");
-        let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-        let _ = stream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n");
-        if head.first().is_some_and(|line| line.starts_with(&format!("POST {path} "))) {
-            break head.join("\n");
-        }
-    };
-    let set = |path: &str, flags: &[&str]| {
-        dev.run(&[&["webhook", "set", "shop", &format!("{url}{path}")], flags].concat())
-    };
-    for (line, error) in [
-        ("Host: s3cret", "err:cannot be set"),
-        ("s3cret", "err:line 1"),
-        ("A: s3cret\u{e9}", "err:ASCII"),
-    ] {
-        let run = set("/a", &["--headers-file", &write(dir.path(), "headers", line)]);
-        assert!(!run.check(2, &[error]).stderr.contains("s3cret"));
-    }
-    set("/a", &["--headers-file", &write(dir.path(), "headers", "Authorization: Bearer s3cret\n")])
-        .check(0, &[]);
-    dev.run(&["webhook", "pause", "shop"]).check(0, &[]);
-    dev.run(&["webhook", "resume", "shop"]).check(0, &[]);
-    dev.run(&["create", "lifecycle/1"]).check(0, &[]);
-    assert!(request_to("/a").contains("authorization: Bearer s3cret"));
-    let list = dev.run(&["webhook", "list", "-o", "json"]);
-    assert!(!list.check(0, &["out:Authorization"]).stdout.contains("s3cret"));
-
-    set("/b", &[]).check(0, &["err:does not get the secret headers"]);
-    dev.run(&["create", "lifecycle/2"]).check(0, &[]);
-    assert!(!request_to("/b").contains("s3cret"));
 }
 
 #[test]

@@ -123,10 +123,6 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
     let dev = Dev::start_with(3, dir.path(), &["--demo"]);
     wait_until("all is applied", || get(&dev, "/v1/machines/support_ticket")["version"] == 2)
         .unwrap();
-    wait_until("an event is parked", || {
-        get(&dev, "/v1/webhooks")["webhooks"][0]["parked"].as_u64() > Some(0)
-    })
-    .unwrap();
     let delivered = get(&dev, "/v1/machines/shop_order/instances?state=Delivered&limit=1000");
     let delivered = delivered["instances"].as_array().expect("a list");
     assert!(delivered.len() > 200, "{}", delivered.len());

@@ -108,9 +108,6 @@ fn a_message_is_an_incident_or_waits() {
         .unwrap();
     watch.wait_for_line("discarded by ann").unwrap();
     assert!(!watch.output().unwrap().contains("created"));
-    shop.run("webhook set pager http://pager.example.com --incidents").check(0, &[]);
-    assert_eq!(shop.run("webhook list -o json").json()["webhooks"][0]["filter"]["incidents"], true);
-    shop.run("webhook delete pager").check(0, &[]);
 
     shop.run("incident retry order --kind message").check(0, &[]);
     shop.run("incident list --waiting | tr -s ' '").check(0, &["out:\norder 1\n"]);

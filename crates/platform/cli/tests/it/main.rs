@@ -32,3 +32,4 @@ mod timers;
 mod tls;
 mod tokens;
 mod tour;
+mod webhooks;

@@ -88,12 +88,8 @@ fn tokens_that_a_restore_has_undone_are_rejected_and_older_ones_still_hold() {
     assert_ne!(run(&["doctor"]).code, 0);
     run(&["create", "job/new"]).check(3, &["err:the cluster is paused"]);
     run(&["doctor"]).check(1, &["out:quorate cluster resume"]);
-    let commands: [&[&str]; 4] = [
-        &["machine", "resume", "job"],
-        &["task", "resume", "job"],
-        &["task", "queues"],
-        &["webhook", "list"],
-    ];
+    let commands: [&[&str]; 3] =
+        [&["machine", "resume", "job"], &["task", "resume", "job"], &["task", "queues"]];
     for command in commands {
         run(command).check(0, &["err:quorate cluster resume"]);
     }

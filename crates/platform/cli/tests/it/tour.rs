@@ -116,7 +116,7 @@ fn the_tour() {
 }
 
 #[test]
-fn instance_and_webhook_commands() {
+fn instance_commands() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let steps =
@@ -131,18 +131,6 @@ fn instance_and_webhook_commands() {
         "diagram lifecycle",
         "watch lifecicle",
         "watch lifecycle --state Runing",
-        "webhook set mail http://127.0.0.1:1/ --of lifecicle",
-        "webhook set mail http://127.0.0.1:1/ --of lifecycle",
-        "webhook pause mail",
-        "webhook rotate mail --overlap 1h",
-        "webhook parked mail",
-        "webhook redeliver mail msg_0000000000000007-4-0",
-        "webhook discard mail --all",
-        "webhook resume mail --from 0000000000000007-4.0",
-        "webhook resume mail --from oldest",
-        "webhook delete mail",
-        "webhook resume mail",
-        "webhook list",
     ];
     let transcript = commands.map(|command| {
         let run = dev.run(
@@ -291,34 +279,4 @@ fn dev_prints_the_nodes_and_commands_to_try() {
     }
     quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &path])
         .check(1, &["err:--nodes 3"]);
-}
-
-#[test]
-fn parked_changes_are_listed_and_redelivered() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(1, &dir.path().join("data"));
-    let secret = format!("whsec_{}", "abcd".repeat(8));
-    let file = write(dir.path(), "secret", format!("{secret}\n"));
-    // The node's own API serves as a receiver that refuses every message.
-    let url = format!("{}/nowhere", dev.endpoints);
-    dev.run(&["webhook", "set", "h", &url, "--max-attempts", "1", "--secret-file", &file])
-        .check(0, &[&format!("out:{secret}")]);
-    for command in [&["pause", "h"][..], &["resume", "h"], &["set", "h", &url]] {
-        let run = dev.run(&[&["webhook"], command].concat());
-        assert!(!run.check(0, &[]).stdout.contains("whsec_"), "{run:#?}");
-    }
-    dev.run(&["create", "lifecycle/a"]).check(0, &[]);
-    let wait_for_attempts = |attempts: u64| {
-        let list = || dev.run(&["webhook", "parked", "h", "-o", "json"]);
-        let page = eventually(list, |run| run.json()["parked"][0]["attempts"] == attempts).json();
-        page["parked"][0]["id"].as_str().expect("an id").to_owned()
-    };
-    let id = wait_for_attempts(1);
-    dev.run(&["webhook", "parked", "h"]).check(0, &[&format!("out:{id}"), "out:lifecycle/a"]);
-    dev.run(&["webhook", "redeliver", "h", "--all"]).check(0, &["out:redelivering 1 parked"]);
-    wait_for_attempts(2);
-    dev.run(&["webhook", "pause", "h"]).check(0, &[]);
-    dev.run(&["webhook", "redeliver", "h", &id]).check(0, &["err:quorate webhook resume h"]);
-    dev.run(&["webhook", "discard", "h"]).check(2, &[]);
-    dev.run(&["webhook", "discard", "h", &id]).check(0, &["out:discarded 1 parked change"]);
 }

@@ -2,7 +2,7 @@
 
 use quorate_api::{
     access::*, cluster::*, definition::*, incident::*, log::*, monitoring::*, statistics::*,
-    storage::*, task::*, time_zones::*, webhooks::*,
+    storage::*, task::*, time_zones::*,
 };
 
 use crate::http::Operation;
@@ -172,9 +172,8 @@ impl Client {
 
     /// Resumes a cluster that is paused after a restore.
     ///
-    /// Overdue timers then fire, and tasks and webhook deliveries start, even those that the old
-    /// cluster has run since the backup. Queues and webhooks that an operator has paused stay
-    /// paused.
+    /// Overdue timers then fire, and tasks start, even those that the old cluster has run since the
+    /// backup. Queues that an operator has paused stay paused.
     ///
     /// It needs the role `operator`. An idempotency key makes its retries safe.
     ///
@@ -611,111 +610,6 @@ impl Client {
     pub async fn workers(&self, machine: Option<&str>) -> Result<WorkerList, ClientError> {
         let operation =
             Operation::get(&["v1", "workers"]).query("machine", machine).without_timeout();
-        self.call(&operation).await
-    }
-
-    /// Deletes a webhook with its parked events.
-    ///
-    /// It needs the role `operator`. An idempotency key makes its retries safe.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `refused` if there is no such webhook. See also the [common
-    /// errors](Client#errors).
-    pub async fn delete_webhook(&self, name: &str) -> Result<WebhookChanged, ClientError> {
-        let operation = Operation::delete(&["v1", "webhooks", name]).random_key()?;
-        self.call(&operation).await
-    }
-
-    /// Discards one parked event, or all.
-    ///
-    /// It needs the role `operator`. An idempotency key makes its retries safe.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `refused` if there is no such webhook or parked event. See also the [common
-    /// errors](Client#errors).
-    pub async fn discard_parked(
-        &self,
-        name: &str,
-        request: &SelectParked,
-    ) -> Result<ParkedChanged, ClientError> {
-        let operation = Operation::post(&["v1", "webhooks", name, "parked", "discard"])
-            .json(request)?
-            .random_key()?;
-        self.call(&operation).await
-    }
-
-    /// Lists webhooks with their progress and errors.
-    ///
-    /// It needs the role `operator`.
-    ///
-    /// # Errors
-    ///
-    /// The [common errors](Client#errors).
-    pub async fn webhooks(&self) -> Result<WebhookList, ClientError> {
-        let operation = Operation::get(&["v1", "webhooks"]);
-        self.call(&operation).await
-    }
-
-    /// Redelivers one parked event, or all.
-    ///
-    /// Each event gets one more attempt, and stays parked if that fails.
-    ///
-    /// It needs the role `operator`. An idempotency key makes its retries safe.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `refused` if there is no such webhook or parked event. See also the [common
-    /// errors](Client#errors).
-    pub async fn redeliver_parked(
-        &self,
-        name: &str,
-        request: &SelectParked,
-    ) -> Result<ParkedChanged, ClientError> {
-        let operation = Operation::post(&["v1", "webhooks", name, "parked", "redeliver"])
-            .json(request)?
-            .random_key()?;
-        self.call(&operation).await
-    }
-
-    /// Replaces the signing secret of a webhook.
-    ///
-    /// It needs the role `operator`. An idempotency key makes its retries safe.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `refused` if there is no such webhook, or `limit_reached` if too many of its
-    /// secrets still overlap. See also the [common errors](Client#errors).
-    pub async fn rotate_webhook_secret(
-        &self,
-        name: &str,
-        request: &RotateSecret,
-    ) -> Result<WebhookChanged, ClientError> {
-        let operation =
-            Operation::post(&["v1", "webhooks", name, "rotate"]).json(request)?.random_key()?;
-        self.call(&operation).await
-    }
-
-    /// Sets a webhook.
-    ///
-    /// Adds it or changes it, and resumes it unless `paused` is set. An existing webhook keeps the
-    /// other settings that are left out. If it is new, the response has its `secret`, which cannot
-    /// be read later.
-    ///
-    /// It needs the role `operator`. An idempotency key makes its retries safe.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `invalid_argument` if the URL or the filter is invalid, `machine_not_found`,
-    /// `compacted` if the feed no longer has the events at which it would start, or
-    /// `limit_reached`. See also the [common errors](Client#errors).
-    pub async fn set_webhook(
-        &self,
-        name: &str,
-        request: &SetWebhook,
-    ) -> Result<WebhookChanged, ClientError> {
-        let operation = Operation::put(&["v1", "webhooks", name]).json(request)?.random_key()?;
         self.call(&operation).await
     }
 }

@@ -53,6 +53,11 @@ pub struct Task<I = Map<String, Value>> {
 }
 
 impl<I> Task<I> {
+    /// Returns the time at which this attempt times out. It is then [cancelled](Self::cancelled).
+    pub fn deadline(&self) -> std::time::Instant {
+        self.held.timeout_at.into_std()
+    }
+
     /// Records how far the handler has come, for operators and for later attempts. It does not
     /// wait: the worker sends the newest value within about a second.
     ///

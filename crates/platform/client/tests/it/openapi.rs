@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_client::{Client, DiagramFormat, IncidentSelection, SigningKey, Write};
+use quorate_client::{Client, IncidentSelection, SigningKey, Write};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -33,7 +33,6 @@ async fn call_hand_written_methods(client: &Client) {
         client.apply("m", ""),
         client.apply_all([""]).force().dry_run().rollback(),
         client.machine("m"),
-        client.diagram("m", None, DiagramFormat::Mermaid),
         client.delete_machine("m").force(),
         client.migrate("m"),
         client.create("m", ()),
@@ -66,7 +65,6 @@ async fn call_hand_written_methods(client: &Client) {
         client.append("m", "1", "s", [1]),
         client.read_stream("m", "1", "s"),
         client.add_key(&mut key),
-        client.parked_events("h").all(),
     );
 }
 

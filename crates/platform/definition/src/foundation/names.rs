@@ -54,7 +54,7 @@ pub enum NameError {
     ControlCharacter(char),
 }
 
-/// Checks the name of a machine, a task, a timer or a webhook.
+/// Checks the name of a machine, a task or a timer.
 ///
 /// # Errors
 /// Fails unless `text` consists of 1 to 64 ASCII letters, digits, `_` and `-`.

@@ -346,11 +346,6 @@ impl Definition {
         Arc::clone(&self.get(state).path)
     }
 
-    /// Returns the name of an event without copying it.
-    pub fn shared_event(&self, event: u16) -> Arc<str> {
-        Arc::clone(&self.events[usize::from(event)])
-    }
-
     /// Whether the state ends an instance: it is final, and at the top level.
     ///
     /// # Panics

@@ -1,8 +1,8 @@
-//! The outcome of a change to the principals or the webhooks.
+//! The outcome of a change to the principals or the settings.
 
 use serde::{Deserialize, Serialize};
 
-/// The outcome of a command that changes the principals (`Access`) or of webhooks (`Webhook`).
+/// The outcome of a command that changes the principals or a setting of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TableOutcome {
     /// The change was made, or was already in effect.
@@ -10,10 +10,9 @@ pub enum TableOutcome {
     /// The name or the token of the new principal is already in use, or the principal already has a
     /// different public key.
     AlreadyExists,
-    /// No principal or webhook has this name, or a delivery report predates the position that an
-    /// operator set, or the machine to resume is not suspended.
+    /// No principal has this name, or the machine to resume is not suspended.
     Unknown,
-    /// The maximum number of principals, webhooks or secrets of a webhook is reached.
+    /// The maximum number of principals is reached.
     LimitReached {
         /// The maximum number.
         max_len: usize,
@@ -27,9 +26,4 @@ pub enum TableOutcome {
     /// The first principal is not the requester's certificate, so the requester would lose its
     /// rights.
     Lockout,
-    /// Parked events of a webhook were discarded, or scheduled for redelivery.
-    Selected {
-        /// The number of events.
-        len: usize,
-    },
 }

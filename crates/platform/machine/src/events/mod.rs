@@ -1,7 +1,7 @@
 //! The event log: a record of every change, in the order of the log entries that caused them.
 //!
 //! One log serves two kinds of readers. The *history* of an instance is a chain of events that link
-//! to each other. The *feed* is the recent part of the log, which watches and webhooks follow. An
+//! to each other. The *feed* is the recent part of the log, which watches follow. An
 //! event is removed once neither needs it.
 //!
 //! | file | contents | keys |

@@ -165,18 +165,6 @@ impl<'a> FeedReader<'a> {
         events
     }
 
-    /// Passes the event at `position` to `read`, if the feed has it.
-    pub(crate) fn with_event<T>(
-        self,
-        position: LogPosition,
-        read: impl FnOnce(Event<'_>) -> T,
-    ) -> Option<T> {
-        let block =
-            self.log.blocks.last_where(self.storage, |event| event.position() <= position)?;
-        let event = block.events().find(|event| event.position() == position)?;
-        self.contains(&event).then(|| read(event))
-    }
-
     /// Returns the position from which a reader gets the events at or after `time_ms`, or `None` if
     /// the feed has evicted such an event.
     pub(crate) fn position_at(self, time_ms: u64, filter: &EventFilter) -> Option<LogPosition> {

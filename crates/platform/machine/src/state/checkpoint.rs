@@ -30,7 +30,6 @@ impl View {
         storage.put(Key::new(kind::METADATA), Slice::new(&[FORMAT_VERSION]));
         storage.put(Feature::Scheduler.key(), to_slice(&self.scheduler));
         storage.put(Feature::Access.key(), to_slice(&self.access));
-        storage.put(Feature::Webhooks.key(), to_slice(&self.webhooks));
         storage.put(Feature::Upgrade.key(), to_slice(&self.upgrade));
         storage.put(Feature::Backup.key(), to_slice(&self.backup_location));
     }
@@ -44,7 +43,6 @@ impl View {
         self.upgrade = Upgrade::load(storage, migrations)?;
         self.scheduler = storage.load_metadata(&Feature::Scheduler.key())?;
         self.access = storage.load_metadata(&Feature::Access.key())?;
-        self.webhooks = storage.load_metadata(&Feature::Webhooks.key())?;
         self.backup_location = storage.load_metadata(&Feature::Backup.key())?;
         self.db.load_metadata()
     }

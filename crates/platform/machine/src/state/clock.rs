@@ -10,7 +10,7 @@ use super::view::View;
 use crate::error::TableOutcome;
 use crate::test_clock::{ClockCommand, PendingWork, TestClock};
 
-/// Watches and webhooks run in real time, so an advance must not age events out of the feed before they
+/// Watches run in real time, so an advance must not age events out of the feed before they
 /// are read. This is 200 years, which is further than the clock can move.
 const FEED_MAX_AGE_MS: u64 = 200 * 31_557_600_000;
 

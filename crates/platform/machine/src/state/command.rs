@@ -23,7 +23,6 @@ use crate::stream::{AppendCommand, StoredRecord};
 use crate::task::{Operation, TaskCommand};
 use crate::test_clock::ClockCommand;
 use crate::time_zone::TimeZones;
-use crate::webhook::WebhookChange;
 
 /// The maximum number of steps in a transaction.
 pub const MAX_TRANSACTION_STEPS: usize = 128;
@@ -88,13 +87,6 @@ pub enum Command {
         change: AccessChange,
         /// The caller, as the node that took the request has authenticated it.
         requester: Requester,
-    },
-    /// Changes a webhook.
-    Webhook {
-        /// The name of the webhook.
-        name: String,
-        /// The change to apply to the webhook.
-        change: WebhookChange,
     },
     /// Changes the storage quota or the retention of the feed.
     Configure(#[serde(with = "StorageChangeDef")] StorageChange),
@@ -292,7 +284,6 @@ impl Command {
             Command::Migrate(migrate) => migrate.check(),
             Command::Signed(signed) => signed.parse().map(|_| ()),
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
-            Command::Webhook { name, change } => change.check(name),
             Command::UpdateTimeZones(zones) => zones.check(),
             Command::Clock(command) => command.check(),
             Command::Configure(_)
@@ -339,7 +330,6 @@ impl Command {
             | Command::Drop { .. }
             | Command::Access(_)
             | Command::AccessBy { .. }
-            | Command::Webhook { .. }
             | Command::Configure(_)
             | Command::UpdateTimeZones(_)
             | Command::Clock(_)

@@ -82,10 +82,6 @@ impl Registry {
                 let denied = self.access.principals.authorize(&change, &requester);
                 table_reply(entry, denied.unwrap_or_else(|| self.change_access(change)))
             }
-            Command::Webhook { name, change } => {
-                let View { webhooks, db, .. } = &mut self.view;
-                table_reply(entry, webhooks.apply(db, entry, name, change))
-            }
             Command::UpdateTimeZones(zones) => {
                 let db = &mut self.view.db;
                 db.zones.update(&mut db.storage, &zones, entry.timestamp_ms);
@@ -183,7 +179,6 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         Command::Define(_) => define_reply(entry, Defined::new(DefineOutcome::Invalid, None)),
         Command::Access(_)
         | Command::AccessBy { .. }
-        | Command::Webhook { .. }
         | Command::Configure(_)
         | Command::Compact
         | Command::Watermark { .. }

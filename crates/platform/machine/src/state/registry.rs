@@ -27,7 +27,6 @@ use crate::limits::Limits;
 use crate::scheduler::Scheduler;
 use crate::storage::Storage;
 use crate::upgrade::{MIGRATIONS, StoreMigration, Upgrade};
-use crate::webhook::Webhooks;
 
 /// The highest feature level that this release of the registry supports.
 ///
@@ -35,8 +34,7 @@ use crate::webhook::Webhooks;
 /// one must raise it, and must keep the old behavior while the cluster's level is lower.
 pub const MAX_FEATURE_LEVEL: u16 = 1;
 
-/// The replicated state: all machines and their instances, the change feed, principals and
-/// webhooks.
+/// The replicated state: all machines and their instances, the change feed and principals.
 ///
 /// The built-in machine `lifecycle` always exists. Commands arrive through [`StateMachine::apply`].
 /// Queries are methods of [`View`], to which a registry dereferences.
@@ -160,7 +158,6 @@ impl Registry {
 
                 scheduler: Scheduler::default(),
                 access: Access::default(),
-                webhooks: Webhooks::default(),
                 upgrade: Upgrade::default(),
                 backup_location: None,
             },
@@ -348,9 +345,7 @@ impl StateMachine for Registry {
         let is_fully_metered = is_fully_metered(&command);
         let is_resume = matches!(command, Command::Resume { .. });
         let is_clock = matches!(command, Command::Clock(_));
-        let earlier_purges = self.db.events.purges.count;
         let reply = self.dispatch(entry, command, &meter);
-        self.view.webhooks.discard_purged(&mut self.view.db, earlier_purges);
         self.count_rejection(&reply);
         self.with_apply(entry, &meter, |apply| {
             apply.deliver_newly_stopped();

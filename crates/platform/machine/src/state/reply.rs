@@ -26,7 +26,7 @@ pub enum Reply {
     Ignored(Ignored),
     /// The command was rejected.
     Rejected(Rejected),
-    /// The reply to `Access`, `AccessBy`, `Webhook`, and the commands about storage.
+    /// The reply to `Access`, `AccessBy`, and the commands about storage.
     Table(TableChanged),
     /// The reply to `Transact`.
     Transacted(Transacted),
@@ -71,7 +71,7 @@ pub struct Transacted {
     pub term: u64,
 }
 
-/// The reply to `Access` and `Webhook`, which change the principals and the table of webhooks.
+/// The reply to a command that changes the principals or a setting of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TableChanged {
     /// Whether the change was made, or why not.

@@ -41,10 +41,9 @@ pub(crate) mod kind {
     pub(crate) const STREAM_DUE: u8 = 26;
     pub(crate) const DELETED_STREAM: u8 = 27;
 
-    // statistics, access, webhook and time_zone
+    // statistics, access and time_zone
     pub(crate) const STATISTICS: u8 = 32;
     pub(crate) const SIGNATURE: u8 = 34;
-    pub(crate) const PARKED: u8 = 36;
     pub(crate) const TIME_ZONES: u8 = 40;
     /// Apart from the kinds of tasks, because it outlasts them.
     pub(crate) const RECEIPT: u8 = 44;
@@ -70,7 +69,6 @@ pub(crate) enum Feature {
     Quota = 5,
     Access = 6,
     Tasks = 7,
-    Webhooks = 8,
     Upgrade = 9,
     Jobs = 10,
     Blocked = 11,

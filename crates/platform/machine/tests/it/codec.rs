@@ -10,13 +10,12 @@ use quorate_api::proposal::Expect;
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use quorate_machine::{
     AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, Committed, Created,
-    DefineCommand, DefineOutcome, Defined, Definition, Deleted, DeliveryFailure, Etag, EvalError,
-    EvalErrorKind, EventFilter, FailureKind, FieldError, FieldErrorKind, FieldSource, Hash,
-    Ignored, InstanceState, Kind, LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES,
-    MAX_TRANSACTION_STEPS, MigrateCommand, Migrated, MigratedGroup, Position, Principal,
-    ProposeCommand, PublicKey, Reason, Rejected, Remedy, RepairCommand, Repaired, Reply, Requester,
-    SignatureError, SignedProposal, TableChanged, TableOutcome, TimeZones, Transacted, Trigger,
-    WebhookChange, WebhookSettings, task,
+    DefineCommand, DefineOutcome, Defined, Definition, Deleted, Etag, EvalError, EvalErrorKind,
+    FieldError, FieldErrorKind, FieldSource, Hash, Ignored, InstanceState, Kind, LogPosition,
+    MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, MigrateCommand, Migrated,
+    MigratedGroup, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, Remedy,
+    RepairCommand, Repaired, Reply, Requester, SignatureError, SignedProposal, TableChanged,
+    TableOutcome, TimeZones, Transacted, Trigger, task,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -54,7 +53,6 @@ fn commands() -> Vec<Command> {
         expect: Expect::default(),
         ..proposal(Trigger::State("Done".to_owned()))
     };
-    let webhook = |change| Command::Webhook { name: "audit".into(), change };
     let bulk = |action| {
         Command::Bulk(BulkCommand {
             machine: "job".into(),
@@ -68,16 +66,6 @@ fn commands() -> Vec<Command> {
         })
     };
     let position = LogPosition { index: 3, sub: 1 };
-    let filter = EventFilter {
-        machine: Some("job".into()),
-        id: Some("1".into()),
-        state: Some("Done".into()),
-        incidents: true,
-    };
-    let redelivered = |kind| {
-        let failure = Some(DeliveryFailure { kind, error: "no".into() });
-        webhook(WebhookChange::Redelivered { generation: 4, event: position, failure })
-    };
     vec![
         Command::force_define(&definition),
         Command::Create { machine: "job".to_owned(), id: "ä".to_owned(), context: None },
@@ -152,34 +140,8 @@ fn commands() -> Vec<Command> {
                 has_static_operator: true,
             },
         },
-        webhook(WebhookChange::Remove),
-        webhook(WebhookChange::Report { generation: 4, position, has_delivered: true }),
-        webhook(WebhookChange::Set {
-            headers: serde_json::from_str(r#"{"x-api-key":"k"}"#).unwrap(),
-            settings: WebhookSettings {
-                url: "http://a".into(),
-                filter,
-                is_paused: true,
-                max_attempts: 3,
-            },
-            from: Some(Position { epoch: 9, log: position }.into()),
-            secret: Some([1; 32].into()),
-        }),
-        webhook(WebhookChange::Seed([2; 32].into())),
-        webhook(WebhookChange::Rotate { secret: None, overlap_ms: 5 }),
-        webhook(WebhookChange::Redeliver(None)),
-        webhook(WebhookChange::Discard(Some(Position { epoch: 9, log: position }))),
-        webhook(WebhookChange::Failed {
-            generation: 4,
-            event: position,
-            failure: DeliveryFailure { kind: FailureKind::Gone, error: "gone".into() },
-            delay_ms: 6,
-        }),
-        webhook(WebhookChange::Redelivered { generation: 4, event: position, failure: None }),
         Command::creation("job".into(), "1".into(), Some("{}".into()), Some("A".into()), Some(0)),
         Command::proposal(proposal(Trigger::Event("start".into())), Some(7)),
-        redelivered(FailureKind::Failed),
-        redelivered(FailureKind::Unavailable),
         Command::Delete {
             machine: "job".into(),
             id: "1".into(),
@@ -582,7 +544,6 @@ fn replies() -> Vec<Reply> {
         TableOutcome::Forbidden,
         TableOutcome::NoOperator,
         TableOutcome::Lockout,
-        TableOutcome::Selected { len: 2 },
     ];
     replies.extend(outcomes.map(|outcome| Reply::Table(TableChanged { outcome, index, term })));
     replies.push(Reply::Bulk(BulkReply {

@@ -23,7 +23,7 @@ pub(crate) struct AuditEntry<'a> {
     pub(crate) principal: Option<&'a str>,
     pub(crate) method: &'a str,
     pub(crate) path: &'a str,
-    /// The machine, principal, webhook or node concerned.
+    /// The machine, principal or node concerned.
     pub(crate) resource: Option<&'a str>,
     pub(crate) allowed: bool,
 }

@@ -32,7 +32,7 @@ pub use self::reference::EffectiveSetting;
 pub use self::sections::{
     AccessSettings, AdvertiseSettings, BackupSettings, ClusterSettings, LimitSettings,
     ListenSettings, LogFormat, LogSettings, MemberSettings, NodeSettings, OidcSettings,
-    ReadSettings, StorageSettings, TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
+    ReadSettings, StorageSettings, TimeoutSettings, TlsSettings, TraceSettings,
 };
 pub(crate) use self::validate::parse_log_filter;
 
@@ -77,8 +77,6 @@ pub struct ServerConfig {
     pub timeouts: TimeoutSettings,
     /// Linearizable reads.
     pub reads: ReadSettings,
-    /// Webhook delivery.
-    pub webhooks: WebhookSettings,
     /// Logging.
     pub log: LogSettings,
     /// Trace export.

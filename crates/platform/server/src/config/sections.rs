@@ -429,22 +429,6 @@ impl Default for ReadSettings {
     }
 }
 
-/// The `[webhooks]` section.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct WebhookSettings {
-    /// A PEM file with the CA certificates to trust for HTTPS webhooks.
-    pub roots: PathBuf,
-}
-
-impl Default for WebhookSettings {
-    fn default() -> Self {
-        Self { roots: "/etc/ssl/certs/ca-certificates.crt".into() }
-    }
-}
-
 /// The `[log]` section. It takes effect through [`init_telemetry`](crate::init_telemetry).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]

@@ -40,7 +40,6 @@ impl ServerConfig {
         for (key, is_empty) in [
             ("node.data_dir", self.node.data_dir.as_os_str().is_empty()),
             ("cluster.token", self.cluster.token.is_empty()),
-            ("webhooks.roots", self.webhooks.roots.as_os_str().is_empty()),
         ] {
             errors.require(!is_empty, key, "must not be empty");
         }

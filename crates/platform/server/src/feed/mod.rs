@@ -2,33 +2,24 @@
 //!
 //! The events are part of the replicated state. This module gets them to their consumers:
 //!
-//! - `reader`: follows the feed from a position, for one watch or webhook
+//! - `reader`: follows the feed from a position, for one watch
 //! - `live`: the new events of some instances, for the waits of one request
 //! - `hub`: one task that fans new events out to all readers of this node
-//! - `delivery`: the leader's delivery of events to webhooks
-//! - `request`: one signed request to a webhook, and the meaning of its response
-//! - `health`: the status and the metrics of webhooks
 
-mod delivery;
-mod health;
 mod hub;
 mod live;
 mod reader;
-mod request;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use quorate::{Node, Proposal};
-use quorate_api::feed::{Event, EventFilter, LogPosition, Position, Start};
+use quorate_api::feed::{Event, EventFilter, Position, Start};
 use quorate_api::history::HistoryRecord;
 use quorate_api::signed::SignedText;
-use quorate_machine::{Command, FeedEvent, QueryError, Registry, View, WebhookChange};
+use quorate_api::storage::StorageChange;
+use quorate_machine::{Command, FeedEvent, QueryError, Registry, View};
 
-pub(crate) use self::delivery::WebhookSender;
-pub(crate) use self::health::{
-    WebhookMetrics, failing_webhooks, has_lost_events, webhook_statuses,
-};
 use self::hub::Hub;
 pub(crate) use self::hub::InstanceKey;
 pub(crate) use self::live::LiveEvents;
@@ -94,7 +85,8 @@ impl Feed {
             return Ok(view);
         }
         // The feed starts with the first applied command.
-        let index = self.node.propose_with(Proposal::new(no_op_command())).await?.index;
+        let no_op = Command::Configure(StorageChange::default());
+        let index = self.node.propose_with(Proposal::new(no_op)).await?.index;
         Ok(self.node.read_at_least(index, Registry::view).await?.value)
     }
 
@@ -123,7 +115,7 @@ pub(crate) fn resolve(
         Some(Start::TimeMs(time_ms)) => view.feed_position_at(time_ms, filter)?,
         Some(Start::After(position)) => {
             view.check_position(position)?;
-            if has_lost_events(view, filter, position.log) {
+            if view.feed_start(filter).is_some_and(|start| position.log < start.log) {
                 return Err(QueryError::Gone);
             }
             Some(position)
@@ -132,7 +124,7 @@ pub(crate) fn resolve(
     position.ok_or(QueryError::UnknownPosition)
 }
 
-/// Refuses a filter that no event can match. A webhook that should page someone would stay silent.
+/// Refuses a filter that no event can match. A watch that should page someone would stay silent.
 pub(crate) fn check_satisfiable(filter: &EventFilter) -> Result<()> {
     if filter.incidents && filter.state.is_some() {
         return Err(ApiError::invalid_argument(
@@ -168,48 +160,17 @@ pub(crate) fn decode_record(record: HistoryRecord<impl AsRef<str>>) -> Result<Hi
     Ok(record)
 }
 
-/// A progress report for generation 0 of a webhook. Real generations are log indices, which start
-/// at 1, so the state machine ignores it.
-fn no_op_command() -> Command {
-    let change = WebhookChange::Report {
-        generation: 0,
-        position: LogPosition::default(),
-        has_delivered: false,
-    };
-    Command::Webhook { name: "none".to_owned(), change }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
     use quorate_api::problem::ProblemCode;
     use quorate_api::storage::StorageChange;
-    use quorate_machine::{Limits, WebhookSettings};
+    use quorate_machine::Limits;
     use tokio::time::{sleep, timeout};
 
-    use super::{ClientId, Command, EventFilter, Registry, WebhookChange};
+    use super::{ClientId, Command, EventFilter, Registry};
     use crate::tests::support::Cluster;
-
-    /// Regression test: this command used to remove a webhook that was really called `none`.
-    #[tokio::test]
-    async fn the_command_that_starts_the_feed_changes_no_webhook() {
-        let cluster = Cluster::one().await;
-        let node = cluster.node();
-        let settings = WebhookSettings { is_paused: true, ..WebhookSettings::default() };
-        let change = WebhookChange::Set {
-            settings,
-            from: None,
-            secret: Some([1; 32].into()),
-            headers: None,
-        };
-        node.propose(Command::Webhook { name: "none".to_owned(), change }).await.unwrap();
-        let webhook =
-            async || node.read(|registry| registry.webhooks().get("none").cloned()).await.unwrap();
-        let before = webhook().await.expect("the webhook was added");
-        node.propose(super::no_op_command()).await.unwrap();
-        assert_eq!(webhook().await, Some(before));
-    }
 
     #[tokio::test]
     async fn a_reader_detects_events_that_were_evicted_before_the_hub_read_them() {

@@ -20,7 +20,7 @@ pub fn annotated_openapi() -> serde_json::Value {
 #[derive(OpenApi)]
 #[openapi(
     info(title = "Quorate", description = "Replicated state machines. Upload the definition of a machine, create instances of it, and propose events to them."),
-    components(schemas(Problem, Rejected, crate::service::DiagramFormat)),
+    components(schemas(Problem, Rejected)),
     security(("token" = []), ()),
 )]
 struct Base;

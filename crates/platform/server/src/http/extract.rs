@@ -139,7 +139,7 @@ pub(super) struct InstancePath {
 #[derive(Deserialize)]
 #[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Path))]
 pub(super) struct NamePath {
-    /// The name of the principal or webhook.
+    /// The name of the principal.
     pub(super) name: String,
 }
 

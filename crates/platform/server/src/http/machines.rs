@@ -1,4 +1,4 @@
-//! `/v1/machines`: definitions, diagrams, simulations and migrations.
+//! `/v1/machines`: definitions, simulations and migrations.
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
@@ -20,7 +20,7 @@ use super::openapi::resource;
 use super::response;
 use crate::error::Result;
 use crate::middleware::media_type;
-use crate::service::{DiagramFormat, Read, RequestContext, Service};
+use crate::service::{Read, RequestContext, Service};
 
 resource![
     list_machines,
@@ -28,7 +28,6 @@ resource![
     define_machine,
     get_machine,
     delete_machine,
-    draw_machine,
     resume_machine,
     simulate,
     get_statistics,
@@ -160,32 +159,6 @@ async fn resume_machine(
     Path(path): Path<MachinePath>,
 ) -> Result<Json<MachineResumed>> {
     service.resume_machine(&context, path.machine).await.map(Json)
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-struct DiagramParams {
-    /// Defaults to `mermaid`.
-    format: Option<DiagramFormat>,
-}
-
-/// Draw a machine with the number of instances in each state
-#[cfg_attr(feature = "schemas", utoipa::path(
-    get, path = "/v1/machines/{machine}/diagram", tag = "machines",
-    params(MachinePath, DiagramParams, VersionParams, ReadParams),
-    responses((status = 200, description = "The source of the diagram.", body = String, content_type = "text/plain")),
-    extensions(("x-role" = json!("reader"))),
-))]
-async fn draw_machine(
-    State(service): State<Service>,
-    context: RequestContext,
-    Path(path): Path<MachinePath>,
-    Query(diagram): Query<DiagramParams>,
-    Query(query): Query<VersionParams>,
-) -> Result<Response> {
-    let format = diagram.format.unwrap_or_default();
-    let read = service.draw_machine(&context, path.machine, query.version, format).await?;
-    Ok((read.headers, read.value).into_response())
 }
 
 /// Simulate an instance

@@ -29,7 +29,6 @@ mod shared;
 mod streams;
 mod tasks;
 mod watch;
-mod webhooks;
 
 use axum::Router;
 use axum::http::{Method, Uri};
@@ -45,7 +44,7 @@ use crate::service::Service;
 /// The media type of batches.
 pub(crate) const NDJSON: &str = "application/x-ndjson";
 
-const RESOURCES: [Resource; 19] = [
+const RESOURCES: [Resource; 18] = [
     machines::RESOURCE,
     instances::RESOURCE,
     proposals::RESOURCE,
@@ -55,7 +54,6 @@ const RESOURCES: [Resource; 19] = [
     tasks::RESOURCE,
     incidents::RESOURCE,
     watch::RESOURCE,
-    webhooks::RESOURCE,
     admin::cluster::RESOURCE,
     admin::node::RESOURCE,
     admin::principals::RESOURCE,

@@ -165,8 +165,8 @@ pub(crate) fn connection_capacity(wanted: usize) -> Result<usize, ConfigError> {
     Ok(available.min(wanted))
 }
 
-/// The file descriptors that client connections leave free: 193 for the peer port, 100 for
-/// webhooks, 65 for connections that are being refused, and the rest for outgoing peer connections,
+/// The file descriptors that client connections leave free: 193 for the peer port, 65 for
+/// connections that are being refused, and the rest for outgoing peer connections,
 /// the log, snapshots and the runtime.
 const RESERVED_FILES: usize = 512;
 

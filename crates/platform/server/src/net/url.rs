@@ -1,5 +1,5 @@
-//! The URLs to which the server sends requests: those of webhooks, of the trace collector and of
-//! the OpenID provider.
+//! The URLs of other systems to which Quorate sends requests, such as the trace collector and the
+//! OpenID provider.
 
 use std::error::Error;
 

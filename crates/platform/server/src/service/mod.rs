@@ -1,12 +1,12 @@
 //! The operations of the server: one typed method of [`Service`] for each, starting with its
 //! authorization check. The HTTP handlers only convert types and call these.
 //!
-//! - `machines`: definitions, diagrams, simulations and migrations
+//! - `machines`: definitions, simulations and migrations
 //! - `instances`: creating, reading and changing instances
 //! - `streams`: appending to the streams of instances, and reading them
 //! - `tasks`: the calls of workers, and the administration of tasks
 //! - `incidents`: work that has failed or is waiting
-//! - `feed`: watches and webhooks
+//! - `feed`: watches
 //! - `admin`: the cluster and its settings
 //! - `request`: what all of these share
 
@@ -32,11 +32,10 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::admin::metadata::published_backup;
 use self::admin::{metadata, monitoring, test_clock, watermark};
-pub(crate) use self::feed::watch::WatchItem;
+pub(crate) use self::feed::WatchItem;
 pub(crate) use self::instances::InstanceFilter;
 pub(crate) use self::instances::batch::BatchLine;
 pub(crate) use self::instances::wait::{WaitProgress, WaitSet};
-pub(crate) use self::machines::DiagramFormat;
 pub(crate) use self::request::apply_time::ApplyTime;
 pub(crate) use self::request::context::{
     RequestContext, WriteMetadata, parse_actor, parse_json, parse_request_id,

@@ -17,7 +17,6 @@ use quorate_api::storage::{BackupStatus, StorageUsage};
 
 use super::SPANS_DROPPED;
 use super::machines::MachineMetrics;
-use crate::feed::WebhookMetrics;
 use crate::service::now_ms;
 
 /// The media type of [`Telemetry::page`].
@@ -35,7 +34,6 @@ pub(crate) struct Telemetry {
     requests: Family<RequestLabels, Counter>,
     durations: Family<RouteLabels, Histogram, fn() -> Histogram>,
     outcomes: Family<OutcomeLabels, Counter>,
-    pub(crate) webhooks: Arc<WebhookMetrics>,
     pub(crate) machines: Arc<MachineMetrics>,
     instances: Gauge,
     storage_used: Gauge,
@@ -179,7 +177,6 @@ impl Telemetry {
             storage_quota,
             feed,
             feed_max,
-            webhooks: Arc::default(),
             machines: Arc::default(),
             registry: root,
         }
@@ -256,7 +253,6 @@ impl Telemetry {
             registry.register("quorate_cluster_paused", "1 while the cluster is paused after a restore; absent until the node has caught up after its start", gauge.clone());
             text::encode_registry(&mut page, &registry)?;
         }
-        text::encode_registry(&mut page, &self.webhooks.registry(&is_visible))?;
         text::encode(&mut page, &self.machines.registry(is_visible))?;
         Ok(page)
     }

@@ -201,37 +201,6 @@ async fn recent_events_and_metrics_reveal_nothing_of_a_machine_that_the_caller_m
     assert!(page.contains(r#"machine="door""#) && !page.contains("lifecycle"), "{page}");
 }
 
-/// Regression test: the lag of a webhook told any reader how many events its machine had.
-#[tokio::test]
-async fn a_webhook_is_reported_only_to_those_who_may_read_its_events() {
-    let cluster =
-        Cluster::with_principals(&["reader:life*", "reader:door", "reader", "operator"]).await;
-    let operator = [("authorization", "Bearer p3")];
-    for (name, filter) in [("hook-one", r#"{"machine":"lifecycle"}"#), ("hook-all", "{}")] {
-        let body = format!(r#"{{"url":"http://127.0.0.1:1/","filter":{filter}}}"#);
-        let (status, body) =
-            cluster.send("PUT", &format!("/v1/webhooks/{name}"), &operator, &body).await;
-        assert!(status < 300, "{body}");
-    }
-    let instances = "/v1/machines/lifecycle/instances";
-    assert_eq!(cluster.send("POST", instances, &operator, "{}").await.0, 201);
-    for path in ["/metrics", "/v1/cluster", "/v1/cluster/findings"] {
-        // A busy node may leave out its webhooks.
-        for (token, expected) in
-            [("p2", [true, true]), ("p0", [true, false]), ("p1", [false, false])]
-        {
-            let token = format!("Bearer {token}");
-            let shown = async || {
-                let (status, body) =
-                    cluster.send("GET", path, &[("authorization", &token)], "").await;
-                assert_eq!(status, 200, "{body}");
-                ["hook-one", "hook-all"].map(|name| body.contains(name))
-            };
-            until(async || shown().await == expected).await;
-        }
-    }
-}
-
 /// Regression test: in a cluster without an operator, this failed with "would lock you out".
 #[tokio::test]
 async fn revoking_the_key_of_an_unknown_principal_says_so() {
@@ -323,7 +292,6 @@ async fn only_scans_wait_for_scans_and_only_when_all_permits_are_taken() {
         scan(instances),
         scan("/v1/machines/lifecycle/histories"),
         scan("/v1/machines/lifecycle/count"),
-        scan("/v1/machines/lifecycle/diagram"),
         scan("/v1/machines/lifecycle/statistics"),
         scan("/v1/machines/lifecycle/instances/a/history"),
         others

@@ -3,7 +3,6 @@
 use quorate_api::incident::{MIN_LONG_WAIT_MS, WaitReason};
 use serde_json::{Value, json};
 
-use crate::tests::http::changes::webhooks::Receiver;
 use crate::tests::support::{Cluster, MAIL, bounded, get, post, put};
 
 async fn define(cluster: &Cluster, machine: &str, chart: &str) {
@@ -94,14 +93,12 @@ async fn incidents_are_listed_reported_and_repaired_by_cause() {
 async fn bad_requests_are_refused() {
     let cluster = Cluster::one().await;
     let repair = |body: Value| post("/v1/machines/lifecycle/incidents/repair", &body.to_string());
-    let silent = r#"{"url":"http://127.0.0.1:1/","filter":{"incidents":true,"state":"Running"}}"#;
     for (request, status) in [
         (get("/v1/machines/lifecycle/incidents?kind=job"), 400),
         (get("/v1/machines/lifecycle/incidents?cursor=78"), 400),
         (get("/v1/machines/lifecycle/waiting?limit=0"), 400),
         (get("/v1/events?incidents&state=Running"), 400),
         (get("/v1/watch?incidents&state=Running"), 400),
-        (put("/v1/webhooks/pager", silent), 400),
         (repair(json!({ "action": "discard", "ids": [] })), 400),
         (repair(json!({ "action": "discard", "ids": vec![1; 1_001] })), 400),
         (repair(json!({ "action": "discard", "filter": { "cdoe": "x" } })), 400),
@@ -190,20 +187,6 @@ async fn only_the_readers_of_its_machine_see_the_details_of_an_incident() {
         assert!(read("Bearer p1", path).await.contains(r#""mail""#), "{path}");
         assert!(!read("Bearer p0", path).await.contains(r#""mail""#), "{path}");
     }
-}
-
-#[tokio::test]
-async fn webhooks_can_select_only_incidents() {
-    let cluster = with_machines(Cluster::one().await).await;
-    let receiver = Receiver::start(204).await;
-    let webhook = json!({ "url": receiver.url, "filter": { "incidents": true } });
-    assert_eq!(cluster.check(put("/v1/webhooks/pager", &webhook.to_string())).await.0, 200);
-    cluster.create("mail", "1").await;
-    fail_task(&cluster, "denied").await;
-    assert_eq!(receiver.event(0).await["action"], "raised");
-
-    repair(&cluster, json!({ "action": "resolve", "filter": {} })).await;
-    assert_eq!(receiver.event(1).await["action"], "resolved");
 }
 
 #[tokio::test]

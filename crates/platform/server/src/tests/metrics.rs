@@ -33,7 +33,7 @@ This page is generated. After changing a metric or an alert, run
 
 `quorate_state_*`, `quorate_transitions_total`, `quorate_task*` (except for the workers),
 `quorate_incidents`, `quorate_waiting_work`, `quorate_queued_jobs`,
-`quorate_rejections_total`, `quorate_timer_failures_total` and the metrics with the label `webhook`
+`quorate_rejections_total` and `quorate_timer_failures_total`
 describe the replicated state. Every node reports the whole cluster, so combine nodes with `max`,
 never with `sum`:
 
@@ -42,7 +42,7 @@ max by (machine, state) (quorate_state_instances)
 max by (machine, from, event, to) (rate(quorate_transitions_total[5m]))
 ```
 
-- The counters of machines and webhooks are replicated, and do not start again with a node. One that
+- The counters of machines are replicated, and do not start again with a node. One that
   catches up counts the entries that it has missed, so its rate has a brief peak; `min` hides it.
 - Steps of a transaction that is rolled back do not count, nor do retries that get a cached reply.
   Requests that are refused before they reach the log are not in `quorate_rejections_total`.
@@ -51,7 +51,7 @@ max by (machine, from, event, to) (rate(quorate_transitions_total[5m]))
 - About 1,000 states have gauges, those of the oldest machines first. The three counters together
   have about 1,000 series, in the order of first use. One machine gets 200 of each. The rest are
   summed up under the label value `(other)`, as are rejections for unknown machines.
-- The series of a machine or a webhook disappear when it is deleted.
+- The series of a machine disappear when it is deleted.
 
 The time of a task is split in two, because the remedies differ. A long wait calls for more workers
 or higher limits, and a long run for a faster handler. These are the means; `GET /v1/task-queues`
@@ -234,11 +234,9 @@ async fn a_timer_whose_assignment_fails_is_counted() {
 /// time for each sample.
 #[tokio::test]
 #[ignore = "needs promtool"]
-async fn prometheus_parses_a_page_with_machines_and_webhooks() {
+async fn prometheus_parses_a_page_with_machines() {
     let cluster = with_jobs().await;
-    cluster.check(put("/v1/webhooks/h", r#"{"url":"http://127.0.0.1:1/"}"#)).await;
     cluster.post("/v1/machines/unknown/instances", "{}").await;
-    cluster.metrics_with("quorate_webhook_parked_events{").await;
     let page = cluster.metrics_with(r#"machine="(other)""#).await;
     let with_time =
         |line: &str| format!("{line}{}\n", if line.starts_with('#') { "" } else { " 1" });

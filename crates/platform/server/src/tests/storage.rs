@@ -2,11 +2,9 @@
 
 use std::io;
 
-use quorate_api::feed::Start;
-use quorate_machine::{Command, Limits, Registry, WebhookChange, WebhookSettings};
+use quorate_machine::{Command, Limits, Registry};
 use quorate_store::{MemoryStore, Reader, Slice, Store};
 
-use super::http::changes::webhooks::Receiver;
 use crate::query;
 use crate::tests::support::Cluster;
 
@@ -76,24 +74,6 @@ async fn a_scrape_that_meets_damage_still_reports_it() {
     assert!(!scrape().await.1.contains("quorate_state_instances{"), "old values would mislead");
     cluster.node().wait(|status| status.store_damaged).await.unwrap();
     assert!(scrape().await.1.contains("quorate_store_damaged 1"));
-}
-
-#[tokio::test]
-async fn a_webhook_waits_for_an_event_that_the_store_cannot_read() {
-    let (cluster, store) = with_saved_instances().await;
-    let receiver = Receiver::start(204).await;
-    let url = receiver.url.clone();
-
-    store.set_damaged_key(Some(first_key(&store, 16)));
-    let node = cluster.node();
-    let settings = WebhookSettings { url, ..WebhookSettings::default() };
-    let from = Some(Start::Oldest);
-    let change = WebhookChange::Set { settings, from, secret: Some([1; 32].into()), headers: None };
-    node.propose(Command::Webhook { name: "mail".to_owned(), change }).await.unwrap();
-    node.wait(|status| status.store_damaged).await.unwrap();
-
-    store.set_damaged_key(None);
-    assert_eq!(receiver.event(0).await["id"], "a");
 }
 
 #[tokio::test]

@@ -81,7 +81,6 @@ async fn everything(api: &str) -> String {
         "/v1/machines/customer/histories".to_owned(),
         "/v1/machines/customer/tasks?task=mail".to_owned(),
         "/v1/events?limit=1000".to_owned(),
-        "/v1/webhooks/hook/parked".to_owned(),
     ];
     let responses: String = paths.iter().map(|path| send(api, "GET", path, "").1).collect();
     responses + &Value::from(feed(api).await).to_string()
@@ -107,16 +106,10 @@ async fn a_purged_instance_is_in_no_response_no_file_and_no_new_backup() {
     let api = &cluster.api(0).to_owned();
     let endpoints = &cluster.endpoints();
     define(api, "customer", CUSTOMER);
-    // This responds with 404, so the events are parked.
-    let receiver = format!("http://{api}/nowhere");
-    run(endpoints, &["webhook", "set", "hook", &receiver, "--max-attempts", "1"]);
     let (gone, kept) = (markers(10), markers(20));
     let responses = live(api, "gone", &gone);
     assert!(responses.contains(&gone[0]) && responses.contains(&gone[3][..32]), "{responses}");
     live(api, "kept", &kept);
-    wait_until("an event is parked", || {
-        send(api, "GET", "/v1/webhooks/hook/parked", "").1.contains(&gone[0])
-    });
 
     // The data is everywhere, so the searches below can find it.
     let backup = |name: &str| {

@@ -244,7 +244,7 @@ fn every_proxy_repeats_only_reads_that_a_node_has_received() {
     let dropped = drop_requests(TcpListener::bind(cluster.api(0)).unwrap());
     for start in PROXIES {
         for method in METHODS {
-            // Each method needs a new proxy, because nginx avoids a node after one failure.
+            // Each method needs a new proxy, because a proxy may avoid a node after one failure.
             let proxy = start(cluster);
             let (status, response) = wait_for("the request is dropped", || {
                 let response = proxy.request_missing(method);

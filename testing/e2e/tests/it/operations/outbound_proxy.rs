@@ -1,11 +1,13 @@
-//! A node reads the proxy variables from its environment, so they need a real process.
+//! The proxy variables come from the environment, so their tests need real processes.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
+use std::process::Command;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Instant;
 
-use quorate_e2e::{Cluster, ClusterOptions, TIMEOUT};
+use quorate_e2e::process::Daemon;
+use quorate_e2e::{Cluster, ClusterOptions, TIMEOUT, quorate};
 
 /// Starts a server that reports the head of each request, and does not respond. Returns its port.
 fn record_requests() -> (u16, Receiver<String>) {
@@ -49,18 +51,23 @@ fn webhooks_and_traces_use_the_proxy_except_for_loopback_and_exempt_hosts() {
         ("QUORATE_TRACES__SAMPLE_ONE_IN", "1"),
         ("OTEL_BSP_SCHEDULE_DELAY", "100"),
     ];
-    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let options = ClusterOptions { size: 1, env, ..ClusterOptions::default() };
+    let node_env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let options = ClusterOptions { size: 1, env: node_env, ..ClusterOptions::default() };
     let cluster = Cluster::start_with(options).unwrap();
-    let run = |args: &[&str]| {
-        let output = cluster.cli(args).unwrap();
-        assert!(output.status.success(), "{output:?}");
+    assert!(cluster.cli(&["create", "lifecycle/a"]).unwrap().status.success());
+    let dir = tempfile::tempdir().unwrap();
+    let watch = |url: &str| {
+        let mut command = Command::new(quorate().unwrap());
+        command.args(["--endpoint", cluster.api(0), "watch", "--from=oldest", "--url", url]);
+        command.args(["--position-file", url.rsplit('/').next().unwrap()]).current_dir(&dir);
+        Daemon::spawn(command.envs(env)).unwrap()
     };
-    run(&["webhook", "set", "plain", "http://receiver.invalid/plain"]);
-    run(&["webhook", "set", "secure", "https://receiver.invalid/secure"]);
-    run(&["webhook", "set", "loopback", &format!("http://127.0.0.1:{port}/loopback")]);
-    run(&["webhook", "set", "exempt", &format!("http://0.0.0.0:{port}/exempt")]);
-    run(&["create", "lifecycle/a"]);
+    let _watches = [
+        watch("http://receiver.invalid/plain"),
+        watch("https://receiver.invalid/secure"),
+        watch(&format!("http://127.0.0.1:{port}/loopback")),
+        watch(&format!("http://0.0.0.0:{port}/exempt")),
+    ];
 
     let has_credentials = |head: &String| head.contains("Basic YW5uOnNlY3JldA==");
     let expected = [

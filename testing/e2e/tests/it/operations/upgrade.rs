@@ -68,7 +68,6 @@ const QUERIES: &[&str] = &[
     "history order/unpaid",
     "children order/saved",
     "task list parcel",
-    "webhook list",
 ];
 
 /// Runs a command whose arguments have no spaces, and returns its output.
@@ -93,8 +92,6 @@ fn start_work(cluster: &Cluster, dir: &Path) {
         std::fs::write(&file, text).unwrap();
         run(cluster, &format!("apply {}", file.display()));
     }
-    run(cluster, "webhook set audit http://audit.example.com --of order");
-    run(cluster, "webhook pause audit");
     create_order(cluster, "unpaid");
     for id in ["saved", "unsaved"] {
         create_order(cluster, id);

@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailure, NodeId};
+use crate::cluster::{ClusterStatus, Member, MemberFailure, NodeId};
 use crate::definition::HOUSEKEEPING;
 use crate::monitoring::FindingSeverity;
 use crate::task::TaskQueueProblems;
 use crate::text::escape;
-use crate::webhooks::WebhookState;
 
 /// The kinds of problems, most severe first.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -80,8 +79,6 @@ pub enum FindingCode {
     SlowDisk,
     /// The clock of a node differs from those of the others.
     ClockSkew,
-    /// A webhook is not receiving events.
-    WebhookFailing,
     /// Work has failed, and waits for an operator.
     Incidents,
     /// Tasks are ready, but no worker polls for them.
@@ -134,7 +131,6 @@ impl FindingCode {
             | FindingCode::Lagging
             | FindingCode::SlowDisk
             | FindingCode::ClockSkew
-            | FindingCode::WebhookFailing
             | FindingCode::Incidents
             | FindingCode::TasksUnpolled
             | FindingCode::WorkWaiting
@@ -188,7 +184,6 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(broken_links(best, &running, &views));
     findings.extend(skewed_clocks(best));
     findings.extend(best.log_time_offset_ms.and_then(log_time));
-    findings.extend(best.failing_webhooks.iter().map(failing_webhook));
     findings.extend(views.iter().copied().find_map(replaying));
     if best.paused {
         findings.push(cluster_paused());
@@ -390,31 +385,6 @@ fn failing_sign_in(views: &[&ClusterStatus]) -> Vec<Finding> {
     failures.into_iter().map(describe).collect()
 }
 
-fn failing_webhook(webhook: &FailingWebhook) -> Finding {
-    let FailingWebhook { name, state, lag } = webhook;
-    let (why, action) = match state {
-        WebhookState::Active | WebhookState::Paused => (
-            "deliveries are failing",
-            "`quorate webhook list` shows the error. Fix the receiver, and delivery resumes automatically",
-        ),
-        WebhookState::Disabled => (
-            "its receiver responded 410 Gone",
-            "delete it, or fix the receiver and run `quorate webhook resume`",
-        ),
-        WebhookState::Other => ("it is stopped", "a newer `quorate` can tell why"),
-        WebhookState::Compacted => (
-            "its next event has been compacted",
-            "resynchronize the receiver, then give it a new position with `quorate webhook set --from`",
-        ),
-    };
-    finding(
-        FindingCode::WebhookFailing,
-        None,
-        format!("webhook {name} is not receiving events (lag {lag}): {why}"),
-        action,
-    )
-}
-
 fn unpolled_tasks(problems: &TaskQueueProblems) -> Finding {
     let TaskQueueProblems { machine, task, unpolled } = problems;
     let tasks = if *unpolled == 1 { "task" } else { "tasks" };
@@ -444,7 +414,7 @@ fn cluster_paused() -> Finding {
         FindingCode::ClusterPaused,
         None,
         "the cluster is paused after a restore: it can be read, but does no work".to_owned(),
-        "its open tasks and webhook deliveries may have run since the backup. Once it is safe to repeat them, run `quorate cluster resume`",
+        "its open tasks may have run since the backup. Once it is safe to repeat them, run `quorate cluster resume`",
     )
 }
 

@@ -20,7 +20,7 @@ pub(crate) enum ClusterCommand {
     Init,
     /// Show the status of every node, once or as a live view
     Status(watch::WatchArgs),
-    /// Let a restored cluster take proposals and do its work: timers, tasks, messages and webhooks
+    /// Let a restored cluster accept proposals and do its work: timers, tasks and messages
     Resume,
     /// Add a node; it becomes a voter once it has started and caught up
     Add {

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use quorate_api::status_codes::Exit;
-use quorate_machine::diagram::Counts;
-use quorate_machine::{Definition, diagram};
+use quorate_machine::diagram::{self, Counts};
 
 use crate::commands::machine::file::{DefinitionFile, is_file};
+use crate::commands::machine::parse_stored;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::options::GlobalArgs;
@@ -36,16 +36,17 @@ pub(crate) async fn run(
     args: DiagramArgs,
 ) -> Result<Exit, CliError> {
     let source = args.source.as_str();
-    let format = args.format;
-    let (name, draw): (_, fn(&Definition, &Counts) -> String) = match format {
-        DiagramFormat::Mermaid => (quorate_client::DiagramFormat::Mermaid, diagram::mermaid),
-        DiagramFormat::Dot => (quorate_client::DiagramFormat::Dot, diagram::dot),
-    };
-    let diagram = if is_file(source)? {
-        draw(&*DefinitionFile::read_valid(Path::new(source))?, &Counts::new())
+    let (definition, counts) = if is_file(source)? {
+        (DefinitionFile::read_valid(Path::new(source))?, Counts::new())
     } else {
-        let drawn = Context::new(global)?.client.diagram(source, None, name).await;
-        drawn.map_err(|error| CliError::from_read(error, source))?
+        let context = Context::new(global)?;
+        let read_error = |error| CliError::from_read(error, source);
+        let stored = context.definition(source, None).await.map_err(read_error)?;
+        (parse_stored(&stored)?, context.client.count(source).await.map_err(read_error)?.states)
+    };
+    let diagram = match args.format {
+        DiagramFormat::Mermaid => diagram::mermaid(&definition, &counts),
+        DiagramFormat::Dot => diagram::dot(&definition, &counts),
     };
     output.line(diagram.trim_end())?;
     Ok(Exit::Ok)

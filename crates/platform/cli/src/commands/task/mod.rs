@@ -1,9 +1,11 @@
 //! `quorate task`: inspects and controls tasks, and runs them.
 //!
 //! `show` prints single tasks, and `queue` has the commands for all tasks of one name. `worker` is
-//! `quorate task run`, which starts a `process` for each task.
+//! `quorate task run`, which handles each task with a `program` in a `process`, or with a `post`.
 
+mod post;
 mod process;
+mod program;
 mod queue;
 mod retry;
 pub(crate) mod show;
@@ -20,7 +22,7 @@ use crate::options::GlobalArgs;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum TaskCommand {
-    /// Run a program for each task, as a worker
+    /// Run a program or call a URL for each task, as a worker
     Run(worker::RunArgs),
     /// Count the open tasks by name and status, and show their limits
     Queues {

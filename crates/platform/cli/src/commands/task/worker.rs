@@ -1,12 +1,11 @@
-//! `quorate task run`: makes any program a worker.
+//! `quorate task run`: makes any program or HTTP endpoint a worker.
 //!
-//! The client's worker polls, renews the leases and reports. Its handler, which is here, runs the
-//! program and translates the exit status into the outcome of the attempt.
+//! The client's worker polls, renews the leases and reports. Its handler, which is here, passes
+//! each attempt to `program` or to `post`.
 
 use std::ffi::OsString;
 use std::fmt::Display;
-use std::os::unix::process::ExitStatusExt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,33 +14,28 @@ use quorate_api::task::error_code;
 use quorate_api::text::escape;
 use quorate_client::{Client, Task, TaskError, Worker, WorkerError};
 use serde_json::{Map, Value};
-use tokio::process::Command;
-use tokio::sync::Notify;
 
-use super::TaskTarget;
-use super::process::{Finished, Process};
-use super::stdout::{MAX_STDOUT_BYTES, Stdout};
+use super::{TaskTarget, post, program};
 use crate::context::TIMEOUT;
 use crate::error::CliError;
 use crate::options::{GlobalArgs, duration};
 use crate::output::stderr::{note, warn};
 use crate::signals::Signals;
+use crate::webhook::{Webhook, WebhookArgs};
 
-/// The exit code for an error that no retry can cure: `EX_DATAERR` of sysexits(3).
-const EXIT_PERMANENT: i32 = 65;
-/// The exit code that gives the task back for later: `EX_TEMPFAIL` of sysexits(3).
-const EXIT_RELEASE: i32 = 75;
-/// How long a released task waits unless the program names a delay.
-const RELEASE_DELAY: Duration = Duration::from_secs(5);
-/// How much of an unreadable output its incident shows.
-const QUOTED_BYTES: usize = 500;
+/// How long a released task waits unless its handler names a delay.
+pub(super) const RELEASE_DELAY: Duration = Duration::from_secs(5);
 
 const PROTOCOL: &str = "\
 The program reads the task's input as JSON from stdin, and may print a JSON object as its output. \
 A line `::append STREAM JSON` appends an item to a stream of the instance. \
 Logs belong on stderr. The environment has QUORATE_TASK_ID, QUORATE_TASK_MACHINE, \
 QUORATE_TASK_NAME, QUORATE_TASK_VERSION and QUORATE_TASK_ATTEMPT. Exit code 0 completes the task, 65 \
-fails it permanently, 75 releases it without using an attempt, and any other fails the attempt.";
+fails it permanently, 75 releases it without using an attempt, and any other fails the attempt.
+
+With --url, each task is posted as JSON, and the response is its output. A 2xx status completes the \
+task, 422 fails it permanently, 429 releases it, and any other fails the attempt. Retry-After sets \
+the time until the next attempt.";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = PROTOCOL)]
@@ -50,9 +44,11 @@ pub(crate) struct RunArgs {
     #[arg(value_name = "MACHINE/TASK", required = true)]
     targets: Vec<TaskTarget>,
     /// The program and its arguments
-    #[arg(last = true, required = true)]
+    #[arg(last = true, required_unless_present = "url", conflicts_with = "url")]
     command: Vec<OsString>,
-    /// How many tasks to run at once
+    #[command(flatten)]
+    webhook: WebhookArgs,
+    /// How many tasks to run concurrently
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1000))]
     concurrency: u16,
@@ -62,10 +58,10 @@ pub(crate) struct RunArgs {
     /// The start of the worker's id [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// Stop once the program has finished this many times
+    /// Stop after this many attempts
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     max_tasks: Option<u64>,
-    /// How long running programs may go on when the worker stops
+    /// How long running tasks may continue when the worker stops
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     stop_timeout: Duration,
     /// The time between SIGTERM and SIGKILL for a program that has to end
@@ -73,11 +69,26 @@ pub(crate) struct RunArgs {
     kill_after: Duration,
 }
 
-/// What all runs of the program share.
+/// How an attempt has ended.
+pub(super) struct Attempt {
+    /// The end of the line in the log, such as "succeeded".
+    pub(super) summary: String,
+    pub(super) result: Result<Map<String, Value>, TaskError>,
+}
+
+impl Attempt {
+    pub(super) fn failed(reason: &str, error: TaskError) -> Attempt {
+        Attempt { summary: format!("failed ({reason})"), result: Err(error) }
+    }
+}
+
+/// What all attempts share.
 struct Handler {
     args: RunArgs,
+    webhook: Option<Webhook>,
+    is_stopping: AtomicBool,
     worker: Worker,
-    finished_runs: AtomicU64,
+    finished_attempts: AtomicU64,
     /// Why the program could not be started. The worker has then been told to stop.
     start_error: OnceLock<std::io::Error>,
 }
@@ -87,9 +98,11 @@ pub(super) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, CliE
     for target in &args.targets {
         tasks.push((target.machine.clone(), target.require_task()?.to_owned()));
     }
+    let webhook = Webhook::open(&args.webhook)?;
     // Without this check, a mistyped name would go unnoticed until the first task arrives.
-    which::which(&args.command[0])
-        .map_err(|_| cannot_start(&args, "not found, or not executable"))?;
+    if args.command.first().is_some_and(|program| which::which(program).is_err()) {
+        return Err(cannot_start(&args, "not found, or not executable"));
+    }
 
     let client = Client::new(global.client()?.with_call_timeout(global.timeout(TIMEOUT)?))?;
     let mut worker = client
@@ -105,8 +118,10 @@ pub(super) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, CliE
     }
     let handler = Arc::new(Handler {
         args,
+        webhook,
+        is_stopping: AtomicBool::new(false),
         worker: worker.clone(),
-        finished_runs: AtomicU64::new(0),
+        finished_attempts: AtomicU64::new(0),
         start_error: OnceLock::new(),
     });
     for (machine, name) in tasks {
@@ -117,7 +132,7 @@ pub(super) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, CliE
     let mut signals = Signals::new()?;
     let interrupted_twice = async {
         signals.stop_or_hang_up().await;
-        worker.stop();
+        handler.stop();
         note("stopping once the running tasks have ended; press Ctrl-C again to kill them");
         signals.stop().await;
     };
@@ -136,7 +151,7 @@ pub(super) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, CliE
 }
 
 fn log_error(error: &WorkerError) {
-    // The handler has logged how the program ended. It is news only if that could not be applied,
+    // The handler has logged how the attempt ended. It is news only if that could not be applied,
     // or if the timeout was the cause.
     if let WorkerError::Failed { code, .. } = error
         && code != error_code::OUTPUT_INVALID
@@ -155,118 +170,30 @@ fn cannot_start(args: &RunArgs, reason: impl Display) -> CliError {
 
 impl Handler {
     async fn handle(self: Arc<Self>, task: Task) -> Result<Map<String, Value>, TaskError> {
-        let process = match Process::start(&mut self.command(&task)) {
-            Ok(process) => process,
-            Err(error) => {
-                // The fault is this worker's, not the task's. If the worker went on, it would use
-                // up the attempts of the whole queue.
-                let _ = self.start_error.set(error);
-                self.worker.stop();
-                return Err(TaskError::release(Duration::ZERO));
-            }
+        let Attempt { summary, result } = match &self.webhook {
+            Some(webhook) => post::attempt(webhook, &task, &self.is_stopping).await,
+            None => match program::start(&self.args.command, &task) {
+                Ok(process) => program::finish(process, &task, self.args.kill_after).await,
+                Err(error) => {
+                    // The fault is this worker's, not the task's. If the worker continued, it would
+                    // use up the attempts of the whole queue.
+                    let _ = self.start_error.set(error);
+                    self.stop();
+                    return Err(TaskError::release(Duration::ZERO));
+                }
+            },
         };
-        // The line feed lets a shell script use `read`.
-        let input = format!("{}\n", Value::Object(task.input.clone()));
-        let append_failed = Notify::new();
-        let mut stdout = Stdout::new(&task, &append_failed);
-        let must_end = async {
-            tokio::select! {
-                () = task.cancelled() => {}
-                () = append_failed.notified() => {}
-            }
-        };
-        let finished =
-            process.finish(input.as_bytes(), &mut stdout, must_end, self.args.kill_after).await?;
-        let stdout = stdout.finish(&finished).await;
-        let runs = self.finished_runs.fetch_add(1, Ordering::Relaxed) + 1;
-        if self.args.max_tasks == Some(runs) {
-            self.worker.stop();
+        let attempts = self.finished_attempts.fetch_add(1, Ordering::Relaxed) + 1;
+        if self.args.max_tasks == Some(attempts) {
+            self.stop();
         }
-
-        let attempt = format!("{}/{}: attempt {}", task.machine, task.instance, task.attempt);
-        let stdout = stdout.map_err(|reason| {
-            note(&format!("{attempt} failed ({})", escape(&reason)));
-            TaskError::new("append_failed", reason)
-                .stack(String::from_utf8_lossy(&finished.stderr).trim())
-        })?;
-        let printed = parse_output(&stdout);
-        if printed.is_err() {
-            note(String::from_utf8_lossy(&stdout).trim_end());
-        }
-        let summary = match finished.status.code() {
-            Some(0) => "succeeded".to_owned(),
-            Some(EXIT_RELEASE) => "was released".to_owned(),
-            _ if task.is_cancelled() => format!("was stopped ({})", finished.status),
-            _ => format!("failed ({})", finished.status),
-        };
-        note(&format!("{attempt} {summary}"));
-
-        if !finished.status.success() {
-            return Err(failure(&finished, &printed.unwrap_or_default()));
-        }
-        // If the task declares no output, the cluster completes it despite this error.
-        printed.map_err(TaskError::output_invalid)
+        let Task { machine, instance, attempt, .. } = &task;
+        note(&format!("{machine}/{instance}: attempt {attempt} {}", escape(&summary)));
+        result
     }
 
-    fn command(&self, task: &Task) -> Command {
-        // An environment variable cannot hold NUL, and no task's key may stop the worker.
-        let key = task.key.as_deref().unwrap_or_default().replace('\0', "\u{fffd}");
-        let mut command = Command::new(&self.args.command[0]);
-        command
-            .args(&self.args.command[1..])
-            .env("QUORATE_TASK_ID", task.id.to_string())
-            .env("QUORATE_TASK_NAME", &task.name)
-            .env("QUORATE_TASK_MACHINE", &task.machine)
-            .env("QUORATE_TASK_VERSION", task.version.to_string())
-            .env("QUORATE_TASK_INSTANCE", &task.instance)
-            .env("QUORATE_TASK_KEY", key)
-            .env("QUORATE_TASK_ATTEMPT", task.attempt.to_string())
-            .env("QUORATE_TASK_MAX_ATTEMPTS", task.max_attempts.to_string())
-            .env("QUORATE_TASK_LEASE", task.lease.to_string());
-        command
+    fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        self.worker.stop();
     }
-}
-
-/// Reads all of `stdout` as the output. Picking a line would be a guess, because a line of a log can
-/// be a JSON object too. The error is a message.
-fn parse_output(stdout: &[u8]) -> Result<Map<String, Value>, String> {
-    if stdout.len() > MAX_STDOUT_BYTES {
-        return Err(format!(
-            "the output has more than {MAX_STDOUT_BYTES} bytes; store it elsewhere, and print a reference"
-        ));
-    }
-    let stdout = stdout.trim_ascii();
-    if stdout.is_empty() {
-        return Ok(Map::new());
-    }
-    serde_json::from_slice(stdout).map_err(|_| {
-        let end = String::from_utf8_lossy(&stdout[stdout.len().saturating_sub(QUOTED_BYTES)..]);
-        format!("stdout must be one JSON object, so print logs to stderr; it ends with: {end}")
-    })
-}
-
-/// The outcome of a program that has not succeeded. `printed` is the JSON object on its stdout, in
-/// which it may choose the `code`, the `message` and the `delay_ms`.
-fn failure(finished: &Finished, printed: &Map<String, Value>) -> TaskError {
-    let status = finished.status;
-    let delay = printed.get("delay_ms").and_then(Value::as_u64).map(Duration::from_millis);
-    if status.code() == Some(EXIT_RELEASE) {
-        return TaskError::release(delay.unwrap_or(RELEASE_DELAY));
-    }
-    let stderr = String::from_utf8_lossy(&finished.stderr);
-    let stderr = stderr.trim();
-    let text = |name| printed.get(name).and_then(Value::as_str).map(str::to_owned);
-    let code = text("code").unwrap_or_else(|| match status.code() {
-        Some(code) => format!("exit_{code}"),
-        None => format!("signal_{}", status.signal().unwrap_or_default()),
-    });
-    let last_line = stderr.lines().next_back().map(str::to_owned);
-    let message = text("message").or(last_line).unwrap_or_else(|| status.to_string());
-    let error = match delay {
-        _ if status.code() == Some(EXIT_PERMANENT) => TaskError::permanent(code, message),
-        Some(delay) => TaskError::new(code, message).delay(delay),
-        None => TaskError::new(code, message),
-    };
-    // Even an empty stderr replaces the default, which is the stack of this worker's own code.
-    error.stack(stderr)
 }

@@ -1,11 +1,10 @@
 //! `quorate dev --demo`: example machines with simulated traffic, through the public API.
 //!
-//! `model` says how the simulated users behave, `traffic` acts for them, `workers` run the
-//! tasks, and `webhook` receives some of the events.
+//! `model` says how the simulated users behave, `traffic` acts for them, and `workers` run the
+//! tasks.
 
 mod model;
 mod traffic;
-mod webhook;
 mod workers;
 
 use std::time::Duration;
@@ -27,7 +26,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Runs the demo until it is dropped. It waits while the cluster is unavailable.
 pub(super) async fn run(config: ClientConfig) -> Result<(), CliError> {
     let client = Client::new(config)?;
-    let url = webhook::start_receiver().await.map_err(|error| super::socket_error(&error))?;
     // The workers run beside the traffic, so that they keep their tasks when it is interrupted.
     // They wait for the past to be complete, or they would take the tasks that it passes through.
     let prepared = Notify::new();
@@ -37,15 +35,15 @@ pub(super) async fn run(config: ClientConfig) -> Result<(), CliError> {
             note(&format!("the demo's workers have stopped: {error}"));
         }
     };
-    tokio::join!(work, keep_simulating(&client, &url, &prepared));
+    tokio::join!(work, keep_simulating(&client, &prepared));
     Ok(())
 }
 
 /// Prepares the cluster and sends traffic, and starts again after each error.
-async fn keep_simulating(client: &Client, receiver_url: &str, prepared: &Notify) {
+async fn keep_simulating(client: &Client, prepared: &Notify) {
     let mut has_reported = false;
     loop {
-        let result = match prepare(client, receiver_url).await {
+        let result = match prepare(client).await {
             Ok(()) => {
                 prepared.notify_one();
                 simulate(client, &mut has_reported).await
@@ -62,7 +60,7 @@ async fn keep_simulating(client: &Client, receiver_url: &str, prepared: &Notify)
 }
 
 /// Adds whatever the cluster lacks of the demo.
-async fn prepare(client: &Client, receiver_url: &str) -> Result<(), ClientError> {
+async fn prepare(client: &Client) -> Result<(), ClientError> {
     let existing = client.machines().all().await?;
     for model in MODELS {
         let machine = existing.iter().find(|machine| machine.machine == model.machine);
@@ -70,10 +68,6 @@ async fn prepare(client: &Client, receiver_url: &str) -> Result<(), ClientError>
         for (version, definition) in (1..).zip(model.versions) {
             if version > installed {
                 client.apply(model.machine, definition).await?;
-            }
-            // The webhook needs its machine, and should receive the past too.
-            if model.machine == ORDERS {
-                webhook::register(client, receiver_url).await?;
             }
             if version == 1 && installed == 0 {
                 Traffic::new(model).import_past(client).await?;
@@ -107,7 +101,6 @@ async fn simulate(client: &Client, has_reported: &mut bool) -> Result<(), Client
         for traffic in &mut machines {
             traffic.refresh(client).await?;
         }
-        webhook::discard_oldest_parked(client).await?;
         for _ in 0..TICKS_PER_REFRESH {
             ticks.tick().await;
             for traffic in &mut machines {

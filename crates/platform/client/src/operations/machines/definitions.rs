@@ -14,16 +14,6 @@ use crate::operations::reads::list::List;
 use crate::operations::reads::query::Query;
 use crate::operations::writes::single::Delete;
 
-/// The output format of [`Client::diagram`].
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub enum DiagramFormat {
-    /// Mermaid source.
-    Mermaid,
-    /// DOT source for Graphviz.
-    Dot,
-}
-
 /// Machines.
 impl Client {
     /// Uploads a definition in TOML or JSON. Uploading the same definition again has no effect. See
@@ -76,26 +66,6 @@ impl Client {
     /// the [common errors](Client#errors); it needs the role `definer`.
     pub fn delete_machine(&self, machine: impl Machine) -> Delete<DeletedMachine> {
         Delete::new(self, &["v1", "machines", machine.name()])
-    }
-
-    /// Draws a machine, by default its latest version, with the number of instances in each state.
-    ///
-    /// # Errors
-    ///
-    /// Refused with `machine_not_found` if the machine or the version does not exist. See also the
-    /// [common errors](Client#errors).
-    pub async fn diagram(
-        &self,
-        machine: impl Machine,
-        version: Option<u64>,
-        format: DiagramFormat,
-    ) -> Result<String, ClientError> {
-        let format = match format {
-            DiagramFormat::Mermaid => "mermaid",
-            DiagramFormat::Dot => "dot",
-        };
-        let operation = Operation::get(&["v1", "machines", machine.name(), "diagram"]);
-        self.call_text(&operation.query("format", Some(format)).query("version", version)).await
     }
 
     /// Runs one instance in the memory of a node, by default with the latest version. Nothing is

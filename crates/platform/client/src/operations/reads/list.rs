@@ -16,7 +16,6 @@ use quorate_api::instance::{ListOrder, ListPage};
 use quorate_api::relations::{ChildList, InvocationItem};
 use quorate_api::task::{Task, TaskList};
 use quorate_api::token::Etag;
-use quorate_api::webhooks::{ParkedEvent, ParkedPage};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -104,16 +103,6 @@ impl Client {
         }
         let start = all.position.map_or(Start::Oldest, Start::After);
         Ok((all.instances, watch.from(start).await?))
-    }
-
-    /// Lists the parked events of a webhook, oldest first.
-    ///
-    /// # Errors
-    ///
-    /// Reading the list is refused with `refused` if there is no such webhook. See also
-    /// [`List::page`]; it needs the role `operator`.
-    pub fn parked_events(&self, name: &str) -> List<ParkedPage> {
-        List::new(Draft::new(self, ""), Operation::get(&["v1", "webhooks", name, "parked"]))
     }
 
     /// Lists the retained history of an instance, oldest first. Its pages start at revisions.
@@ -307,7 +296,6 @@ page!(ChildList, items: InvocationItem, cursor: String, "cursor");
 page!(IncidentList, incidents: Incident, cursor: String, "cursor");
 page!(WaitingList, waiting: WaitingWork, cursor: String, "cursor");
 page!(TaskList, tasks: Task, cursor: String, "cursor");
-page!(ParkedPage, parked: ParkedEvent, cursor: String, "cursor");
 
 /// Items that are requested as they are read. It is also a [`Stream`], and ends after its first
 /// error.

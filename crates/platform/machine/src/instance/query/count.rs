@@ -34,13 +34,10 @@ fn add_to_count(count: &mut Count, leaf: &str, instances: u64) {
 impl Database {
     /// Counts the instances in each state, of one version or of all. The states of that version, or
     /// of the newest one, appear even if they have none.
-    pub(crate) fn count(&self, machine: &str, version: Option<u64>) -> Result<Count, QueryError> {
-        let definition = self.catalog.find_definition(machine, version)?;
+    pub(crate) fn count(&self, machine: &str) -> Result<Count, QueryError> {
+        let definition = self.catalog.find_definition(machine, None)?;
         let population = self.find_population(machine)?;
-        let occupied = match version {
-            Some(version) => population.occupied_in_version(version),
-            None => population.occupied(None),
-        };
+        let occupied = population.occupied(None);
         let mut count = Count {
             machine: definition.name().to_owned(),
             version: definition.version(),
@@ -68,7 +65,7 @@ impl Database {
         condition: String,
         now_ms: u64,
     ) -> Result<Tally, QueryError> {
-        let mut count = Count { total: 0, ..self.count(machine, None)? };
+        let mut count = Count { total: 0, ..self.count(machine)? };
         count.states.values_mut().chain(count.parents.values_mut()).for_each(|sum| *sum = 0);
         let filter = Filter { condition: Some(condition), now_ms, ..Filter::default() };
         Ok(Tally { filter, after: None, count, is_complete: false })

@@ -33,7 +33,6 @@ impl View {
         self.db.catalog.audit(&mut audit);
         self.db.events.audit(storage, &mut audit);
         self.access.audit(storage, &mut audit);
-        self.webhooks.audit(&mut audit);
         audit.compare("used bytes", self.storage_usage().used_bytes, audit.quota_bytes);
         audit.finish(storage)
     }

@@ -86,15 +86,7 @@ impl View {
     /// # Errors
     /// If the machine does not exist.
     pub fn count(&self, machine: &str) -> Result<Count, QueryError> {
-        self.db.count(machine, None)
-    }
-
-    /// The number of instances in each state, for one version of the machine.
-    ///
-    /// # Errors
-    /// If the machine or the version does not exist.
-    pub fn count_version(&self, machine: &str, version: u64) -> Result<Count, QueryError> {
-        self.db.count(machine, Some(version))
+        self.db.count(machine)
     }
 
     /// Starts to count the instances that satisfy `condition`, an expression such as

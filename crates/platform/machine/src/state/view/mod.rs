@@ -24,7 +24,6 @@ use crate::instance::{Database, StateUsage};
 use crate::scheduler::Scheduler;
 use crate::statistics::{Activity, Series};
 use crate::upgrade::Upgrade;
-use crate::webhook::{Parked, Webhook, Webhooks};
 
 /// The state of a [`Registry`](crate::Registry) after one log entry, for queries.
 ///
@@ -45,7 +44,6 @@ pub struct View {
 
     pub(super) scheduler: Scheduler,
     pub(super) access: Access,
-    pub(super) webhooks: Webhooks,
     pub(super) upgrade: Upgrade,
     pub(super) backup_location: Option<u64>,
 }
@@ -162,7 +160,7 @@ impl View {
     }
 
     /// Whether the cluster is paused after a restore. No timer, task, message or retention then runs,
-    /// proposals are rejected, and the caller must not deliver webhooks.
+    /// and proposals are rejected.
     pub fn is_paused(&self) -> bool {
         self.db.suspensions.is_cluster_paused
     }
@@ -192,23 +190,5 @@ impl View {
     /// Returns a cheap copy of the principals.
     pub fn principals(&self) -> Principals {
         self.access.principals.clone()
-    }
-
-    /// Returns a cheap copy of the webhooks.
-    pub fn webhooks(&self) -> Webhooks {
-        self.webhooks.clone()
-    }
-
-    /// Reads the events that a webhook of this view has parked at `positions`, and skips other
-    /// positions. Stops early, but not before the first event, if they are large.
-    ///
-    /// # Errors
-    /// If the store fails.
-    pub fn parked(
-        &self,
-        webhook: &Webhook,
-        positions: impl IntoIterator<Item = LogPosition>,
-    ) -> Result<Vec<Parked>, QueryError> {
-        reading(|| Ok(webhook.read_parked(&self.db.storage, positions)))
     }
 }

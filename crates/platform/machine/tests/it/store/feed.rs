@@ -2,10 +2,7 @@
 
 use quorate_api::feed::{EventFilter, LogPosition, Position};
 use quorate_api::history::HistoryKind;
-use quorate_machine::{
-    Command, FeedEvent, Limits, QueryError, Registry, Reply, StorageChange, WebhookChange,
-    WebhookSettings,
-};
+use quorate_machine::{Command, FeedEvent, Limits, QueryError, Registry, Reply, StorageChange};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::contexts::{MINUTE_MS, ORDER, create, driver};
@@ -203,60 +200,6 @@ fn deleted_machines_do_not_pile_up_in_the_feed() {
     assert_eq!(driver.registry.feed_start(&of_machine("lifecycle")).unwrap().log.index, 1);
 }
 
-fn webhook(url: &str, position: Option<LogPosition>) -> Command {
-    let settings = WebhookSettings { url: url.to_owned(), ..WebhookSettings::default() };
-    let from = position.map(|log| Position { epoch: crate::support::EPOCH, log }.into());
-    let change = WebhookChange::Set { settings, from, secret: Some([1; 32].into()), headers: None };
-    Command::Webhook { name: "h".into(), change }
-}
-
-#[test]
-fn a_report_counts_only_until_an_operator_changes_the_webhook() {
-    let mut driver = Driver::new(Limits::default());
-    for id in ["a", "b", "c"] {
-        driver.line(&format!("create lifecycle/{id}"));
-    }
-    assert_eq!(summary(&driver.apply(&webhook("http://one", None))), "Done");
-    let at = |driver: &Driver| {
-        let webhooks = driver.registry.webhooks();
-        let webhook = webhooks.get("h").unwrap();
-        (webhook.position, webhook.generation)
-    };
-    assert_eq!(at(&driver), (LogPosition { index: 3, sub: 0 }, 4), "it gets what comes after it");
-    let report = |generation, index| {
-        let position = LogPosition { index, sub: 0 };
-        Command::Webhook {
-            name: "h".into(),
-            change: WebhookChange::Report { generation, position, has_delivered: true },
-        }
-    };
-    driver.line("create lifecycle/d");
-    assert_eq!(summary(&driver.apply(&report(4, 5))), "Done");
-    assert_eq!(at(&driver), (LogPosition { index: 5, sub: 0 }, 4));
-    assert_eq!(
-        summary(&driver.apply(&webhook("http://one", Some(LogPosition { index: 2, sub: 0 })))),
-        "Done"
-    );
-    assert_eq!(summary(&driver.apply(&report(4, 5))), "Unknown");
-    assert_eq!(
-        at(&driver),
-        (LogPosition { index: 2, sub: 0 }, 7),
-        "the operator has moved it back"
-    );
-    driver.apply(&report(7, 3));
-    driver.apply(&report(7, 2));
-    assert_eq!(at(&driver).0, LogPosition { index: 3, sub: 0 }, "a delivery is never undone");
-    let mut restored = Registry::new();
-    restored.restore(&mut &*snapshot_bytes(&driver.registry)).unwrap();
-    assert_eq!(restored.webhooks(), driver.registry.webhooks());
-    let remove = Command::Webhook { name: "h".into(), change: WebhookChange::Remove };
-    assert_eq!(
-        [summary(&driver.apply(&remove)), summary(&driver.apply(&remove))],
-        ["Done", "Unknown"]
-    );
-    assert!(matches!(driver.apply(&remove), Reply::Table(_)));
-}
-
 /// Events that were rolled back do not count towards the size of the feed.
 #[test]
 fn rolled_back_events_use_no_capacity() {
@@ -289,28 +232,6 @@ fn a_reader_within_an_entry_learns_that_its_next_event_is_gone() {
         |sub| driver.registry.feed_after(LogPosition { sub, ..gone }, &EventFilter::default(), 1);
     assert_eq!(after(0), Err(QueryError::Gone));
     assert_eq!(after(1).unwrap().events[0].position.log, LogPosition { sub: 2, ..gone });
-}
-
-/// A webhook is removed, and a new webhook gets the same name. A late progress report for the old
-/// webhook must not advance the new webhook.
-#[test]
-fn a_report_about_a_removed_webhook_does_not_count_for_a_new_one_with_its_name() {
-    let mut driver = Driver::new(Limits::default());
-    for id in ["a", "b", "c"] {
-        driver.line(&format!("create lifecycle/{id}"));
-    }
-    driver.apply(&webhook("http://one", None));
-    let old = driver.registry.webhooks().get("h").unwrap().generation;
-    driver.apply(&Command::Webhook { name: "h".into(), change: WebhookChange::Remove });
-    let position = LogPosition { index: 1, sub: 0 };
-    driver.apply(&webhook("http://two", Some(position)));
-    let change = WebhookChange::Report {
-        generation: old,
-        position: LogPosition { index: 3, sub: 0 },
-        has_delivered: true,
-    };
-    assert_eq!(summary(&driver.apply(&Command::Webhook { name: "h".into(), change })), "Unknown");
-    assert_eq!(driver.registry.webhooks().get("h").unwrap().position, position);
 }
 
 /// Regression test: each deleted machine kept a share of its own, and together they filled the

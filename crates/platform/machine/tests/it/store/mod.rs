@@ -10,4 +10,3 @@ pub(crate) mod snapshot;
 mod space;
 mod statistics;
 mod time_resets;
-mod webhooks;

@@ -249,8 +249,8 @@ async fn get_pause_status(
 
 /// Resume a cluster that is paused after a restore
 ///
-/// Overdue timers then fire, and tasks and webhook deliveries start, even those that the old cluster
-/// has run since the backup. Queues and webhooks that an operator has paused stay paused.
+/// Overdue timers then fire, and tasks start, even those that the old cluster
+/// has run since the backup. Queues that an operator has paused stay paused.
 #[cfg_attr(feature = "schemas", utoipa::path(
     post, path = "/v1/cluster/resume", tag = "cluster", params(Timeout, WriteHeaders),
     responses((status = 200, description = "The cluster is no longer paused.", body = ClusterResumed)),

@@ -17,7 +17,6 @@ use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 use super::storage::node_storage;
 use crate::config::host_and_port;
 use crate::error::{ApiError, Result};
-use crate::feed::failing_webhooks;
 use crate::service::request::read::with_timeout;
 use crate::service::{RequestContext, Service, now_ms};
 
@@ -73,12 +72,11 @@ impl Service {
         let timeout = status_timeout(timeout);
         // This comes first, because the replay may end after the reads below have seen an old state.
         let replay = self.replay_progress();
-        let (reports, queues, blocked, suspended, webhooks, time_zones, usage) = tokio::join!(
+        let (reports, queues, blocked, suspended, time_zones, usage) = tokio::join!(
             self.node.cluster_status(timeout),
             with_timeout(Some(timeout), self.local_task_queues(context)),
             with_timeout(Some(timeout), self.local_work_problems(context, now_ms())),
             with_timeout(Some(timeout), self.local_suspensions(context)),
-            self.feed.webhooks(&context.client, timeout),
             self.local_time_zones(timeout),
             self.local_usage(timeout)
         );
@@ -105,9 +103,6 @@ impl Service {
             voters: newest.map(|status| status.voters).filter(|voters| *voters > 0),
             members: Vec::new(),
             failed: Vec::new(),
-            failing_webhooks: failing_webhooks(webhooks.unwrap_or_default(), |machine| {
-                context.may_monitor(machine)
-            }),
             task_problems: queues.iter().filter_map(|it| it.problems(machine_time_ms)).collect(),
             work_problems: blocked.and_then(Result::ok).unwrap_or_default(),
             suspended_machines: suspended.machines,

@@ -114,14 +114,10 @@ impl Service {
     /// caller may not read.
     pub(crate) async fn metrics(&self, context: &RequestContext) -> Result<String> {
         self.authorize_diagnosis(context)?;
-        let (_, usage, webhooks) = tokio::join!(
+        let (_, usage) = tokio::join!(
             tokio::time::timeout(METRICS_TIMEOUT, self.update_machine_metrics(context)),
             self.local_usage(METRICS_TIMEOUT),
-            self.feed.webhooks(&context.client, METRICS_TIMEOUT)
         );
-        if let Some(webhooks) = webhooks {
-            self.telemetry.webhooks.update(webhooks);
-        }
         if let Some((instances, storage)) = usage {
             self.telemetry.set_usage(instances, &storage);
         }

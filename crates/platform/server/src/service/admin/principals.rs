@@ -203,7 +203,7 @@ impl Service {
                 "you lost the operator role before this change was applied",
                 "ask an operator",
             ),
-            TableOutcome::Invalid | TableOutcome::Selected { .. } => ApiError::unexpected_reply(),
+            TableOutcome::Invalid => ApiError::unexpected_reply(),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Machine definitions, their diagrams and simulations, and the migration of instances between
+//! Machine definitions, their simulations, and the migration of instances between
 //! versions. `deploy` applies definitions, and `links` follows them to other machines.
 
 mod deploy;
@@ -14,7 +14,7 @@ use quorate_api::outcome::RejectionCode;
 use quorate_api::simulation::{Simulate, Simulated};
 use quorate_api::statistics::Statistics;
 use quorate_machine::simulation::{SimulationError, simulate};
-use quorate_machine::{Command, Registry, Reply, diagram};
+use quorate_machine::{Command, Registry, Reply};
 
 use super::request::read::{decode_cursor, encode_cursor, page_len};
 use super::{Page, Read, RequestContext, Service};
@@ -23,15 +23,6 @@ use crate::error::{ApiError, Result};
 
 /// Ends a simulation of which the steps are few but expensive.
 const MAX_SIMULATION_TIME: Duration = Duration::from_secs(5);
-
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, serde::Deserialize)]
-#[cfg_attr(feature = "schemas", derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum DiagramFormat {
-    #[default]
-    Mermaid,
-    Dot,
-}
 
 impl Service {
     /// Lists the machines that the caller may read.
@@ -101,26 +92,6 @@ impl Service {
                 Ok(Deletion::Rejected(rejection))
             }
         }
-    }
-
-    /// Draws a machine with the number of instances in each state.
-    pub(crate) async fn draw_machine(
-        &self,
-        context: &RequestContext,
-        machine: String,
-        version: Option<u64>,
-        format: DiagramFormat,
-    ) -> Result<Read<String>> {
-        self.authorize_machine(context, Role::Reader, &machine)?;
-        let read = self.scan(context, move |view, _| {
-            let definition = view.definition(&machine, version)?;
-            let counts = view.count_version(&machine, definition.version())?;
-            Ok((definition, counts.states))
-        });
-        Ok(read.await?.map(|(definition, counts)| match format {
-            DiagramFormat::Mermaid => diagram::mermaid(&definition, &counts),
-            DiagramFormat::Dot => diagram::dot(&definition, &counts),
-        }))
     }
 
     /// Runs one instance in a registry of its own, by default with the latest version.

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 pub(super) use self::waiters::StreamWaiters;
 use self::waiters::Waiter;
 use crate::error::{ApiError, Result};
-use crate::service::feed::watch::HEARTBEAT_INTERVAL;
+use crate::service::feed::HEARTBEAT_INTERVAL;
 use crate::service::request::context::{MAX_TIMEOUT, parse_duration};
 use crate::service::request::read::page_len;
 use crate::service::{Consistency, RequestContext, Service, Subscription};

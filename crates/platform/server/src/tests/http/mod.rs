@@ -1,6 +1,6 @@
 //! The HTTP interface.
 
 mod admin;
-pub(super) mod changes;
+mod feed;
 mod machines;
 mod protocol;

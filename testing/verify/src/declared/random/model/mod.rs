@@ -303,7 +303,6 @@ impl Model {
             Command::Access(_)
             | Command::AccessBy { .. }
             | Command::Signed(_)
-            | Command::Webhook { .. }
             | Command::Configure(_)
             | Command::UpdateTimeZones { .. }
             | Command::Watermark { .. }

@@ -63,7 +63,7 @@ impl Goal {
             None => Since::Now,
             Some(text) => match text.parse() {
                 Ok(etag) => Since::Change(etag),
-                Err(_) => Since::Start(crate::service::feed::watch::parse_start(&text)?),
+                Err(_) => Since::Start(crate::service::feed::parse_start(&text)?),
             },
         };
         Ok((Goal { machine, id, states, ignore_incidents }, since))

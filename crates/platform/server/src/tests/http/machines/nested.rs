@@ -26,8 +26,6 @@ async fn every_operation_accepts_a_parent_and_an_event_with_dots_and_spaces() {
     let write = async |path: &str, body: serde_json::Value| {
         cluster.post(&format!("{MACHINE}/{path}"), &body.to_string()).await.1
     };
-    let webhook = r#"{"url":"http://127.0.0.1:1/","filter":{"state":"Running.Encode"}}"#;
-    assert_eq!(cluster.check(put("/v1/webhooks/h", webhook)).await.0, 200);
 
     write("instances", json!({ "id": "1" })).await;
     let started = write("instances/1/proposals", json!({ "event": "worker.is ready" })).await;

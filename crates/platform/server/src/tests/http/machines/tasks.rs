@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::tests::http::changes::webhooks::Receiver;
 use crate::tests::support::{Cluster, MAIL, TestRequest, batch, bounded, get, post, put, put_toml};
 
 const MACHINE: &str = "/v1/machines/mail";
@@ -181,17 +180,13 @@ async fn a_worker_that_only_renews_is_listed_even_by_a_node_that_never_saw_it_po
 }
 
 #[tokio::test]
-async fn a_restored_cluster_runs_no_task_and_no_webhook_until_it_is_resumed() {
+async fn a_restored_cluster_runs_no_task_until_it_is_resumed() {
     let mut cluster = with_mails(Cluster::one().await, 2).await;
     let lease = cluster.check(poll("old", "")).await.1["tasks"][0]["lease"].clone();
     let backup = cluster.back_up().await;
     cluster.restore(&backup).await;
 
     assert_eq!(cluster.get("/v1/cluster/pause").await.1["paused"], true);
-    let receiver = Receiver::start(204).await;
-    let start = cluster.get("/v1/events?machine=mail&id=0").await.1["events"][0]["position"].take();
-    let webhook = json!({ "url": receiver.url, "from": start }).to_string();
-    assert_eq!(cluster.check(put("/v1/webhooks/h", &webhook)).await.0, 200);
     assert!(has_finding(&cluster, "cluster_paused").await);
     cluster.metrics_with("quorate_cluster_paused 1").await;
     assert_eq!(report(&cluster, &[complete(&lease)]).await, ["unprocessed"]);
@@ -200,12 +195,10 @@ async fn a_restored_cluster_runs_no_task_and_no_webhook_until_it_is_resumed() {
     let next_version = put_toml(MACHINE, &MAIL.replace("version = 1", "version = 2"));
     assert_eq!(cluster.check(next_version).await.0, 201);
     assert_eq!(cluster.check(poll("early", "?wait=1s")).await.1["tasks"], json!([]));
-    cluster.metrics_with(r#"quorate_webhook_attempts_total{outcome="delivered"} 0"#).await;
 
     assert_eq!(cluster.check(post("/v1/cluster/resume", "")).await.1["was_paused"], true);
     assert_eq!(report(&cluster, &[complete(&lease)]).await, ["completed"]);
     assert_eq!(cluster.check(poll("new", "")).await.1["tasks"][0]["instance"], "1");
-    receiver.attempts("1", 1).await;
     assert!(!has_finding(&cluster, "cluster_paused").await);
 }
 

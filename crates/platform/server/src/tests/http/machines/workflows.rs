@@ -66,10 +66,6 @@ async fn instances_move_to_a_new_version_in_steps() {
         (200, &json!(5), &Value::Null),
         "{moved}"
     );
-    let picture = send(cluster.address(), get("/v1/machines/job/diagram")).await;
-    assert!(String::from_utf8_lossy(&picture.body).contains("state \"Waiting (5)\""));
-    let picture = send(cluster.address(), get("/v1/machines/job/diagram?format=dot")).await;
-    assert!(String::from_utf8_lossy(&picture.body).contains("label=\"Waiting (5)"));
 }
 
 #[tokio::test]

@@ -155,7 +155,6 @@ async fn each_response_matches_the_schema_of_its_status() {
         json!({ "lease": task["lease"], "action": "fail", "error": error, "permanent": true });
     let limits = r#"{"overrides":{"rate":{"max":9,"per_ms":1}}}"#;
     let batch = get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson");
-    let webhook = r#"{"url":"http://127.0.0.1:9/","paused":true,"filter":{"machine":"job"}}"#;
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() * 1_000;
     let several = ["4", "5", "9"].map(|id| json!({ "machine": "job", "id": id }));
     let calls = [
@@ -192,7 +191,6 @@ async fn each_response_matches_the_schema_of_its_status() {
         (200, get(&job("/instances/2/history"))),
         (200, get(&job("/instances/2/children"))),
         (409, post(&job("/instances/2/abandon"), "")),
-        (200, get(&job("/diagram"))),
         (
             200,
             post(
@@ -243,11 +241,6 @@ async fn each_response_matches_the_schema_of_its_status() {
         (200, post(&job("/migration"), "{}")),
         (200, post("/v1/sessions", r#"{"id":"00112233445566778899aabbccddeeff"}"#)),
         (200, put("/v1/storage", r#"{"feed_max_age_ms":3600000}"#)),
-        (200, put("/v1/webhooks/h", webhook)),
-        (200, post("/v1/webhooks/h/parked/redeliver", r#"{"all":true}"#)),
-        (200, post("/v1/webhooks/h/parked/discard", r#"{"all":true}"#)),
-        (200, delete("/v1/webhooks/h")),
-        (200, put("/v1/webhooks/name", webhook)),
         (400, get("/v1/watch?from=x")),
         (200, get("/v1/cluster")),
         (200, post(&job("/simulate"), r#"{"steps":[{"event":"og"},{"event":"go"}]}"#)),

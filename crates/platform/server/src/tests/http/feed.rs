@@ -1,4 +1,4 @@
-//! Batch requests, the change feed, and the order of webhook deliveries.
+//! Batch requests and the change feed.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,7 +12,6 @@ use quorate_api::feed::Start;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
-use super::webhooks::Receiver;
 use crate::tests::support::{Cluster, batch, batch_of, bounded, delete, get, post, put};
 
 const DOOR: &str = "format=1\nmachine='door'\nversion=1\ninitial='A'\n[states.A]\n";
@@ -154,100 +153,24 @@ async fn a_filter_with_an_unknown_machine_or_state_is_refused() {
         ("machine=lifecycle&state=Runing", (400, "invalid_argument"), "Running"),
         ("state=Runing", (400, "invalid_argument"), "Running"),
     ] {
-        let filter = query.split('&').filter_map(|pair| pair.split_once('='));
-        let webhook = json!({ "url": "http://a.invalid/", "filter": Value::from_iter(filter) });
-        for request in
-            [put("/v1/webhooks/mail", &webhook.to_string()), get(&format!("/v1/watch?{query}"))]
-        {
-            let (status, problem) = cluster.check(request).await;
-            assert_eq!((status, problem["code"].as_str().unwrap_or_default()), expected, "{query}");
-            let detail = problem["detail"].as_str().unwrap();
-            assert!(detail.ends_with(&format!("did you mean {suggestion:?}?")), "{detail}");
-        }
+        let (status, problem) = cluster.check(get(&format!("/v1/watch?{query}"))).await;
+        assert_eq!((status, problem["code"].as_str().unwrap_or_default()), expected, "{query}");
+        let detail = problem["detail"].as_str().unwrap();
+        assert!(detail.ends_with(&format!("did you mean {suggestion:?}?")), "{detail}");
     }
 }
 
 #[tokio::test]
-async fn a_watch_and_a_webhook_can_resume_after_their_machine_was_deleted() {
+async fn a_watch_can_resume_after_its_machine_was_deleted() {
     let cluster = Cluster::one().await;
-    let webhook = |paused: bool| {
-        let filter = json!({ "machine": "door" });
-        let body = json!({ "url": "http://127.0.0.1:1/", "filter": filter, "paused": paused });
-        put("/v1/webhooks/mail", &body.to_string())
-    };
     let address = cluster.servers[0].api_address();
     let mut watch = Watch::open(address, "").await;
     cluster.define("door", DOOR).await;
     assert_eq!(watch.next().await.unwrap()["outcome"], "defined");
-    assert_eq!(cluster.check(webhook(true)).await.0, 200);
     assert_eq!(cluster.check(delete("/v1/machines/door")).await.0, 200);
 
     let mut resumed = Watch::open(address, &format!("machine=door&from={}", watch.last)).await;
     assert_eq!(resumed.next().await.unwrap()["outcome"], "deleted");
-    assert_eq!(cluster.check(webhook(false)).await.0, 200);
-}
-
-#[tokio::test]
-async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_leader() {
-    let cluster = Cluster::new(2).start().await;
-    cluster.hand_over(1).await;
-    cluster.define("door", DOOR).await;
-    let receiver = Receiver::start(503).await;
-    let url = &receiver.url;
-    let set = |more: Value| {
-        let mut body = json!({ "url": url, "filter": { "machine": "door" } });
-        body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        put("/v1/webhooks/mail", &body.to_string())
-    };
-    assert_eq!(cluster.check(set(json!({}))).await.0, 200);
-    let create = async |id: u64| {
-        cluster.create("door", &format!("poison{id}")).await;
-        cluster.create("lifecycle", &id.to_string()).await;
-    };
-    let mut next = BTreeSet::new();
-    let mut deliveries = 0..;
-    let mut expect = async |id: u64| loop {
-        let event = receiver.event(deliveries.next().unwrap()).await;
-        let got: u64 = event["id"].as_str().unwrap().trim_start_matches("poison").parse().unwrap();
-        // After a leader change some events may be delivered again, but none may be missing.
-        assert!(
-            event["machine"] == "door" && (got == id || next.contains(&got)),
-            "{event} instead of {id}"
-        );
-        if next.insert(got) {
-            return;
-        }
-    };
-    for id in 0..5 {
-        create(id).await;
-    }
-    receiver.attempts("poison0", 2).await;
-    receiver.respond_with(204);
-    for id in 0..5 {
-        expect(id).await;
-    }
-    cluster.hand_over(2).await;
-    for id in 5..8 {
-        create(id).await;
-        expect(id).await;
-    }
-    let webhooks =
-        cluster.get_until("/v1/webhooks", |_, response| response["webhooks"][0]["lag"] == 0).await;
-    assert_eq!(
-        (&webhooks["webhooks"][0]["state"], &webhooks["webhooks"][0]["error"]),
-        (&json!("active"), &Value::Null),
-        "{webhooks}"
-    );
-    assert_eq!(cluster.check(set(json!({ "paused": true }))).await.0, 200);
-    create(8).await;
-    assert_eq!(cluster.get("/v1/webhooks").await.1["webhooks"][0]["state"], "paused");
-    assert_eq!(cluster.check(set(json!({}))).await.0, 200);
-    expect(8).await;
-    assert_eq!(cluster.check(delete("/v1/webhooks/mail")).await.0, 200);
-    for url in ["ftp://a", "http://a:8080x/", "http://a:80800/"] {
-        let body = json!({ "url": url }).to_string();
-        cluster.fails(put("/v1/webhooks/x", &body), 400, "invalid_argument").await;
-    }
 }
 
 /// A new reader can get the same event twice, from the stored feed and from its queue of live
@@ -281,41 +204,6 @@ async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     for reader in readers {
         assert_eq!(reader.await.unwrap(), expected);
     }
-}
-
-#[tokio::test]
-async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers_or_is_deleted() {
-    let cluster = Cluster::one().await;
-    let metrics = async || cluster.text("/metrics").await;
-    let set = async |url: &str| {
-        let body = json!({ "url": url }).to_string();
-        assert_eq!(cluster.check(put("/v1/webhooks/mail", &body)).await.0, 200);
-    };
-    let working = Receiver::start(204).await;
-    set("http://127.0.0.1:1/").await;
-    assert_eq!(cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await.0, 201);
-    cluster
-        .get_until("/v1/webhooks", |_, response| response["webhooks"][0]["error"].is_string())
-        .await;
-    let status = cluster.get("/v1/cluster?timeout=30s").await.1;
-    assert_eq!(
-        status["failing_webhooks"],
-        json!([{ "name": "mail", "state": "active", "lag": 1 }])
-    );
-    let page = metrics().await;
-    assert!(page.contains("quorate_webhook_failing{webhook=\"mail\"} 1\n"), "{page}");
-    assert!(page.contains("quorate_webhook_lag_events{webhook=\"mail\"} 1\n"), "{page}");
-    assert!(!page.contains("quorate_webhook_attempts_total{outcome=\"failed\"} 0\n"), "{page}");
-
-    set(&working.url).await;
-    cluster.get_until("/v1/webhooks", |_, response| response["webhooks"][0]["lag"] == 0).await;
-    assert_eq!(cluster.get("/v1/cluster").await.1["failing_webhooks"], Value::Null);
-    let page = metrics().await;
-    assert!(page.contains("quorate_webhook_failing{webhook=\"mail\"} 0\n"), "{page}");
-    assert!(page.contains("quorate_webhook_attempts_total{outcome=\"delivered\"} 1\n"), "{page}");
-
-    assert_eq!(cluster.check(delete("/v1/webhooks/mail")).await.0, 200);
-    assert!(!metrics().await.contains("webhook=\"mail\""));
 }
 
 /// Regression test: a batch line above the size limit was accepted if the network chunk that
@@ -422,17 +310,7 @@ async fn a_full_feed_stops_only_the_readers_of_the_machine_that_has_filled_it() 
     let cluster = with_counter().await;
     let limit = put("/v1/storage", r#"{"feed_max_bytes":100000}"#);
     assert_eq!(cluster.check(limit).await.0, 200);
-    let receiver = Receiver::start(204).await;
-    let url = &receiver.url;
-    let set = async |machine: &str, paused: bool, from: Option<&str>| {
-        let body =
-            json!({ "url": url, "filter": { "machine": machine }, "paused": paused, "from": from });
-        cluster.check(put(&format!("/v1/webhooks/{machine}"), &body.to_string())).await
-    };
     let create = async |id: &str| cluster.create("lifecycle", id).await;
-    for machine in ["lifecycle", "counter"] {
-        assert_eq!(set(machine, true, None).await.0, 200);
-    }
     let list = cluster.get("/v1/machines/lifecycle/count").await.1;
     let before = list["position"].as_str().unwrap();
     let mut live = Watch::open(cluster.address(), "machine=lifecycle").await;
@@ -442,12 +320,8 @@ async fn a_full_feed_stops_only_the_readers_of_the_machine_that_has_filled_it() 
 
     let mut resumed =
         Watch::open(cluster.address(), &format!("machine=lifecycle&from={before}")).await;
-    assert_eq!(set("lifecycle", false, None).await.0, 200);
-    let mut deliveries = 0..;
-    let mut delivered = async || receiver.event(deliveries.next().unwrap()).await;
     for id in ["before", "after"] {
-        for event in [live.next().await.unwrap(), resumed.next().await.unwrap(), delivered().await]
-        {
+        for event in [live.next().await.unwrap(), resumed.next().await.unwrap()] {
             assert_eq!(event["id"], id, "{event}");
         }
     }
@@ -460,15 +334,8 @@ async fn a_full_feed_stops_only_the_readers_of_the_machine_that_has_filled_it() 
             "{query}"
         );
     }
-    for from in [None, Some(before)] {
-        let (status, problem) = set("counter", false, from).await;
-        assert_eq!((status, &problem["hint_code"]), (410, &json!("webhook_from")), "{problem}");
-    }
-    let stopped = &cluster.get("/v1/webhooks").await.1["webhooks"][0];
-    assert_eq!(stopped["state"], "compacted", "the loss shows although the webhook is paused");
-    assert_eq!(stopped["error"], "undelivered events have left the feed");
-    assert_eq!(set("counter", false, Some("oldest")).await.0, 200);
-    let oldest = delivered().await["revision"].as_u64().unwrap();
+    let mut watch = Watch::open(cluster.address(), "machine=counter&from=oldest").await;
+    let oldest = watch.next().await.unwrap()["revision"].as_u64().unwrap();
     assert!((85..100).contains(&oldest), "{oldest}");
     let history = cluster.get("/v1/machines/counter/instances/a/history?limit=1").await.1;
     assert_eq!(history["records"][0]["revision"], 1, "the history outlives the feed");

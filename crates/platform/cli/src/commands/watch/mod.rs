@@ -1,10 +1,15 @@
-//! `quorate watch`: follows the change feed.
+//! `quorate watch`: follows the change feed, and prints it or has `forward` post it.
 
-use quorate_api::feed::{Event, EventFilter, Start};
+mod forward;
+
+use std::path::PathBuf;
+
+use quorate_api::feed::{Event, Start};
 use quorate_api::status_codes::Exit;
 use quorate_client::request::ResponseFuture;
 use quorate_client::{ClientError, Watch};
 
+use self::forward::PositionFile;
 use crate::commands::instance::history::{change, describe_details};
 use crate::context::Context;
 use crate::error::CliError;
@@ -12,6 +17,7 @@ use crate::output::stderr::{note, warn};
 use crate::output::timestamp;
 use crate::signals::Signals;
 use crate::target;
+use crate::webhook::{Webhook, WebhookArgs};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct WatchArgs {
@@ -31,17 +37,34 @@ pub(crate) struct WatchArgs {
     /// [default: now]
     #[arg(long, value_name = "START")]
     from: Option<Start>,
+    #[command(flatten)]
+    webhook: WebhookArgs,
+    /// With --url, the file that records how far the changes are delivered. Once it exists, it
+    /// replaces --from
+    #[arg(long, value_name = "FILE", requires = "url")]
+    position_file: Option<PathBuf>,
 }
 
 pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, CliError> {
-    let WatchArgs { target, state, incidents, no_context, from } = args;
-    let EventFilter { machine, id, state, incidents } =
-        filter(target.as_deref(), state, incidents)?;
+    let WatchArgs { target, state, incidents, no_context, mut from, webhook, position_file } = args;
+    let forwarding = match (Webhook::open(&webhook)?, position_file) {
+        (Some(webhook), Some(path)) => {
+            let file = PositionFile::open(path)?;
+            from = file.position().map(Start::After).or(from);
+            Some((webhook, file))
+        }
+        (Some(_), None) => {
+            let hint = "name a file on a durable disk, so that a restart skips no change";
+            return Err(CliError::usage("--url needs --position-file").hint(hint));
+        }
+        (None, _) => None,
+    };
+    let (machine, id) = target.as_deref().map(target::split).transpose()?.unzip();
     let mut request = match machine.clone() {
         Some(machine) => context.client.watch(machine),
         None => context.client.watch_all(),
     };
-    if let Some(id) = id {
+    if let Some(id) = id.flatten() {
         request = request.id(id);
     }
     if let Some(state) = state {
@@ -57,9 +80,15 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
         request = request.from(from);
     }
     let mut request = request.into_future();
+    let mut signals = Signals::new()?;
+    if let Some((webhook, file)) = forwarding {
+        return tokio::select! {
+            Err(error) = forward::run(request, &webhook, file) => Err(error),
+            () = signals.stop() => Ok(Exit::Ok),
+        };
+    }
     let mut watch = None;
     let mut is_first = true;
-    let mut signals = Signals::new()?;
     let ended = loop {
         let event = tokio::select! {
             event = next(&mut watch, &mut request) => match event {
@@ -129,16 +158,4 @@ fn line(event: &Event) -> String {
     let time = timestamp(record.time_ms);
     let original = original.unwrap_or_default();
     format!("{time:24}  {instance:30}  {:<9}  {way}{original}", record.revision)
-}
-
-pub(super) fn filter(
-    target: Option<&str>,
-    state: Option<String>,
-    incidents: bool,
-) -> Result<EventFilter, CliError> {
-    let Some(target) = target else {
-        return Ok(EventFilter { state, incidents, ..EventFilter::default() });
-    };
-    let (machine, id) = target::split(target)?;
-    Ok(EventFilter { machine: Some(machine), id, state, incidents })
 }

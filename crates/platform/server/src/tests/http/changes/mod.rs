@@ -1,4 +1,0 @@
-//! The change feed and webhooks.
-
-mod feed;
-pub(crate) mod webhooks;

@@ -210,6 +210,14 @@ groups:
           cause: "It has not been renewed, or the node cannot load the new files (see its log)."
           action: "Renew it now with `quorate cert node`, or replace the CA as `quorate cert --help` describes."
 
+      - alert: QuorateNewIncidents
+        expr: "max by (job, machine) (quorate_incidents) > (max by (job, machine) (max_over_time(quorate_incidents[1m] offset 5m)) or 0 * max by (job, machine) (quorate_incidents))"
+        labels: { severity: warning }
+        annotations:
+          summary: "A machine has more incidents than five minutes ago. Unlike QuorateIncidents, this fires again while older ones are open."
+          cause: "More work has failed in a way that its definition does not handle."
+          action: "Run `quorate incident list MACHINE`. To receive each incident, use `quorate watch --incidents --url URL`."
+
       - alert: QuorateIncidents
         expr: "max by (job, machine) (quorate_incidents) > 0"
         for: 5m

@@ -130,9 +130,18 @@ tests:
       - { series: 'quorate_task_oldest_ready_age_seconds{job="a", instance="1", machine="mail", task="paused"}', values: "900+60x60" }
       - { series: 'quorate_task_workers{job="a", instance="1", machine="mail", task="paused"}', values: "0x60" }
       - { series: 'quorate_task_queue_paused{job="a", instance="1", machine="mail", task="paused"}', values: "1x60" }
-      # An incident that is retried soon.
-      - { series: 'quorate_incidents{job="a", instance="1", machine="mail"}', values: "0x4 1x2 0x50" }
     promql_expr_test:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: [] }
       - { expr: ALERTS, eval_time: 12m, exp_samples: [] }
       - { expr: ALERTS, eval_time: 40m, exp_samples: [] }
+
+  - name: a further incident alerts again, and one that is retried soon does not become a lasting alert
+    interval: 1m
+    input_series:
+      - { series: 'quorate_incidents{job="a", instance="1", machine="mail"}', values: "_x9 1x19 2x19" }
+      - { series: 'quorate_incidents{job="a", instance="1", machine="brief"}', values: "_x19 1x2 stale" }
+    promql_expr_test:
+      - { expr: 'count(ALERTS{alertname="QuorateNewIncidents"})', eval_time: 11m, exp_samples: [{ labels: "{}", value: 1 }] }
+      - { expr: 'ALERTS{alertname="QuorateNewIncidents"}', eval_time: 27m, exp_samples: [] }
+      - { expr: 'count(ALERTS{alertname="QuorateNewIncidents"})', eval_time: 31m, exp_samples: [{ labels: "{}", value: 1 }] }
+      - { expr: 'ALERTS{machine="brief"}', eval_time: 31m, exp_samples: [] }

@@ -82,7 +82,7 @@ test("a migration explains a refusal, and a retry shows the corrected input", as
   await apply(2, "debit", "2000");
   await page.goto(cluster.url(routes.definition("fee")));
   await click(page, "Migrate to version 2…");
-  await expect(page.getByRole("dialog")).toContainText("quorate migrate fee --allow-restart");
+  await expect(page.getByRole("dialog")).toContainText("quorate migrate fee --restart");
   await expect(page.getByRole("button", { name: /^Migrate( the others)?$/ })).toHaveCount(0);
 
   await apply(3, "charge", "2000");

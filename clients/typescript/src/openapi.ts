@@ -5126,7 +5126,7 @@ export interface components {
          * @description What a migration does to tasks and children, including those that have yet to start. A `forEach`
          *     has no items while it is an incident, or waits for the outcomes of another invocation.
          */
-        ItemCounts: {
+        MigrationCounts: {
             /**
              * Format: int64
              * @description The open items that are cancelled.
@@ -6042,9 +6042,9 @@ export interface components {
             /** @description Whether values of the context may be dropped or reset. */
             allow_data_loss?: boolean;
             /** @description Whether work that does not fit the new version may be cancelled, or become an incident. */
-            allow_drop?: boolean;
+            force?: boolean;
             /** @description Whether an invocation that cannot continue may start again, which repeats its work. */
-            allow_restart?: boolean;
+            restart?: boolean;
             /** @description The `cursor` of the previous response. */
             cursor?: string | null;
             /** @description Whether only to find out what would happen. */
@@ -6067,7 +6067,7 @@ export interface components {
          * @description An option of a migration that overrides a refusal.
          * @enum {string}
          */
-        MigrationOverride: "allow_restart" | "allow_drop" | "allow_data_loss";
+        MigrationOverride: "restart" | "force" | "allow_data_loss";
         /** @description Why an instance stays on its version. */
         MigrationRefusal: {
             allowed_by?: components["schemas"]["MigrationOverride"] | null;
@@ -6086,7 +6086,7 @@ export interface components {
              */
             instances: number;
             /** @description What has happened to their tasks and children. */
-            items: components["schemas"]["ItemCounts"];
+            items: components["schemas"]["MigrationCounts"];
             refusal?: components["schemas"]["MigrationRefusal"] | null;
             /**
              * @description The versions whose `migrate` sections assign or rename something on the way, in order. Only

@@ -134,7 +134,7 @@ impl Checked {
             || matches!(command, Command::Transact(_) | Command::Clock(_)))
         .then(|| self.registry.clone());
         if let Some(ledger) = &mut self.ledger {
-            ledger.before_command(&self.registry, &entry, command)?;
+            ledger.before_command(&self.registry, command)?;
         }
 
         let transitions = self.registry.activity().transitions;

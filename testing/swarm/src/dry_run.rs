@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_api::deployment::{Deployment, DeploymentResult};
-use quorate_api::migration::ItemCounts;
+use quorate_api::migration::MigrationCounts;
 use quorate_machine::{Command, DefineOutcome, Defined, MigrateCommand, Registry, Reply, View};
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
@@ -26,7 +26,7 @@ pub(crate) struct Applied<'a> {
 
 /// The instances and their items for each old version, old state and new state. Refused ones have no new
 /// state.
-type Totals = BTreeMap<(u64, String, Option<String>), (u64, ItemCounts)>;
+type Totals = BTreeMap<(u64, String, Option<String>), (u64, MigrationCounts)>;
 
 impl Applied<'_> {
     pub(crate) fn check(self, ledger: &mut Ledger) -> Result<(), Violation> {

@@ -947,7 +947,7 @@ Where an invocation is in its life.
 """
 
 
-class ItemCounts(TypedDict):
+class MigrationCounts(TypedDict):
     """
     What a migration does to tasks and children, including those that have yet to start. A `forEach`
     has no items while it is an incident, or waits for the outcomes of another invocation.
@@ -1489,11 +1489,11 @@ class Migrate(TypedDict):
     """
     Whether values of the context may be dropped or reset.
     """
-    allow_drop: NotRequired[bool]
+    force: NotRequired[bool]
     """
     Whether work that does not fit the new version may be cancelled, or become an incident.
     """
-    allow_restart: NotRequired[bool]
+    restart: NotRequired[bool]
     """
     Whether an invocation that cannot continue may start again, which repeats its work.
     """
@@ -1520,7 +1520,7 @@ class Migrate(TypedDict):
     """
 
 
-MigrationOverride: TypeAlias = Literal["allow_restart", "allow_drop", "allow_data_loss"]
+MigrationOverride: TypeAlias = Literal["restart", "force", "allow_data_loss"]
 """
 An option of a migration that overrides a refusal.
 """
@@ -6105,7 +6105,7 @@ class MigrationRow(TypedDict):
     """
     The number of instances.
     """
-    items: ItemCounts
+    items: MigrationCounts
     """
     What has happened to their tasks and children.
     """

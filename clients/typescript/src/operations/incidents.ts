@@ -10,8 +10,6 @@ import type {
 } from "../types.js";
 import { GeneratedIncidents } from "./generated.js";
 
-const MAX_INPUT_CHANGES = 10;
-
 /** The options of `incidents.list`. An incident must match all fields of the filter. */
 export type IncidentListOptions = ReadOptions &
   Schemas["IncidentFilter"] & {
@@ -69,7 +67,7 @@ export class Incidents extends GeneratedIncidents {
 
   /**
    * Tries the work again. A task gets a fresh set of attempts. Work that has been done is repeated
-   * only with `rerun`. If a migration has changed inputs, a dry run shows them in `input_changes`.
+   * only with `rerun`.
    *
    * @example
    * await client.incidents.retry("checkout", { filter: { name: "charge", code: "timeout" } });
@@ -104,15 +102,12 @@ export class Incidents extends GeneratedIncidents {
   }
 
   async #repair(machine: MachineRef, action: Schemas["RepairAction"], options: RepairOptions) {
-    const total: RepairResult = { repaired: 0, failed: [], new_inputs: 0 };
+    const total: RepairResult = { repaired: 0, failed: [] };
     for (let next = {}; ; ) {
       const request = { ...options, action, ...next };
       const step = await this.repairStep(machine, request).catch(afterEarlierSteps(request));
       total.repaired += step.repaired;
       total.failed.push(...step.failed);
-      total.new_inputs += step.new_inputs;
-      const changes = [...(total.input_changes ?? []), ...(step.input_changes ?? [])];
-      if (changes.length > 0) total.input_changes = changes.slice(0, MAX_INPUT_CHANGES);
       if (!step.cursor) return total;
       next = { cursor: step.cursor };
     }

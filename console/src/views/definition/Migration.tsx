@@ -125,7 +125,7 @@ function Plan({ machine, plan }: { machine: string; plan: Migrated }) {
   );
 }
 
-function describeItems(items: Schemas["ItemCounts"]) {
+function describeItems(items: Schemas["MigrationCounts"]) {
   return Object.entries(items)
     .filter(([, count]) => count > 0)
     .map(([name, count]) => `${formatCount(count)} ${name}`)

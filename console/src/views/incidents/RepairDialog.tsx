@@ -15,7 +15,6 @@ type Action = Schemas["RepairAction"];
 type Request = Schemas["RepairIncidents"];
 
 const MAX_REASONS = 10;
-const MAX_CHANGES = 10;
 
 const WORDS = {
   retry: {
@@ -51,8 +50,6 @@ interface Run {
   repaired: number;
   failed: number;
   reasons: Schemas["FailedRepair"][];
-  newInputs: number;
-  inputChanges: Schemas["InputChange"][];
 }
 
 const isSingle = (subject: Repair["subject"]): subject is Incident => "id" in subject;
@@ -112,8 +109,6 @@ export function RepairDialog(props: Props) {
           repaired: run.repaired + step.repaired,
           failed: run.failed + step.failed.length,
           reasons: [...run.reasons, ...step.failed].slice(0, MAX_REASONS),
-          newInputs: run.newInputs + step.new_inputs,
-          inputChanges: [...run.inputChanges, ...(step.input_changes ?? [])].slice(0, MAX_CHANGES),
         };
         setRun(run);
         if (isSingle(subject) && !request.dry_run && run.repaired > 0 && isOpen.current) onClose();
@@ -128,8 +123,6 @@ export function RepairDialog(props: Props) {
       repaired: 0,
       failed: 0,
       reasons: [],
-      newInputs: 0,
-      inputChanges: [],
     });
 
   const { verb, effect } = WORDS[action];
@@ -147,7 +140,6 @@ export function RepairDialog(props: Props) {
         <RepairForm {...props} isPending={steps.isPending} onSubmit={start} />
       </div>
       {run && !isRefused && <Result run={run} />}
-      {run && !isRefused && run.newInputs > 0 && <InputChanges run={run} />}
       <ErrorNotice error={steps.error} />
       {run && isPreviewed && (
         <Form label="Confirm" onSubmit={() => start({ ...run.request, dry_run: false })}>
@@ -201,26 +193,6 @@ function Result({ run: { request, isDone, repaired, failed, reasons } }: { run: 
       {reasons.map(({ id, error }) => (
         <p key={id} className="break">
           Incident {id}: <code className="bad">{error.code}</code> {error.message}
-        </p>
-      ))}
-    </>
-  );
-}
-
-function InputChanges({ run: { newInputs, inputChanges } }: { run: Run }) {
-  return (
-    <>
-      <Notice tone="warn">
-        The retry changes the input of {plural(newInputs, "task")}. A task keeps its id, which its
-        handler may have used as an idempotency key.
-      </Notice>
-      {inputChanges.map(({ id, instance, before, after }) => (
-        <p key={id} className="break">
-          Incident {id} of {instance}
-          <br />
-          Before: <code>{JSON.stringify(before)}</code>
-          <br />
-          After: <code>{JSON.stringify(after)}</code>
         </p>
       ))}
     </>

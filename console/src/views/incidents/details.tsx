@@ -22,6 +22,11 @@ export function IncidentDetails(props: { incident: Incident; now: number; childr
         </span>
       </div>
       <TaskError error={incident.error} />
+      {incident.input != null && (
+        <p className="break">
+          Input: <code>{JSON.stringify(incident.input)}</code>
+        </p>
+      )}
       {props.children}
     </article>
   );

@@ -66,6 +66,7 @@ pub use model::chart::{
 pub use model::cron::{Cron, CronError, MAX_CRON_BYTES};
 pub use model::definition::{Definition, Migration};
 pub use model::paths::ancestor_paths;
+pub use model::reachability::Position;
 pub use model::{invocation, message, stream, task};
 pub use syntax::diagnostic::{Diagnostic, Severity, Span};
 pub use syntax::format::Format;

@@ -63,8 +63,6 @@ pub enum RunChoice {
     Advance,
     /// Cancels an item.
     CancelItem(u32),
-    /// Lets a task follow the migration of its instance.
-    MigrateItem(u32),
     /// Evaluates `forEach`.
     CountItems,
     /// Starts the next item, or records it as not started.

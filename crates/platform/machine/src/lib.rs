@@ -86,7 +86,7 @@ pub use bulk::{BulkAction, BulkCommand, BulkReply};
 pub use catalog::{DefineOutcome, MAX_DEFINITION_BYTES};
 pub use chart::{Decision, EvalContext, Payload, StateChange, Trigger, fire};
 pub use choice::{Choice, InstanceChoice, InstanceName, MessageName, RunChoice};
-pub use deployment::{CanonicalDefinition, DefineCommand, Defined};
+pub use deployment::{CanonicalDefinition, DefineCommand, Defined, FileFinding, FindingSeverity};
 pub use error::{
     CheckError, FieldSource, Hazard, InstanceState, MAX_DATA_BYTES, MAX_MICROSTEPS, Mismatch,
     QueryError, Reason, Rejected, SignatureError, TableOutcome,
@@ -119,7 +119,7 @@ pub use quorate_store::Tuning;
 pub use repair::{RepairCommand, Repaired};
 pub use state::{
     ApplyObserver, Command, MAX_FEATURE_LEVEL, MAX_TRANSACTION_STEPS, Registry, Reply,
-    StateObserver, TableChanged, Transacted, View, snapshot_totals,
+    StateObserver, TableChanged, Transacted, View, check_deployment, snapshot_totals,
 };
 pub use statistics::{
     Activity, Counted, MAX_SERIES, MAX_SERIES_PER_MACHINE, MAX_TRIGGERS_PER_EDGE, OVERFLOW_LABEL,

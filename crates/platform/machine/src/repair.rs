@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::blocked::{Blocked, Status};
 use crate::choice::Choice;
 use crate::cost::SEEK_COST;
-use crate::error::{Applied, CheckError, Failure, Reason, Rejected, check_machine, malformed};
+use crate::error::{
+    Applied, CheckError, Failure, Reason, Rejected, check_json, check_machine, malformed,
+};
 use crate::instance::Apply;
 use crate::invocation::Remedy;
 use crate::job::Job;
@@ -55,11 +57,6 @@ pub struct Repaired {
     pub repaired: u64,
     /// The id of each incident that could not be repaired, with the reason.
     pub failed: Vec<(u64, Failure)>,
-    /// How many retried tasks get another input than their earlier attempts had.
-    pub new_inputs: u64,
-    /// The ids of the first few of their incidents. A reply is cached, so it must not hold the inputs. After a dry
-    /// run, [`View::input_changes`](crate::View::input_changes) has them.
-    pub new_input_ids: Vec<u64>,
     /// The `cursor` of the next step. `None` after the last step.
     pub cursor: Option<Range<u64>>,
 }
@@ -70,9 +67,13 @@ impl RepairCommand {
     /// # Errors
     /// If the fields contradict each other, or the cursor is not one of a response.
     pub fn new(machine: String, body: api::RepairIncidents) -> Result<RepairCommand, CheckError> {
-        let api::RepairIncidents { action, ids, filter, output, rerun, dry_run, cursor } = body;
+        let api::RepairIncidents { action, ids, filter, output, input, rerun, dry_run, cursor } =
+            body;
         if output.is_some() && action != api::RepairAction::Resolve {
             return Err(malformed("output")("needs the action `resolve`"));
+        }
+        if input.is_some() && action != api::RepairAction::Retry {
+            return Err(malformed("input")("needs the action `retry`"));
         }
         if rerun && action != api::RepairAction::Retry {
             return Err(malformed("rerun")("needs the action `retry`"));
@@ -84,7 +85,9 @@ impl RepairCommand {
             });
         }
         let remedy = match action {
-            api::RepairAction::Retry => Remedy::Retry { rerun },
+            api::RepairAction::Retry => input.map_or(Remedy::Retry { rerun }, |input| {
+                Remedy::RetryWith(serde_json::Value::Object(input).to_string())
+            }),
             api::RepairAction::Resolve => Remedy::Resolve(output.into()),
             api::RepairAction::Discard => Remedy::Discard,
         };
@@ -118,7 +121,12 @@ impl RepairCommand {
         if self.ids.len() > api::MAX_REPAIR_IDS {
             return Err(malformed("ids")(format!("must be at most {}", api::MAX_REPAIR_IDS)));
         }
-        if let Remedy::Resolve(output) = &self.remedy { output.check() } else { Ok(()) }
+        match &self.remedy {
+            Remedy::Resolve(output) => output.check(),
+            Remedy::RetryWith(input) if self.ids.len() == 1 => check_json("input", input),
+            Remedy::RetryWith(_) => Err(malformed("input")("needs the id of one incident")),
+            Remedy::Retry { .. } | Remedy::Discard => Ok(()),
+        }
     }
 }
 
@@ -128,8 +136,6 @@ impl From<Repaired> for api::Repaired {
             |(id, failure): (u64, Failure)| api::FailedRepair { id, error: failure.into() };
         api::Repaired {
             repaired: step.repaired,
-            new_inputs: step.new_inputs,
-            input_changes: Vec::new(),
             failed: step.failed.into_iter().map(convert).collect(),
             cursor: step.cursor.map(|rest| format!("{}-{}", rest.start, rest.end)),
         }
@@ -177,7 +183,7 @@ impl Apply<'_> {
             }
             let result = match self.read_incident(machine, number).filter(|_| number < rest.end) {
                 Some(incident) if command.selects(&incident) => {
-                    Some(self.repair_incident(&incident, remedy, &mut step))
+                    Some(self.repair_incident(&incident, remedy))
                 }
                 Some(_) => None,
                 None => (!ids.is_empty()).then(|| Err(Reason::IncidentNotFound.into())),
@@ -193,20 +199,15 @@ impl Apply<'_> {
         step
     }
 
-    /// Describes how the retry of an incident would change the input of its task.
-    pub(crate) fn preview_input(&mut self, machine: &str, id: u64) -> Option<api::InputChange> {
-        let Blocked { job: Some(Job::RepairItem(key)), subject, .. } =
-            self.read_incident(machine, id)?
-        else {
-            return None;
+    /// Describes an incident, with the input of its item or the payload of its event.
+    pub(crate) fn describe_with_input(&mut self, incident: Blocked) -> api::Incident {
+        let input = match &incident.job {
+            Some(Job::RepairItem(key)) => self.input_of(*key),
+            Some(Job::Deliver(message) | Job::Return(message, _)) => message.event.data.clone(),
+            Some(_) | None => None,
         };
-        let (before, after) = self.input_change(key, true)?;
-        Some(api::InputChange {
-            id,
-            instance: subject.instance.id.to_string(),
-            before: serde_json::from_str(&before).ok()?,
-            after: serde_json::from_str(&after).ok()?,
-        })
+        let input = input.and_then(|text| serde_json::from_str(&text).ok());
+        api::Incident { input, ..incident.describe_incident() }
     }
 
     /// The incidents of a purged instance are gone, even before a job has removed their records.
@@ -215,12 +216,7 @@ impl Apply<'_> {
             .filter(|it| !self.db.events.was_purged(&self.db.storage, &it.subject.instance))
     }
 
-    fn repair_incident(
-        &mut self,
-        selected: &Blocked,
-        remedy: &Remedy,
-        step: &mut Repaired,
-    ) -> Result<(), Failure> {
+    fn repair_incident(&mut self, selected: &Blocked, remedy: &Remedy) -> Result<(), Failure> {
         let owner = &selected.subject.instance;
         let number = selected.hold.number;
         (self.on_step)(Choice::Repair(number));
@@ -228,17 +224,10 @@ impl Apply<'_> {
         self.catch_up(&owner.machine, &owner.id)?;
         let Blocked { job, hold, .. } =
             self.read_incident(&owner.machine, number).ok_or(Reason::IncidentNotFound)?;
-        if let (Some(Job::RepairItem(key)), Remedy::Retry { rerun }) = (&job, remedy)
-            && self.input_change(*key, *rerun).is_some()
-        {
-            step.new_inputs += 1;
-            if step.new_input_ids.len() < api::MAX_INPUT_CHANGES {
-                step.new_input_ids.push(number);
-            }
-        }
         match (job, remedy) {
             (Some(Job::RepairItem(key)), _) => self.repair_item(key, remedy)?,
             (Some(Job::AdvanceRun(key)), _) => self.repair_run(key, remedy)?,
+            (_, Remedy::RetryWith(_)) => return Err(Reason::HasNoInput.into()),
             (_, Remedy::Resolve(_)) => return Err(Reason::NeedsNoOutput.into()),
             (Some(job), Remedy::Retry { .. }) => self.run_job(&owner.machine, job, Some(hold)),
             (None, Remedy::Retry { .. }) => return Err(Reason::CannotRetry.into()),
@@ -249,7 +238,7 @@ impl Apply<'_> {
             return Err(again.failure);
         }
         let action = match remedy {
-            Remedy::Retry { .. } => IncidentAction::Retried,
+            Remedy::Retry { .. } | Remedy::RetryWith(_) => IncidentAction::Retried,
             Remedy::Resolve(_) => IncidentAction::Resolved,
             Remedy::Discard => IncidentAction::Discarded,
         };

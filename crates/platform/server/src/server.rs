@@ -6,7 +6,6 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::sync::Arc;
 
 use quorate::{Node, NodeError, NodeId};
 use quorate_machine::{Limits, Registry};

@@ -38,6 +38,7 @@ pub enum Kind {
     Complete,
     Retry,
     Rerun,
+    RetryWith,
     Resolve,
     Discard,
     UpdateQueue,
@@ -91,6 +92,7 @@ impl Kind {
             Command::Repair(repair) => match repair.remedy {
                 Remedy::Retry { rerun: false } => Kind::Retry,
                 Remedy::Retry { rerun: true } => Kind::Rerun,
+                Remedy::RetryWith(_) => Kind::RetryWith,
                 Remedy::Resolve(_) => Kind::Resolve,
                 Remedy::Discard => Kind::Discard,
             },

@@ -298,6 +298,7 @@ impl Draft<'_> {
             Kind::Complete => self.complete(),
             Kind::Retry => self.repair(|_| Remedy::Retry { rerun: false }),
             Kind::Rerun => self.repair(|_| Remedy::Retry { rerun: true }),
+            Kind::RetryWith => self.retry_with_input(),
             Kind::Resolve => self.repair(|it| Remedy::Resolve(it.output())),
             Kind::Discard => self.repair(|_| Remedy::Discard),
             Kind::UpdateQueue => self.update_queue(),

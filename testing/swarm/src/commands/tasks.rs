@@ -98,6 +98,26 @@ impl Draft<'_> {
         self.task_command(operation)
     }
 
+    pub(super) fn retry_with_input(&mut self) -> Command {
+        let machine = self.subject.machine.to_owned();
+        let page = self.view.incidents(&machine, &IncidentFilter::default(), 8, None);
+        let incidents = page.map(|page| page.incidents).unwrap_or_default();
+        let incident = self.rng.pick(&incidents);
+        let mut input = incident
+            .and_then(|it| it.input.clone())
+            .filter(|it| it.is_object())
+            .unwrap_or_default();
+        input["n"] = crate::ledger::GIVEN_INPUT.into();
+        Command::Repair(Box::new(RepairCommand {
+            machine,
+            remedy: Remedy::RetryWith(input.to_string()),
+            ids: vec![incident.map_or(0, |it| it.id)],
+            filter: IncidentFilter::default(),
+            dry_run: false,
+            cursor: None,
+        }))
+    }
+
     pub(super) fn repair(&mut self, remedy: fn(&mut Self) -> Remedy) -> Command {
         let machine = self.subject.machine.to_owned();
         let mut filter = IncidentFilter {

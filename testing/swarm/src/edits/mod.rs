@@ -106,9 +106,9 @@ pub(crate) fn prepare(version: &Version) -> Version {
 /// Whether a plan warns of more than tasks and streams, which no message or child depends on.
 pub(crate) fn warns_of_machines(plan: &Deployment) -> bool {
     plan.warnings.iter().any(|it| {
-        !it.path
-            .as_ref()
-            .is_some_and(|path| path.starts_with("tasks.") || path.starts_with("streams."))
+        !it.path.as_ref().is_some_and(|path| {
+            path.starts_with("tasks.") || path.starts_with("streams.") || path == "migrate"
+        })
     })
 }
 
@@ -284,7 +284,8 @@ impl Release<'_> {
     /// Does what `quorate apply --rollback` does.
     fn go_back(&mut self) -> Option<()> {
         let mut source = self.earlier.take()?;
-        source["migrate"] = json!({ "from": source["version"] });
+        source["migrate"] =
+            json!([{ "from": source["version"] }, { "from": self.own()["version"] }]);
         *self.own() = source;
         Some(())
     }

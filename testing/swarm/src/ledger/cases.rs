@@ -23,22 +23,22 @@ pub(crate) enum Case {
     OpenRunMoved,
     /// The output of a task has reached `onDone` after a migration.
     ResultAfterMigration,
-    /// A task has started with an argument from a changed expression.
-    ArgumentReevaluated,
-    /// A task has had another attempt with the input of an older version.
-    AttemptedInputKept,
+    /// A task has started with the arguments of an older version than its instance has.
+    ArgumentsKept,
     InputChangedByRetry,
     RefusedState,
     RefusedContext,
     RefusedDataLoss,
     RefusedStreamType,
-    RefusedCancel,
-    RefusedMissing,
-    RefusedOtherWork,
-    RefusedForEach,
-    RefusedFailFast,
+    RefusedRoute,
+    RefusedRemoved,
+    RefusedAdded,
+    RefusedShape,
     RefusedStoredField,
-    RefusedAlreadyRun,
+    RefusedStarted,
+    RefusedReordered,
+    RefusedStopping,
+    RefusedTimer,
     RefusedOutcomes,
     RefusedDeferredEvent,
     RefusedDeferredPayload,
@@ -51,6 +51,7 @@ impl Case {
     pub(super) fn of_refusal(reason: &Reason) -> Option<Case> {
         match reason {
             Reason::StateNotMapped { .. } => Some(Case::RefusedState),
+            Reason::NoRoute { .. } => Some(Case::RefusedRoute),
             Reason::InvalidField { .. } => Some(Case::RefusedContext),
             Reason::DataLoss { .. } => Some(Case::RefusedDataLoss),
             Reason::StreamTypeChanged { .. } => Some(Case::RefusedStreamType),
@@ -61,19 +62,18 @@ impl Case {
 
     fn of_hazard(hazard: &Hazard) -> Option<Case> {
         Some(match hazard {
-            Hazard::Restart { cause, .. } => match cause {
-                Mismatch::Missing => Case::RefusedMissing,
-                Mismatch::Work => Case::RefusedOtherWork,
-                Mismatch::ForEach | Mismatch::Items => Case::RefusedForEach,
-                Mismatch::FailFast => Case::RefusedFailFast,
+            Hazard::Mismatch { cause, .. } => match cause {
+                Mismatch::Removed => Case::RefusedRemoved,
+                Mismatch::Added => Case::RefusedAdded,
+                Mismatch::Shape => Case::RefusedShape,
                 Mismatch::Field(_) => Case::RefusedStoredField,
-                Mismatch::AlreadyRun | Mismatch::Moved => Case::RefusedAlreadyRun,
-                // Generated runs are too small and too short for these limits.
-                Mismatch::TooManyItems | Mismatch::TooManyChanges => return None,
-                // No edit aims at these.
-                Mismatch::OnError | Mismatch::NewTarget => return None,
+                // No edit aims at this.
+                Mismatch::Finished => return None,
             },
-            Hazard::Cancel { .. } | Hazard::Forget { .. } => Case::RefusedCancel,
+            Hazard::Started { .. } => Case::RefusedStarted,
+            Hazard::Reordered { .. } => Case::RefusedReordered,
+            Hazard::Stopping => Case::RefusedStopping,
+            Hazard::TimerOverdue { .. } | Hazard::TimerRepeated { .. } => Case::RefusedTimer,
             Hazard::Outcomes { .. } => Case::RefusedOutcomes,
             Hazard::DeferredEvent { .. } | Hazard::DeferredRoles { .. } => {
                 Case::RefusedDeferredEvent

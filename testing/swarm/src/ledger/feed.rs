@@ -25,7 +25,6 @@ pub(super) struct Change<'a> {
     pub(super) record: &'a Record,
     pub(super) old_definition: Arc<Definition>,
     pub(super) old_leaf: StateId,
-    pub(super) old_n: Option<i64>,
     /// The active states that it has entered. `None` stands for the top level.
     pub(super) entered: Vec<Option<StateId>>,
 }
@@ -156,8 +155,6 @@ impl Ledger {
             active: Vec::new(),
             closed: Vec::new(),
             latest: BTreeMap::new(),
-            invoked: Default::default(),
-            n: None,
             steps: Default::default(),
             streams: Default::default(),
         };
@@ -253,12 +250,10 @@ impl Ledger {
             .collect();
         let is_final = definition.is_final(leaf);
         let has_failed = matches!(definition.node(leaf).result, Some(FinalResult::Error { .. }));
-        let n = record.context.as_ref().and_then(|context| context.get("n")?.as_i64());
         let change = Change {
             record,
             old_definition: std::mem::replace(&mut account.definition, definition),
             old_leaf: std::mem::replace(&mut account.leaf, leaf),
-            old_n: std::mem::replace(&mut account.n, n),
             entered,
         };
         let continues_import = change.is_migration()
@@ -286,7 +281,6 @@ impl Ledger {
             return self.migrate_runs(view, address, change);
         }
         if change.is_by_operator() {
-            self.account(address).invoked.clear();
             // Deployments do not check a version whose instances have all finished.
             let is_old = view
                 .definition(address.0, None)

@@ -170,9 +170,9 @@ fn check_queued_task(view: &View, run: &Run, listed: &InvocationItem, id: TaskId
         TRUE_OUTCOME,
         "the queue disagrees: {listed:?} has {task:?}"
     );
-    let mut input = run.declared().input.iter().flatten();
+    let mut input = run.opened().input.iter().flatten();
     if input.any(|(_, expression)| expression.text() == "item")
-        && !run.is_migrated
+        && !run.has_new_input
         && let (Some(input), Some(values)) = (task.and_then(|it| it.input), &run.values)
         && let Some(found) = input.get("n")
     {
@@ -351,7 +351,7 @@ impl Ledger {
         };
         let run = &mut self.runs[id];
         ensure!(
-            run.declared().work.name() == address.0
+            run.opened().work.name() == address.0
                 && run.values.as_ref().is_none_or(|it| (link.index as usize) < it.len()),
             ONCE,
             "a child was not invoked: {address:?} in {run:?}"
@@ -363,7 +363,7 @@ impl Ledger {
         );
         let running =
             run.items.values().flat_map(|it| &it.child).filter(|it| !it.has_ended()).count();
-        let has_room = run.declared().max_concurrency.is_none_or(|max| running < max as usize);
+        let has_room = run.opened().max_concurrency.is_none_or(|max| running < max as usize);
         ensure!(
             has_room || (run.abandons() && !link.waiting),
             ONCE,

@@ -12,7 +12,7 @@
 //! | `messages`, `deferred` | messages, and the deferred events of callers |
 //! | `streams` | the records of streams, as a reader gets them |
 //! | `rest` | the reasons for waiting |
-//! | `migration`, `arguments` | what a migration does to runs, and to the inputs of their tasks |
+//! | `migration`, `arguments` | what a migration does to runs; the inputs of their tasks |
 //! | `types` | the promise of a deployment without a warning |
 //! | `cases` | the situations of deployments that count for the coverage |
 //!
@@ -45,6 +45,7 @@ use quorate_replica::state_machine::Context;
 use quorate_sim::check::Violation;
 use strum::{IntoStaticStr, VariantArray};
 
+pub(crate) use self::arguments::GIVEN_INPUT;
 pub(crate) use self::cases::Case;
 use crate::definitions::{MACHINES, journal};
 
@@ -97,8 +98,6 @@ pub(crate) struct Ledger {
     orphaned_cursors: BTreeMap<Address, StreamCursor>,
     /// The attempts that were appending at the last restore, which may have undone some of their items.
     restored_leases: Vec<Lease>,
-    /// The previews of the current command, if it is a retry.
-    previews: Vec<arguments::Preview>,
     /// Whether an operator has overridden a refusal or a warning, so that work may fail on its types.
     may_misfit: bool,
     /// Whether a deployment has had any warning, even one that concerns only workers.
@@ -115,8 +114,6 @@ struct Account {
     created: LogPosition,
     definition: Arc<Definition>,
     leaf: StateId,
-    /// The context field `n`, which is the one that migrations assign to.
-    n: Option<i64>,
     revision: u64,
     journal: journal::Cursor,
     /// Whether its last transition may have been imported, and has then sent nothing.
@@ -129,8 +126,6 @@ struct Account {
     closed: Vec<RunId>,
     /// The latest run of each name.
     latest: BTreeMap<Arc<str>, RunId>,
-    /// The names of its runs since an operator has last forced or migrated it.
-    invoked: BTreeSet<Arc<str>>,
     steps: steps::Steps,
     streams: streams::Streams,
 }
@@ -226,12 +221,7 @@ fn parse_address(text: Option<&str>) -> Option<Address> {
 }
 
 impl Ledger {
-    pub(crate) fn before_command(
-        &mut self,
-        registry: &Registry,
-        entry: &Context,
-        command: &Command,
-    ) -> Check {
+    pub(crate) fn before_command(&mut self, registry: &Registry, command: &Command) -> Check {
         if let Command::Migrate(migrate) = command {
             return self.before_migration(registry, migrate);
         }
@@ -255,7 +245,6 @@ impl Ledger {
                 | WorkKind::Transition => {}
             }
         }
-        self.preview_retry(registry, entry, repair);
         Ok(())
     }
 
@@ -279,7 +268,6 @@ impl Ledger {
         self.note_appends(command, reply);
         self.follow_streams(view)?;
 
-        self.check_previews(view)?;
         self.check_leases(view, command, reply)?;
         self.check_touched(view)?;
         let (Command::Migrate(migrate), Reply::Migrated(migrated)) = (command, reply) else {

@@ -31,12 +31,11 @@ pub(super) struct Run {
     pub(super) id: InvocationId,
     /// All names that it has had, oldest first. An incident keeps the name under which it was raised.
     pub(super) names: Vec<Arc<str>>,
-    /// The `forEach` with which it was opened.
+    /// The declaration with which it was opened.
+    pub(super) origin: (Arc<Definition>, InvocationId),
     for_each: Option<ForEach>,
     pub(super) cancel_event: Option<Arc<str>>,
     pub(super) arguments: Arguments,
-    /// How many items were running when it was last listed.
-    running: u32,
     /// The registry's number. It stays unknown if one step opens and closes the run.
     pub(super) number: Option<u64>,
     /// The value of each item, unless that is not known.
@@ -55,6 +54,8 @@ pub(super) struct Run {
     /// Whether an import may have opened it.
     is_imported: bool,
     pub(super) is_repaired: bool,
+    /// Whether an operator may have replaced the input of an item.
+    pub(super) has_new_input: bool,
     pub(super) may_be_resolved: bool,
     /// Whether an operator may have ended items that were never created.
     pub(super) may_lack_items: bool,
@@ -76,13 +77,17 @@ pub(super) fn path_of<'a>(definition: &'a Definition, declared: &Invocation) -> 
     declared.state.map_or("", |it| definition.state_name(it))
 }
 
-pub(super) fn cancel_event_of(declared: &Invocation) -> Option<Arc<str>> {
+fn cancel_event_of(declared: &Invocation) -> Option<Arc<str>> {
     declared.work.child()?.cancel_event.clone()
 }
 
 impl Run {
     pub(super) fn declared(&self) -> &Invocation {
         self.definition.invocation(self.id)
+    }
+
+    pub(super) fn opened(&self) -> &Invocation {
+        self.origin.0.invocation(self.origin.1)
     }
 
     pub(super) fn state(&self) -> &str {
@@ -99,7 +104,7 @@ impl Run {
     }
 
     pub(super) fn abandons(&self) -> bool {
-        self.declared().work.child().is_some() && self.cancel_event.is_none()
+        self.opened().work.child().is_some() && self.cancel_event.is_none()
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -120,7 +125,6 @@ impl Ledger {
         let mut closed = std::mem::take(&mut account.active);
         for id in definition.active_invocations(account.leaf) {
             let declared = definition.invocation(id);
-            account.invoked.insert(declared.name.clone());
             let is_declared =
                 |run: &Run| run.id == id && run.definition.version() == definition.version();
             let kept = closed.iter().position(|it| is_declared(&self.runs[*it]));
@@ -138,8 +142,6 @@ impl Ledger {
             let source = declared.source().and_then(|name| account.latest.get(name)).copied();
             account.active.push(self.runs.len());
             account.latest.insert(declared.name.clone(), self.runs.len());
-            let mut arguments = Arguments::default();
-            arguments.update(declared, change.record, false);
             self.runs.push(Run {
                 parent: address.clone(),
                 definition: Arc::clone(&definition),
@@ -147,8 +149,9 @@ impl Ledger {
                 names: vec![declared.name.clone()],
                 for_each: declared.for_each.clone(),
                 cancel_event: cancel_event_of(declared),
-                arguments,
-                running: 0,
+                origin: (Arc::clone(&definition), id),
+                arguments: Arguments::new(declared, change.record),
+                has_new_input: false,
                 number: None,
                 values,
                 source,
@@ -170,7 +173,7 @@ impl Ledger {
         }
         let runs = || closed.iter().map(|id| &self.runs[*id]);
         let tasks = runs()
-            .filter(|run| run.declared().work.task().is_some())
+            .filter(|run| run.opened().work.task().is_some())
             .flat_map(|run| &run.values)
             .map(Vec::len)
             .sum();
@@ -305,7 +308,6 @@ impl Ledger {
             let Some(id) = id else { continue };
             let run = &mut self.runs[id];
             run.is_stopping |= listed.status == InvocationStatus::Stopping;
-            let has_grown = std::mem::replace(&mut run.running, listed.running) < listed.running;
             // A run that is cancelled while its source still runs has no items.
             if run.is_told || (run.is_open() && !run.is_stopping) {
                 self.select_outcomes(id);
@@ -319,12 +321,10 @@ impl Ledger {
                 ONE_RUN,
                 "a run has the wrong number of items: {listed:?} for {run:?}"
             );
-            // A retried task needs no place if it holds up an ordered key. A migration that lowers the
-            // limit cancels nothing.
+            // A retried task needs no place if it holds up an ordered key.
             let is_within_limit = listed.machine.is_some()
-                || (run.is_migrated && !has_grown)
                 || (run.is_repaired && has_ordered_tasks(view, address.0))
-                || run.declared().max_concurrency.is_none_or(|max| listed.running <= max);
+                || run.opened().max_concurrency.is_none_or(|max| listed.running <= max);
             ensure!(is_within_limit, ONE_RUN, "more than `maxConcurrency` tasks run: {listed:?}");
         }
         Ok(())
@@ -362,10 +362,12 @@ impl Ledger {
             self.runs.iter_mut().filter(|it| it.parent == parent && it.was_called(&incident.name))
         {
             run.is_repaired = true;
+            run.has_new_input |= matches!(remedy, Remedy::RetryWith(_));
             run.may_be_resolved |= matches!(remedy, Remedy::Resolve(_));
             run.may_lack_items |= matches!(remedy, Remedy::Resolve(_) | Remedy::Discard);
             for item in run.items.values_mut().filter(|it| it.incident == Some(incident.id)) {
-                item.may_rerun |= *remedy == Remedy::Retry { rerun: true };
+                item.may_rerun |=
+                    matches!(remedy, Remedy::Retry { rerun: true } | Remedy::RetryWith(_));
             }
         }
     }
@@ -399,8 +401,7 @@ impl Ledger {
                     continue;
                 };
                 let started = listed.running + listed.completed + listed.failed + listed.incidents;
-                let is_full =
-                    run.declared().max_concurrency.is_some_and(|max| listed.running >= max);
+                let is_full = run.opened().max_concurrency.is_some_and(|max| listed.running >= max);
                 let waits = backlog
                     .waiting
                     .iter()

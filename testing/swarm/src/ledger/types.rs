@@ -60,9 +60,6 @@ impl Ledger {
             WorkKind::Child => {
                 message.contains("field \"") || MISFIT_CODES.contains(&&*incident.error.code)
             }
-            // A single task whose `onDone` is an incident can get another output type, so that an operator
-            // can resolve it. A plain retry then finds the old output, and the incident stays.
-            WorkKind::Transition if incident.failures > 1 && self.has_had_warning => false,
             // Workers may send anything, but stored items and outputs must stay readable.
             WorkKind::Task | WorkKind::Transition => message.contains(": field \""),
             WorkKind::Timer => false,

@@ -51,7 +51,6 @@ from .stream import AsyncStreamReader
 _COMPLETION_PAUSE = 0.5
 #: A node writes its state to disk before it sends the first byte of a backup.
 _BACKUP_WAIT = 600.0
-_MAX_INPUT_CHANGES = 10
 #: The seconds of a follower's long poll. They are few, because a paused node looks idle.
 _FOLLOW_WAIT = 5.0
 
@@ -841,8 +840,7 @@ class AsyncOperations(AsyncGenerated):
 
         Returns:
             The number of incidents that are `repaired`. The others are not raised, but listed in
-            `failed`, each with its `id` and `error`. `new_inputs` counts the tasks whose input a
-            migration has changed. A dry run shows the first ten in `input_changes`.
+            `failed`, each with its `id` and `error`.
         """
         body = present(action="retry", ids=ids, filter=filter, rerun=rerun, dry_run=dry_run)
         return await self._repair(machine, body)
@@ -890,9 +888,6 @@ class AsyncOperations(AsyncGenerated):
                 step = await self._write("POST", route, body)
             total["repaired"] += step["repaired"]
             total["failed"] += step["failed"]
-            total["new_inputs"] += step["new_inputs"]
-            if changes := total.get("input_changes", []) + step.get("input_changes", []):
-                total["input_changes"] = changes[:_MAX_INPUT_CHANGES]
             cursor = step.get("cursor")
         return total
 
@@ -988,8 +983,8 @@ class AsyncOperations(AsyncGenerated):
         version: int | None = None,
         where: str | None = None,
         limit: int | None = None,
-        allow_restart: bool = False,
-        allow_drop: bool = False,
+        restart: bool = False,
+        force: bool = False,
         allow_data_loss: bool = False,
         dry_run: bool = False,
     ) -> types.MigrationStep:
@@ -1002,9 +997,9 @@ class AsyncOperations(AsyncGenerated):
             version: The version that must be the latest. By default, that of the first step.
             where: An expression that an instance must satisfy in its old version.
             limit: The most instances to migrate. Unfinished ones come first.
-            allow_restart: Whether an invocation that cannot continue may start again, which
+            restart: Whether an invocation that cannot continue may start again, which
                 repeats its work.
-            allow_drop: Whether work that does not fit may be cancelled, or become an incident.
+            force: Whether work that does not fit may be cancelled, or become an incident.
             allow_data_loss: Whether values of the context may be dropped or reset.
             dry_run: Whether only to find out what would happen.
 
@@ -1018,7 +1013,7 @@ class AsyncOperations(AsyncGenerated):
         route = _machine(machine, "migration")
         body = present(version=version, where=where, limit=limit, dry_run=dry_run)
         body.update(
-            allow_restart=allow_restart, allow_drop=allow_drop, allow_data_loss=allow_data_loss
+            restart=restart, force=force, allow_data_loss=allow_data_loss
         )
         total: types.MigrationStep = await self._write("POST", route, body)
         while (cursor := total.pop("cursor", None)) and total["moved"] != limit:

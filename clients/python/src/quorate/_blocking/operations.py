@@ -983,8 +983,8 @@ class Operations(Generated):
         version: int | None = None,
         where: str | None = None,
         limit: int | None = None,
-        allow_restart: bool = False,
-        allow_drop: bool = False,
+        restart: bool = False,
+        force: bool = False,
         allow_data_loss: bool = False,
         dry_run: bool = False,
     ) -> types.MigrationStep:
@@ -997,9 +997,9 @@ class Operations(Generated):
             version: The version that must be the latest. By default, that of the first step.
             where: An expression that an instance must satisfy in its old version.
             limit: The most instances to migrate. Unfinished ones come first.
-            allow_restart: Whether an invocation that cannot continue may start again, which
+            restart: Whether an invocation that cannot continue may start again, which
                 repeats its work.
-            allow_drop: Whether work that does not fit may be cancelled, or become an incident.
+            force: Whether work that does not fit may be cancelled, or become an incident.
             allow_data_loss: Whether values of the context may be dropped or reset.
             dry_run: Whether only to find out what would happen.
 
@@ -1013,7 +1013,7 @@ class Operations(Generated):
         route = _machine(machine, "migration")
         body = present(version=version, where=where, limit=limit, dry_run=dry_run)
         body.update(
-            allow_restart=allow_restart, allow_drop=allow_drop, allow_data_loss=allow_data_loss
+            restart=restart, force=force, allow_data_loss=allow_data_loss
         )
         total: types.MigrationStep = self._write("POST", route, body)
         while (cursor := total.pop("cursor", None)) and total["moved"] != limit:

@@ -82,6 +82,10 @@ pub struct Incident {
     /// The id of the task, or `MACHINE/ID` of the child or of the receiver of the message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
+    /// In the list of incidents: the input of the task or the child, or the payload of the event.
+    /// Absent if there is none, or if it cannot be computed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub input: Option<Value>,
     /// The latest failure.
     pub error: TaskError,
     /// When the work first failed, in milliseconds since the Unix epoch.
@@ -154,7 +158,7 @@ pub struct IncidentFilter {
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 #[serde(rename_all = "snake_case")]
 pub enum RepairAction {
-    /// Tries the work again, under the present version of its instance.
+    /// Tries the work again.
     Retry,
     /// Completes a task or a child with a given output.
     Resolve,
@@ -186,9 +190,13 @@ pub struct RepairIncidents {
     /// Selects the matching incidents that exist when the first request arrives. `{}` selects all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<IncidentFilter>,
-    /// For `resolve`, the output. By default, `{}`.
+    /// For `resolve`, the output in the type of the instance's version. By default, `{}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Value>,
+    /// For `retry` with one id: runs the task or creates the child again, with this input. Nothing else
+    /// changes an input.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub input: Option<serde_json::Map<String, Value>>,
     /// For `retry`, whether to repeat work that has been done: to run a handler again whose output does
     /// not fit, or to replace a deleted child.
     #[serde(default)]
@@ -210,33 +218,9 @@ pub struct Repaired {
     pub repaired: u64,
     /// The selected incidents that could not be repaired.
     pub failed: Vec<FailedRepair>,
-    /// How many retried tasks get another input than their earlier attempts had, because a migration has
-    /// changed its expressions. They keep their ids.
-    pub new_inputs: u64,
-    /// In a dry run, the first ten of those changes.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub input_changes: Vec<InputChange>,
     /// If present, send the request again with this `cursor` and a new idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-}
-
-/// The most `input_changes` in a [`Repaired`].
-pub const MAX_INPUT_CHANGES: usize = 10;
-
-/// How a retry would change the input of a task.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct InputChange {
-    /// The id of the incident.
-    pub id: u64,
-    /// The id of the instance.
-    pub instance: String,
-    /// The input of the earlier attempts.
-    pub before: serde_json::Map<String, serde_json::Value>,
-    /// The input after the retry.
-    pub after: serde_json::Map<String, serde_json::Value>,
 }
 
 /// An incident that could not be repaired.

@@ -21,12 +21,14 @@ pub struct Migrate {
     /// refused ones do not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
-    /// Whether an invocation that cannot continue may start again, which repeats its work.
+    /// Whether to cancel the runs that do not correspond to the new invocations or that have an
+    /// incident, and to start the new invocations.
     #[serde(default)]
-    pub allow_restart: bool,
-    /// Whether work that does not fit the new version may be cancelled, or become an incident.
+    pub restart: bool,
+    /// Whether to migrate instances even if work may be repeated, skipped or become an incident, or a
+    /// timer would fire.
     #[serde(default)]
-    pub allow_drop: bool,
+    pub force: bool,
     /// Whether values of the context may be dropped or reset.
     #[serde(default)]
     pub allow_data_loss: bool,
@@ -100,8 +102,8 @@ pub struct MigrationRow {
     pub to: Option<String>,
     /// The number of instances.
     pub instances: u64,
-    /// What has happened to their tasks and children.
-    pub items: ItemCounts,
+    /// What has happened to their tasks, children and timers.
+    pub items: MigrationCounts,
     /// If the instances were refused, the first of them. The others may have other reasons.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<MigrationRefusal>,
@@ -129,35 +131,34 @@ pub struct MigrationRefusal {
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 #[serde(rename_all = "snake_case")]
 pub enum MigrationOverride {
-    /// Work may be repeated.
-    AllowRestart,
-    /// Work may be cancelled, or become an incident.
-    AllowDrop,
+    /// Runs are cancelled, and new ones start.
+    Restart,
+    /// Work may be repeated or skipped, or a timer may fire.
+    Force,
     /// Values of the context may be dropped or reset.
     AllowDataLoss,
 }
 
-/// What a migration does to tasks and children, including those that have yet to start. A `forEach`
+/// What a migration does to timers, and to tasks and children, including those that have yet to start. A `forEach`
 /// has no items while it is an incident, or waits for the outcomes of another invocation.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct ItemCounts {
+pub struct MigrationCounts {
     /// The open items that go on with the same ids.
     pub kept: u64,
-    /// Those of the kept items for which the new version computes the input, key, priority or id in
-    /// another way. That takes effect unless they have been attempted.
-    pub changed: u64,
     /// The open items that are cancelled.
     pub cancelled: u64,
     /// The items of the invocations that the migration starts or restarts.
     pub started: u64,
+    /// The timers that start, or receive another deadline.
+    pub timers: u64,
 }
 
-impl std::ops::AddAssign for ItemCounts {
-    fn add_assign(&mut self, other: ItemCounts) {
+impl std::ops::AddAssign for MigrationCounts {
+    fn add_assign(&mut self, other: MigrationCounts) {
         self.kept += other.kept;
-        self.changed += other.changed;
+        self.timers += other.timers;
         self.cancelled += other.cancelled;
         self.started += other.started;
     }

@@ -49,9 +49,9 @@ fn a_refused_migration_changes_nothing_and_names_the_ways_forward() {
         r#"err:payroll/a in Paying cannot go from version 1 to 2: the work of "pay""#,
         "err:nothing was changed",
         "err:--skip-refused",
-        "err:--allow-restart",
+        "err:--restart",
     ];
-    for flags in ["--dry-run", "", "--allow-drop"] {
+    for flags in ["--dry-run", "", "--force"] {
         migrate(flags).check(3, &refusal);
     }
     migrate("--skip-refused --dry-run").check(0, &["out:Would migrate 3 instances"]);
@@ -59,7 +59,7 @@ fn a_refused_migration_changes_nothing_and_names_the_ways_forward() {
     migrate(r#"--where 'state == "Draft"' --limit 1"#).check(0, &["out:Migrated 1 instance "]);
     migrate("--skip-refused").check(0, &["out:Migrated 2 instances", "err:payroll/a"]);
 
-    let done = migrate("--allow-restart -o json").check(0, &[]).json();
+    let done = migrate("--restart -o json").check(0, &[]).json();
     let items = &done["rows"][0]["items"];
     assert_eq!([&done["moved"], &items["cancelled"], &items["started"]], [1, 3, 4]);
 }

@@ -10,7 +10,7 @@ use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT, is_wildcard};
 use crate::model::chart::{
     Handler, Repeat, Schedule, StateId, Timer, TimerId, Transition, index_u16, with_type,
 };
-use crate::model::definition::Definition;
+use crate::model::definition::{Definition, Migration};
 use crate::model::invocation::stopped::stopped_fields;
 use crate::model::invocation::{Invocation, InvocationId};
 use crate::model::message::SEND_REJECTED_FIELDS;
@@ -107,7 +107,11 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         send_roles: draft.send_roles.clone(),
         reached_machines: Vec::new(),
         payloads,
-        migration: draft.migration.clone(),
+        migrations: if draft.migrations.is_empty() && draft.version > 1 {
+            vec![Migration { from: draft.version - 1, ..Migration::default() }]
+        } else {
+            draft.migrations.clone()
+        },
         events: events.iter().map(|event| event.as_str().into()).collect(),
         tree,
     };

@@ -40,7 +40,7 @@ pub(crate) struct Draft {
     pub(crate) root: DraftState,
     /// Indexed by [`StateId`].
     pub(crate) states: Vec<DraftState>,
-    pub(crate) migration: Option<Migration>,
+    pub(crate) migrations: Vec<Migration>,
 }
 
 /// An expression that calls a function with a time zone, and where it is written.

@@ -242,14 +242,14 @@ impl Expression {
         self.root.any(&|what| matches!(what, Now | Time | Call(Backoff | NextMonthly, _)))
     }
 
+    /// Whether both expressions differ at most in their spacing.
+    pub fn has_tokens_of(&self, other: &Expression) -> bool {
+        super::lexer::have_same_tokens(self.text(), other.text())
+    }
+
     /// Whether the expression reads a context field whose index passes `test`.
     pub(crate) fn reads_field(&self, test: impl Fn(usize) -> bool) -> bool {
         self.root.any(&|what| matches!(what, Operation::Context(field) if test(*field)))
-    }
-
-    /// Whether the expression reads `event`, or one of the variables that take its place.
-    pub(crate) fn reads_event(&self) -> bool {
-        self.root.any(&|what| matches!(what, Operation::Event(_)))
     }
 
     pub(crate) fn reads_streams(&self) -> bool {

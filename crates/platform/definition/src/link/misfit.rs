@@ -19,6 +19,8 @@ pub enum Contact {
     Create(Arc<str>),
     /// The same workers run this task for both versions.
     Task(Arc<str>),
+    /// The instances of the first version migrate to the second.
+    Migration,
 }
 
 /// What a misfit does at run time.
@@ -63,7 +65,7 @@ pub struct Cause {
 
 impl Misfit {
     /// Describes a failure that is not about a field.
-    pub(super) fn new(path: &str, contact: Contact, message: String, hint: &str) -> Misfit {
+    pub fn new(path: &str, contact: Contact, message: String, hint: &str) -> Misfit {
         let cause = Cause { contact, field: None, detail: message.clone() };
         Misfit { path: path.into(), message, hint: hint.into(), effect: Effect::Fails, cause }
     }

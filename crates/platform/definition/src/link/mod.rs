@@ -28,7 +28,7 @@ mod unknown;
 
 pub use self::misfit::{Cause, Contact, Effect, Misfit};
 pub use self::pair::{Pair, missing, renamed_outputs, withdrawn_fields};
-pub use self::tasks::{compare_tasks, replaced_tasks};
+pub use self::tasks::{compare_tasks, renamed_ordered_tasks, replaced_tasks};
 pub use self::unknown::{Versions, without_newer_fields};
 use crate::check::parse::{Checked, read};
 use crate::foundation::meter::Meter;
@@ -56,19 +56,28 @@ pub fn check(definition: &Definition, other: &Definition) -> Vec<Misfit> {
 }
 
 impl Checked {
-    /// Adds the results of [`check`] as errors. `source` is the text that was parsed.
-    pub fn add_link_errors(&mut self, source: &str, format: Format, errors: Vec<Misfit>) {
-        if errors.is_empty() {
-            return;
-        }
+    /// Adds misfits as errors and as warnings. `source` is the text that was parsed.
+    pub fn add_misfits(
+        &mut self,
+        source: &str,
+        format: Format,
+        errors: &[Misfit],
+        warnings: &[Misfit],
+    ) {
         let root = read(source, format, &mut Report::new(format));
+        let span =
+            |path| root.as_ref().and_then(|root| find_key(root, "", path)).unwrap_or_default();
         let mut report = Report::new(format);
         for Misfit { path, message, hint, .. } in errors {
-            let span = root.as_ref().and_then(|root| find_key(root, "", &path));
-            report.error(span.unwrap_or_default(), &path, message, Some(hint));
+            report.error(span(path), path, message.clone(), Some(hint.clone()));
         }
-        self.errors.extend(report.finish(source).0);
-        self.definition = None;
+        for Misfit { path, message, hint, .. } in warnings {
+            report.warning(span(path), path, message.clone(), Some(hint.clone()));
+        }
+        let (errors, warnings) = report.finish(source);
+        self.definition.take_if(|_| !errors.is_empty());
+        self.errors.extend(errors);
+        self.warnings.extend(warnings);
     }
 }
 

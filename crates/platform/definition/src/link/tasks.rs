@@ -142,6 +142,28 @@ pub fn replaced_tasks(
     misfits.collect()
 }
 
+/// Returns a misfit for each `ordered` task that `new` may have renamed, and that `has_open_tasks`.
+/// The tasks with the new name would overtake them.
+pub fn renamed_ordered_tasks(
+    old: &Definition,
+    new: &Definition,
+    has_open_tasks: impl Fn(&str) -> bool,
+) -> Vec<Misfit> {
+    let Some(added) = new.tasks().iter().find(|it| it.ordered && old.task(&it.name).is_none())
+    else {
+        return Vec::new();
+    };
+    let dropped = old.tasks().iter().filter(|it| it.ordered && new.task(&it.name).is_none());
+    let misfits = dropped.filter(|it| has_open_tasks(&it.name)).map(|task| {
+        let name = &task.name;
+        let message =
+            format!("{:?} could overtake the open tasks of the ordered {name:?}", added.name);
+        let hint = "keep the name, or wait until its queue is empty";
+        Misfit::new(&join("tasks", &added.name), Contact::Task(name.clone()), message, hint)
+    });
+    misfits.collect()
+}
+
 fn input_of(definition: &Definition, task: &Task, meter: &Meter) -> Vec<Field> {
     if task.declared_input.is_none() {
         let all = definition.invocations();

@@ -14,11 +14,11 @@ impl Definition {
         &self,
         context: &[Data],
         new: &Definition,
-        rules: Option<&Migration>,
+        rules: &Migration,
         meter: &Meter,
     ) -> Option<String> {
-        let declared = rules.map_or(&[][..], |it| &it.context);
-        let assigns = rules.is_some_and(|it| !it.assign.is_empty());
+        let declared = &rules.context[..];
+        let assigns = !rules.assign.is_empty();
         self.context().iter().zip(context).find_map(|(old, value)| {
             let places = [new.context(), declared].map(|fields| {
                 let place = &fields[position(fields, &old.name)?];

@@ -19,8 +19,11 @@ use crate::model::invocation::{Invocation, InvocationId};
 use crate::model::stream::Stream;
 use crate::model::task::Task;
 
-/// The `migrate` section: how instances of an older version move to this one.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// The maximum number of `migrate` tables in a definition.
+pub(crate) const MAX_MIGRATIONS: usize = 32;
+
+/// A `migrate` table: how instances of an older version move to this one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Migration {
     /// The version to which these rules apply.
     pub from: u64,
@@ -77,7 +80,8 @@ pub struct Definition {
     pub(crate) reached_machines: Vec<Arc<str>>,
     /// The declared payload fields of each event, by event number.
     pub(crate) payloads: BTreeMap<u16, Vec<Field>>,
-    pub(crate) migration: Option<Migration>,
+    /// Sorted by `from`.
+    pub(crate) migrations: Vec<Migration>,
 }
 
 impl Definition {
@@ -184,9 +188,10 @@ impl Definition {
         self.footprint
     }
 
-    /// The rules for migrating instances of an older version to this version.
-    pub fn migration(&self) -> Option<&Migration> {
-        self.migration.as_ref()
+    /// The rules for each older version whose instances can migrate directly to this one, sorted by
+    /// `from`. Without a `migrate` table, these are empty rules for the preceding number.
+    pub fn migrations(&self) -> &[Migration] {
+        &self.migrations
     }
 
     /// Returns the declaration of a timer.

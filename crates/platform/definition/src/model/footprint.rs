@@ -54,7 +54,7 @@ pub(crate) fn footprint(definition: &Definition) -> u64 {
         sum.schedule(&timer.schedule);
         sum.transitions(&timer.transitions);
     }
-    if let Some(migration) = &definition.migration {
+    for migration in &definition.migrations {
         let renames = migration.states.iter().chain(&migration.invocations);
         renames.flat_map(|(old, new)| [old, new]).for_each(|name| sum.text(name));
         sum.fields(&migration.context);

@@ -16,6 +16,11 @@ pub fn ancestor_paths(path: &str) -> impl Iterator<Item = &str> {
 }
 
 impl Migration {
+    /// Whether the rules assign or rename anything.
+    pub fn has_effect(&self) -> bool {
+        !(self.assign.is_empty() && self.states.is_empty() && self.invocations.is_empty())
+    }
+
     /// Translates the name of an old invocation. Returns `None` if another one has taken its name.
     pub fn rename_invocation<'a>(&'a self, name: &'a str) -> Option<&'a str> {
         match self.invocations.get(name) {

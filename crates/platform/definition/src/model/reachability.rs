@@ -1,10 +1,9 @@
 //! Which states can come before which. Guards are not considered.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::chart::StateId;
 use crate::model::definition::Definition;
-use crate::model::invocation::Invocation;
 
 /// A set of states, in which `None` stands for the top level.
 type States = BTreeSet<Option<StateId>>;
@@ -52,12 +51,51 @@ pub(crate) fn entered_before(
     earlier
 }
 
+/// Returns the states that an instance in `leaf` may enter later.
+fn entered_after(definition: &Definition, sources: &[States], leaf: StateId) -> States {
+    let mut targets = BTreeMap::<_, Vec<_>>::new();
+    for (state, sources) in definition.states().zip(sources) {
+        sources.iter().for_each(|source| targets.entry(*source).or_default().push(state));
+    }
+    let mut later = States::new();
+    let mut pending = vec![leaf];
+    while let Some(state) = pending.pop() {
+        for source in definition.ancestors(state).map(Some).chain([None]) {
+            let entered = targets.remove(&source).unwrap_or_default();
+            pending.extend(entered.into_iter().filter(|state| later.insert(Some(*state))));
+        }
+    }
+    later
+}
+
+/// Where the invocations with one name are, as seen from a state.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Position {
+    /// An instance may have passed them, and cannot come to them again.
+    Behind,
+    /// They are active or may come later, and the instance cannot have passed them.
+    Ahead,
+    /// Both are possible, as in a loop.
+    Both,
+}
+
 impl Definition {
-    /// Returns the invocations that an instance may have started by the time it is in `leaf`. This
-    /// looks at every transition of the definition.
-    pub fn invocations_until(&self, leaf: StateId) -> Vec<&Invocation> {
-        let mut states = entered_before(self, &transition_sources(self), Some(leaf));
-        states.insert(Some(leaf));
-        self.invocations().iter().filter(|it| states.contains(&it.state)).collect()
+    /// Returns the position of each invocation that can come before or after `leaf`, or is active in
+    /// it. This looks at every transition of the definition.
+    pub fn invocation_positions(&self, leaf: StateId) -> BTreeMap<&str, Position> {
+        let sources = transition_sources(self);
+        let active: States = self.ancestors(leaf).map(Some).chain([None]).collect();
+        let behind = &entered_before(self, &sources, Some(leaf)) - &active;
+        let ahead = &entered_after(self, &sources, leaf) | &active;
+        let mut positions = BTreeMap::new();
+        for (states, position) in [(behind, Position::Behind), (ahead, Position::Ahead)] {
+            for invocation in self.invocations().iter().filter(|it| states.contains(&it.state)) {
+                let known = positions.entry(&*invocation.name).or_insert(position);
+                if *known != position {
+                    *known = Position::Both;
+                }
+            }
+        }
+        positions
     }
 }

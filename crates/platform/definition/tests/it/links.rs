@@ -61,7 +61,7 @@ fn each_mismatch_between_two_machines_is_an_error_with_a_position() {
     ] {
         let mut checked = check("m", &chart);
         let errors = link::check(&definition("m", &chart), &child);
-        checked.add_link_errors(&source("m", &chart), Format::Toml, errors);
+        checked.add_misfits(&source("m", &chart), Format::Toml, &errors, &[]);
         match &checked.errors[..] {
             [] => assert_eq!(expected, "", "{chart}"),
             [error] => {

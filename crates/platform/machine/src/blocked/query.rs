@@ -84,6 +84,7 @@ impl Blocked {
             state: shown_state(&state),
             name: name.to_string(),
             target,
+            input: None,
             error: self.failure.into(),
             created_ms: self.hold.since_ms,
             failed_ms: self.failed_ms,

@@ -147,8 +147,9 @@ impl Catalog {
 
 /// Returns the first state in `migrate.states` that the old version lacks, and that version.
 fn unknown_old_state(machine: &Machine, definition: &Definition) -> Option<(String, u64)> {
-    let migration = definition.migration()?;
-    let old = &machine.version(migration.from)?.definition;
-    let unknown = migration.states.keys().find(|state| old.state(state).is_none())?;
-    Some((unknown.clone(), migration.from))
+    definition.migrations().iter().find_map(|migration| {
+        let old = &machine.version(migration.from)?.definition;
+        let unknown = migration.states.keys().find(|state| old.state(state).is_none())?;
+        Some((unknown.clone(), migration.from))
+    })
 }

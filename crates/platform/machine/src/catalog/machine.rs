@@ -77,14 +77,4 @@ impl Machine {
     pub(crate) fn versions(&self) -> impl DoubleEndedIterator<Item = &Version> + ExactSizeIterator {
         self.versions.values()
     }
-
-    /// The newest version whose number is below `number`.
-    pub(crate) fn version_before(&self, number: u64) -> Option<&Version> {
-        self.versions.range(..number).next_back().map(|(_, version)| version)
-    }
-
-    /// The oldest version whose number is at least `number`.
-    pub(crate) fn version_from(&self, number: u64) -> Option<&Version> {
-        self.versions.range(number..).next().map(|(_, version)| version)
-    }
 }

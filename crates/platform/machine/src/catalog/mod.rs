@@ -5,10 +5,9 @@
 //! | `DEFINITION` id | a definition in canonical form, with its author |
 //!
 //! Definitions stay in memory in compiled form. `define` decides whether there is room for another.
-//! `route` finds the versions through which a migration leads, and `lineage` checks each step.
+//! `route` finds the versions through which a migration leads.
 
 mod define;
-pub(crate) mod lineage;
 mod machine;
 mod route;
 
@@ -23,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::define::verify_and_parse;
 pub use self::define::{DefineOutcome, MAX_DEFINITION_BYTES};
 pub(crate) use self::machine::{DefinitionId, Machine, MachineId, Version};
-pub(crate) use self::route::{Routes, changed_fields, migration_of, renamed_state};
+pub(crate) use self::route::{Edge, Route, Routes};
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
 use crate::storage::audit::Audit;
 use crate::storage::key::{Feature, Key, kind};

@@ -1,67 +1,89 @@
-//! The versions through which a migration leads.
+//! The chains of `migrate` tables along which instances reach a newer version.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use quorate_definition::expr::Data;
-use quorate_definition::{Definition, Migration, field};
+use quorate_definition::{Definition, Migration, StateId};
 
 use super::Machine;
+use crate::error::Reason;
 
-/// The ways from all older versions of a machine to one version.
-pub(crate) struct Routes<'a> {
-    machine: &'a Machine,
-    target: u64,
-    /// The targets of `migrate.from`: for a version, the newest version that names it.
-    shortcuts: BTreeMap<u64, u64>,
+/// One edge of a chain.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct Edge<'a> {
+    pub(crate) old: &'a Definition,
+    pub(crate) new: &'a Definition,
+    /// The table of `new` for the version `old`.
+    pub(crate) rules: &'a Migration,
 }
+
+/// The routes from the older versions of a machine to its newest one.
+pub(crate) struct Routes<'a> {
+    latest: u64,
+    /// The first edge of the route from each version that has one.
+    edges: BTreeMap<u64, Edge<'a>>,
+}
+
+/// The edges from one version to the newest one, in order.
+#[derive(Debug)]
+pub(crate) struct Route<'a>(pub(crate) Vec<Edge<'a>>);
 
 impl<'a> Routes<'a> {
-    pub(crate) fn new(machine: &'a Machine, target: u64) -> Routes<'a> {
-        let definitions = machine.versions().map(|version| &version.definition);
-        let all = definitions.filter_map(|new| Some((new.migration()?.from, new.version())));
-        let mut shortcuts = BTreeMap::new();
-        shortcuts.extend(all.filter(|(from, to)| from < to && *to <= target));
-        Routes { machine, target, shortcuts }
+    /// If a version has several routes, this chooses the edge to the newest version.
+    pub(crate) fn new(machine: &'a Machine) -> Routes<'a> {
+        let latest = machine.latest().version();
+        let mut edges = BTreeMap::new();
+        for new in machine.versions().rev().map(|version| &*version.definition) {
+            if new.version() != latest && !edges.contains_key(&new.version()) {
+                continue;
+            }
+            for rules in new.migrations() {
+                if let Some(old) = machine.version(rules.from) {
+                    edges.entry(rules.from).or_insert(Edge { old: &old.definition, new, rules });
+                }
+            }
+        }
+        Routes { latest, edges }
     }
 
-    /// Returns the old and the new definition of each step from `version` to the target. From a
-    /// version `v`, the route jumps to the newest definition with `migrate.from = v`. If there is
-    /// none, it continues with the next higher version.
-    pub(crate) fn steps(
-        &self,
-        mut version: u64,
-    ) -> impl Iterator<Item = (&'a Definition, &'a Definition)> {
-        std::iter::from_fn(move || {
-            let lowest = self.shortcuts.get(&version).copied().or(version.checked_add(1))?;
-            let old = &**self.machine.definition(version);
-            let new = &*self.machine.version_from(lowest)?.definition;
-            version = new.version();
-            (version <= self.target).then_some((old, new))
-        })
+    pub(crate) fn from(&self, version: u64) -> Result<Route<'a>, Reason> {
+        let next = |version| self.edges.get(&version).copied();
+        let edges = std::iter::successors(next(version), |edge| next(edge.new.version()));
+        let route = Route(edges.collect());
+        if route.0.is_empty() && version != self.latest {
+            return Err(Reason::NoRoute { from: version, to: self.latest });
+        }
+        Ok(route)
     }
 }
 
-/// The `migrate` rules of `new`, if they apply to the version `old`.
-pub(crate) fn migration_of<'a>(old: &Definition, new: &'a Definition) -> Option<&'a Migration> {
-    new.migration().filter(|migration| migration.from == old.version())
+impl Edge<'_> {
+    /// Returns the new leaf for the instances in an old one.
+    pub(crate) fn leaf(&self, leaf: StateId) -> Result<StateId, Reason> {
+        let Edge { old, new, rules } = self;
+        let path = rules.rename(old.state_name(leaf));
+        let unmapped =
+            || Reason::StateNotMapped { version: new.version(), state: path.to_string() };
+        new.successor(&path).map(|state| new.initial_leaf(state)).ok_or_else(unmapped)
+    }
 }
 
-/// Translates a path of `old`, following the renames in `migrate.states`.
-pub(crate) fn renamed_state<'a>(old: &Definition, new: &Definition, path: &'a str) -> Cow<'a, str> {
-    migration_of(old, new).map_or(path.into(), |migration| migration.rename(path))
-}
+impl Route<'_> {
+    pub(crate) fn leaf(&self, leaf: StateId) -> Result<StateId, Reason> {
+        self.0.iter().try_fold(leaf, |leaf, edge| edge.leaf(leaf))
+    }
 
-/// Returns the fields of `old` whose values the `migrate.assign` of `new` has changed.
-pub(crate) fn changed_fields(
-    old: &Definition,
-    before: &[Data],
-    new: &Definition,
-    after: &[Data],
-) -> impl Iterator<Item = String> {
-    let assignments = migration_of(old, new).into_iter().flat_map(|rules| rules.assign.iter());
-    assignments.filter_map(|(index, _)| {
-        let name = &new.context()[*index].name;
-        (before[field::position(old.context(), name)?] != after[*index]).then(|| name.clone())
-    })
+    /// Translates the path of a state, which need not exist in the newest version.
+    pub(crate) fn state(&self, path: &str) -> String {
+        self.0.iter().fold(path.to_owned(), |path, edge| edge.rules.rename(&path).into_owned())
+    }
+
+    /// Translates the name of an invocation. Returns `None` if another one has taken its name.
+    pub(crate) fn invocation<'b>(&'b self, name: &'b str) -> Option<&'b str> {
+        self.0.iter().try_fold(name, |name, edge| edge.rules.rename_invocation(name))
+    }
+
+    /// The cost of translating one name.
+    pub(crate) fn cost(&self) -> usize {
+        self.0.iter().map(|edge| 1 + edge.rules.invocations.len()).sum()
+    }
 }

@@ -73,7 +73,7 @@ pub(crate) fn predecessor(old: &Definition, field: &Field) -> Option<usize> {
 pub(crate) fn migrated_context(
     old: &Definition,
     new: &Definition,
-    rules: Option<&Migration>,
+    rules: &Migration,
     scope: &Scope<'_>,
 ) -> Result<Box<[Data]>, Reason> {
     let meter = scope.meter;
@@ -84,7 +84,7 @@ pub(crate) fn migrated_context(
         let value = predecessor(old, field).map(|index| &scope.context[index]);
         Some(field.inherit(value.filter(|value| **value != Data::Null)?.clone(), meter))
     };
-    let (readable, assign) = rules.map_or((&[][..], &[][..]), |it| (&it.readable, &it.assign));
+    let (readable, assign) = (&rules.readable, &rules.assign);
     // These values are not stored, and `assign` may shrink them, so their work is limited instead
     // of their size.
     let max_spent = meter.spent().saturating_add(MACROSTEP_BUDGET);

@@ -31,5 +31,6 @@ pub(crate) use self::fire::{check_capacity, permit};
 pub(crate) use self::limit::{Occupancy, limit_cost};
 pub(crate) use self::macrostep::{EventData, Macrostep, Mode, effective_source, start_instance};
 pub use self::payload::Payload;
+pub(crate) use self::payload::read_object;
 pub(crate) use self::running::{RunningTimer, Timers};
 pub(crate) use self::timers::Expiry;

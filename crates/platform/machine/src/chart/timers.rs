@@ -1,7 +1,5 @@
 //! Decides when a timer expires and what it then does, without changing anything.
 
-use std::borrow::Cow;
-
 use quorate_definition::expr::{Data, Timestamp};
 use quorate_definition::{
     Actions, Definition, MAX_TIMEOUT_MS, Schedule, StateId, Timer, TimerId, TimerKind, Transition,
@@ -14,7 +12,7 @@ use super::macrostep::{Macrostep, Mode};
 use super::repeat::{Recurrence, is_unchanged};
 use super::running::{RunningTimer, Timers};
 use crate::cost::MACROSTEP_BUDGET;
-use crate::error::Reason;
+use crate::error::{Hazard, Reason};
 
 /// Starts a timer at `eval.now_ms`. An `after` timer whose expression is null never expires.
 pub(crate) fn start(
@@ -171,7 +169,7 @@ fn reductions(actions: &Actions) -> impl Iterator<Item = Actions> {
     partial.into_iter().flatten().chain([without_both])
 }
 
-/// An instance before it migrates from one version to the next.
+/// An instance before it migrates.
 pub(crate) struct Migrating<'a> {
     pub(crate) definition: &'a Definition,
     pub(crate) state: StateId,
@@ -179,8 +177,6 @@ pub(crate) struct Migrating<'a> {
     pub(crate) timers: &'a Timers,
     /// When its retention period began, if it has ended.
     pub(crate) ended_ms: u64,
-    /// Whether the migration has assignments.
-    pub(crate) assigns: bool,
 }
 
 impl<'a> Migrating<'a> {
@@ -191,7 +187,7 @@ impl<'a> Migrating<'a> {
         new: &Definition,
         leaf: StateId,
         id: TimerId,
-        rename: impl Fn(&'a str) -> Cow<'a, str>,
+        rename: impl Fn(&'a str) -> String,
     ) -> Option<TimerId> {
         let corresponds = |before: &Timer, after: &Timer| {
             before.name == after.name
@@ -218,64 +214,98 @@ impl<'a> Migrating<'a> {
     }
 }
 
-/// Returns the timers of an instance that migrates to `eval.state` of `new`.
+/// The timers of an instance after a migration.
+#[derive(Default)]
+pub(crate) struct MigratedTimers {
+    pub(crate) timers: Timers,
+    /// How many of them are new, or have another deadline.
+    pub(crate) changed: u64,
+    /// The timers that could fire by surprise.
+    pub(crate) hazards: Vec<Hazard>,
+}
+
+/// Returns the timers of an instance that migrates to `eval.state` of `new`. Fails if one of them
+/// cannot be computed.
 ///
-/// A timer that has a [`predecessor`](Migrating::predecessor) continues it: it keeps its start,
-/// or stays spent, but the new version decides how long it lasts. Other timers start now, and so
-/// does a repeating one whose schedule has changed. Fails if such a schedule is invalid.
+/// A timer that has a [`predecessor`](Migrating::predecessor) keeps its deadline, or stays spent. If
+/// its expression has changed, the new one counts from the old start. Other timers start now, and so
+/// does a repeating one whose schedule has changed.
 pub(crate) fn migrate(
     old: &Migrating<'_>,
     new: &Definition,
     eval: &EvalContext<'_>,
     predecessor: impl Fn(TimerId) -> Option<TimerId>,
-) -> Result<Timers, Reason> {
-    let start_at = |now_ms, id| start(new, &EvalContext { now_ms, ..*eval }, id);
-    let not_past = |timer: RunningTimer| timer.not_before(eval.now_ms);
-    let carry_over = |id: TimerId| {
-        let after = new.timer(id);
-        if after.kind == TimerKind::Retain && old.definition.is_final(old.state) {
-            return start_at(old.ended_ms, id).ok().map(not_past);
-        }
-        let is_single =
-            |it: &TimerId| !matches!(old.definition.timer(*it).schedule, Schedule::Repeat(_));
-        let Some(previous) = predecessor(id).filter(is_single) else {
-            return Some(start_at(eval.now_ms, id).unwrap_or(failed(eval, id)));
-        };
-        let kept = RunningTimer { id, ..old.timers.find(previous)? };
-        match (&old.definition.timer(previous).schedule, &after.schedule) {
-            // The context may have changed since the timer started, so evaluating the same
-            // expression again could move the deadline.
-            (Schedule::Delay(a), Schedule::Delay(b)) | (Schedule::At(a), Schedule::At(b))
-                if a.text() == b.text() && !old.assigns =>
-            {
-                Some(kept)
-            }
-            _ => {
-                let has_started = kept.at_ms != RunningTimer::NEVER;
-                let started_ms = if has_started { kept.started_ms } else { eval.now_ms };
-                Some(start_at(started_ms, id).map_or(kept, not_past))
-            }
-        }
-    };
-    let mut timers = Timers::default();
+) -> Result<MigratedTimers, Reason> {
     eval.meter.charge(new.timers(eval.state).count().saturating_sub(1) * old.timers.len().max(1));
-    let before = EvalContext { state: old.state, context: old.context, ..*eval };
+    let mut migrated = MigratedTimers::default();
+    let mut lost: Vec<_> = old.definition.timers(old.state).collect();
+    let mut added = None;
     for id in new.timers(eval.state) {
-        let Schedule::Repeat(repeat) = &new.timer(id).schedule else {
-            timers.extend(carry_over(id));
+        let previous = predecessor(id);
+        lost.retain(|it| Some(*it) != previous);
+        added = added.or(previous.is_none().then_some(id));
+        let running = previous.and_then(|previous| old.timers.find(previous));
+        if running.is_none() && previous.is_some() && !repeats(new.timer(id)) {
             continue;
-        };
-        let recurrence = Recurrence::of(new, eval, repeat);
-        if let Some(kept) = predecessor(id).and_then(|previous| old.timers.find(previous))
-            && let Schedule::Repeat(previous) = &old.definition.timer(kept.id).schedule
-            && is_unchanged(&Recurrence::of(old.definition, &before, previous), &recurrence)
-        {
-            timers.extend([RunningTimer { id, ..kept }]);
-        } else {
-            timers.extend([recurrence?.start(id, eval.now_ms, eval.meter)]);
         }
+        let timer = carry_over(old, running, new, id, eval)?;
+        if timer.at_ms != running.map_or(RunningTimer::NEVER, |it| it.at_ms) {
+            migrated.changed += 1;
+            if timer.at_ms <= eval.now_ms {
+                migrated
+                    .hazards
+                    .push(Hazard::TimerOverdue { timer: new.timer(id).name.to_string() });
+            }
+        }
+        migrated.timers.extend([timer.not_before(eval.now_ms)]);
     }
-    Ok(timers)
+    let fired = lost.into_iter().find(|id| old.timers.find(*id).is_none());
+    migrated.hazards.extend(fired.zip(added).map(|(fired, added)| Hazard::TimerRepeated {
+        old: old.definition.timer(fired).name.to_string(),
+        new: new.timer(added).name.to_string(),
+    }));
+    Ok(migrated)
+}
+
+fn repeats(timer: &Timer) -> bool {
+    matches!(timer.schedule, Schedule::Repeat(_))
+}
+
+/// Computes the timer `id` of `new`, which continues the old timer `running` if there is one.
+fn carry_over(
+    old: &Migrating<'_>,
+    running: Option<RunningTimer>,
+    new: &Definition,
+    id: TimerId,
+    eval: &EvalContext<'_>,
+) -> Result<RunningTimer, Reason> {
+    let timer = new.timer(id);
+    let previous = running.map(|it| &old.definition.timer(it.id).schedule);
+    let is_kept = match (previous, &timer.schedule) {
+        (Some(Schedule::Fixed(a)), Schedule::Fixed(b)) => a == b,
+        (Some(Schedule::Delay(a)), Schedule::Delay(b))
+        | (Some(Schedule::At(a)), Schedule::At(b)) => a.has_tokens_of(b),
+        (Some(Schedule::Repeat(a)), Schedule::Repeat(b)) => {
+            let before = EvalContext { state: old.state, context: old.context, ..*eval };
+            is_unchanged(&Recurrence::of(old.definition, &before, a), &Recurrence::of(new, eval, b))
+        }
+        _ => false,
+    };
+    if let Some(running) = running.filter(|_| is_kept) {
+        return Ok(RunningTimer { id, ..running });
+    }
+    if let Schedule::Repeat(repeat) = &timer.schedule {
+        return Ok(Recurrence::of(new, eval, repeat)?.start(id, eval.now_ms, eval.meter));
+    }
+    let has_started = |it: &RunningTimer| {
+        it.at_ms != RunningTimer::NEVER && !repeats(old.definition.timer(it.id))
+    };
+    let now_ms = if timer.kind == TimerKind::Retain && old.definition.is_final(old.state) {
+        old.ended_ms
+    } else {
+        running.filter(has_started).map_or(eval.now_ms, |it| it.started_ms)
+    };
+    start(new, &EvalContext { now_ms, ..*eval }, id)
 }
 
 /// The name of a timer where that of an event is expected: in metrics, and in the record of a

@@ -11,21 +11,26 @@ use quorate_definition::link::{self, Cause, Contact, Effect, Misfit, Pair};
 use quorate_definition::meter::Meter;
 
 use super::usage::{InUse, Usage};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Route, Routes};
 use crate::cost::LOOKUP_COST;
+use crate::error::Reason;
 use crate::instance::Database;
 use crate::job::{Dependency, DependencyKind};
 
+/// How serious a misfit is.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(super) enum Severity {
+pub enum FindingSeverity {
+    /// The deployment is refused unless it is forced.
     Break,
+    /// Some work may fail.
     Warning,
+    /// No work fails because of this deployment.
     Note,
 }
 
 /// A misfit between two versions in use.
 pub(super) struct Finding {
-    pub(super) severity: Severity,
+    pub(super) severity: FindingSeverity,
     pub(super) is_known: bool,
     pub(super) misfit: Misfit,
     /// The parent or the sender, or the old version of a task.
@@ -90,7 +95,9 @@ pub(super) fn findings(
         if let (Some(machine), Some(new)) = (db.catalog.get(name), own.last())
             && checker.is_new(new.definition)
         {
-            for old in usage.versions(machine, |_| true).into_iter().filter(InUse::can_move) {
+            let routes = [machine, after.known(name)].map(Routes::new);
+            for old in usage.versions(machine, |_| true).into_iter().filter(InUse::has_tasks) {
+                checker.check_routes(db, &routes, old, *new);
                 checker.check_tasks(old, machine.latest(), *new);
                 if old.is_latest {
                     checker.check_queues(db, old, *new);
@@ -189,12 +196,12 @@ impl<'a> Checker<'a> {
                 misfit.message = format!("{}, and {field:?} is no longer passed", misfit.message);
             }
             let severity = match (misfit.effect, is_known) {
-                (Effect::LeftOut, _) if replaced.is_some() => Severity::Warning,
-                (Effect::Fails, false) => Severity::Break,
-                (Effect::Fails, true) | (Effect::MayFail, false) => Severity::Warning,
+                (Effect::LeftOut, _) if replaced.is_some() => FindingSeverity::Warning,
+                (Effect::Fails, false) => FindingSeverity::Break,
+                (Effect::Fails, true) | (Effect::MayFail, false) => FindingSeverity::Warning,
                 // A child need not be cancellable, but running parents may rely on it.
-                (Effect::FailsForOperators, false) if !is_from_new => Severity::Warning,
-                (Effect::MayFail | Effect::LeftOut, _) if is_pair_new => Severity::Note,
+                (Effect::FailsForOperators, false) if !is_from_new => FindingSeverity::Warning,
+                (Effect::MayFail | Effect::LeftOut, _) if is_pair_new => FindingSeverity::Note,
                 (Effect::MayFail | Effect::LeftOut | Effect::FailsForOperators, _) => continue,
             };
             self.findings.push(Finding {
@@ -219,10 +226,48 @@ impl<'a> Checker<'a> {
         let places = Places::of(&found);
         for misfit in found.iter().cloned() {
             let is_known = places.is_known(&misfit, &known);
-            let severity = if is_known { Severity::Warning } else { Severity::Break };
+            let severity = if is_known { FindingSeverity::Warning } else { FindingSeverity::Break };
             let to =
                 Party { machine: machine.into(), version: None, is_latest: true, unfinished: 0 };
             self.findings.push(Finding { severity, is_known, misfit, from: from.into(), to });
+        }
+    }
+
+    /// Checks that the unfinished instances of `old` can reach `new`, given the routes before and after
+    /// the deployment.
+    fn check_routes(
+        &mut self,
+        db: &Database,
+        routes: &[Routes<'_>; 2],
+        old: InUse<'_>,
+        new: InUse<'_>,
+    ) {
+        let version = old.definition.version();
+        let machine = db.catalog.known(old.definition.name());
+        let [before, after] = routes.each_ref().map(|routes| routes.from(version));
+        let map = |route: &Result<Route<'_>, Reason>, leaf| {
+            let route = route.as_ref().map_err(Reason::clone)?;
+            self.meter.charge(LOOKUP_COST * route.0.len());
+            route.leaf(leaf)
+        };
+        let mut leaves = db.population(machine).occupied_in_version(version);
+        leaves.retain(|leaf| !old.definition.is_final(leaf.state));
+        let reasons = leaves.iter().filter_map(|leaf| {
+            let reason = map(&after, leaf.state).err()?;
+            Some((
+                format!("its instances cannot migrate: {reason}"),
+                map(&before, leaf.state).is_err(),
+            ))
+        });
+        for (message, is_known) in reasons.collect::<BTreeSet<_>>() {
+            let hint = "correct the definition, or use `--force` to leave them on their version";
+            self.findings.push(Finding {
+                severity: if is_known { FindingSeverity::Warning } else { FindingSeverity::Break },
+                is_known,
+                misfit: Misfit::new("migrate", Contact::Migration, message, hint),
+                from: old.into(),
+                to: new.into(),
+            });
         }
     }
 
@@ -231,9 +276,16 @@ impl<'a> Checker<'a> {
             self.meter.charge(LOOKUP_COST);
             db.tasks.would_bypass(new.definition.name(), dropped, added)
         };
-        for misfit in link::replaced_tasks(old.definition, new.definition, bypasses, self.meter) {
+        let is_open = |task: &str| db.tasks.has_open_tasks(new.definition.name(), task);
+        let mut misfits = link::renamed_ordered_tasks(old.definition, new.definition, is_open);
+        misfits.extend(link::replaced_tasks(old.definition, new.definition, bypasses, self.meter));
+        for misfit in misfits {
             self.findings.push(Finding {
-                severity: Severity::Warning,
+                severity: if misfit.effect == Effect::Fails {
+                    FindingSeverity::Break
+                } else {
+                    FindingSeverity::Warning
+                },
                 is_known: false,
                 misfit,
                 from: old.into(),
@@ -250,9 +302,12 @@ impl<'a> Checker<'a> {
         let known = causes(link::compare_tasks(old.definition, latest, self.meter));
         for misfit in found {
             let is_known = known.contains(&(misfit.effect, misfit.cause.clone()));
-            let severity =
-                if misfit.effect == Effect::LeftOut { Severity::Note } else { Severity::Warning };
-            if !is_known && (severity == Severity::Warning || old.unfinished > 0) {
+            let severity = if misfit.effect == Effect::LeftOut {
+                FindingSeverity::Note
+            } else {
+                FindingSeverity::Warning
+            };
+            if !is_known && (severity == FindingSeverity::Warning || old.unfinished > 0) {
                 self.findings.push(Finding {
                     severity,
                     is_known,

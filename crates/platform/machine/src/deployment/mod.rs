@@ -19,10 +19,13 @@ mod usage;
 use std::sync::Arc;
 
 use quorate_definition::Definition;
+use quorate_definition::Hash;
+use quorate_definition::link::{Contact, Misfit};
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
-use self::check::{Finding, Severity};
+use self::check::Finding;
+pub use self::check::FindingSeverity;
 pub use self::command::{CanonicalDefinition, DefineCommand, Defined};
 use crate::catalog::{Catalog, DefineOutcome, verify_and_parse};
 use crate::instance::Database;
@@ -82,8 +85,8 @@ impl Database {
         let findings = check::findings(self, &after, &definitions, &meter);
         let is_complete = !meter.is_exhausted();
         let count = |severity| findings.iter().filter(|it| it.severity == severity).count() as u64;
-        let breaks = count(Severity::Break);
-        let warnings = count(Severity::Warning) + u64::from(!is_complete);
+        let breaks = count(FindingSeverity::Break);
+        let warnings = count(FindingSeverity::Warning) + u64::from(!is_complete);
         // Applying definitions again must succeed, whatever has become of the other machines.
         let outcome = if added.is_empty() {
             DefineOutcome::Unchanged
@@ -115,6 +118,53 @@ impl Database {
         catalog.add_in_memory(definition, author);
         Ok(true)
     }
+}
+
+impl Database {
+    /// Implements [`check_deployment`](crate::check_deployment) on an empty database.
+    pub(crate) fn check_deployment(&self, definitions: &[Arc<Definition>]) -> Vec<FileFinding> {
+        let mut sorted = definitions.to_vec();
+        sorted.sort_by_key(|definition| definition.version());
+        let mut after = self.catalog.clone();
+        let mut found = Vec::new();
+        for definition in &sorted {
+            let outcome = self.check_definition(&after, definition, None);
+            let (path, message) = if let DefineOutcome::VersionTaken { .. } = outcome {
+                ("version", "another definition has the same machine and version".to_owned())
+            } else if let DefineOutcome::UnknownOldState { state, version } = outcome {
+                ("migrate", format!("{state:?} is not a state of version {version}"))
+            } else {
+                if outcome != DefineOutcome::Unchanged {
+                    after.add_in_memory(definition, None);
+                }
+                continue;
+            };
+            let misfit = Misfit::new(path, Contact::Migration, message, "correct one of them");
+            found.push(FileFinding {
+                hash: definition.hash(),
+                severity: FindingSeverity::Break,
+                misfit,
+            });
+        }
+        let findings = check::findings(self, &after, &sorted, &Meter::new(usize::MAX));
+        let between_files = findings.into_iter().filter(|it| it.to.version.is_some());
+        found.extend(between_files.filter_map(|Finding { severity, misfit, from, .. }| {
+            let hash = after.known(&from.machine).definition(from.version?).hash();
+            Some(FileFinding { hash, severity, misfit })
+        }));
+        found
+    }
+}
+
+/// A finding about one of several definitions.
+#[derive(Debug)]
+pub struct FileFinding {
+    /// The hash of that definition.
+    pub hash: Hash,
+    /// How serious it is.
+    pub severity: FindingSeverity,
+    /// The key, the problem and the way forward.
+    pub misfit: Misfit,
 }
 
 fn compile(command: &DefineCommand) -> Result<Vec<Arc<Definition>>, DefineOutcome> {

@@ -13,7 +13,7 @@ use quorate_definition::meter::Meter;
 use quorate_definition::stream::Stream;
 use serde_json::Value;
 
-use super::check::{Finding, Party, Severity};
+use super::check::{Finding, FindingSeverity, Party};
 use super::usage::Usage;
 use super::{Decision, DefineCommand, Defined};
 use crate::catalog::{DefineOutcome, Machine};
@@ -62,10 +62,10 @@ impl Database {
         for finding in &findings {
             let is_visible = may_read(&finding.from.machine) && may_read(&finding.to.machine);
             let list = match finding.severity {
-                Severity::Break => &mut plan.breaks,
-                Severity::Warning => &mut plan.warnings,
-                Severity::Note if is_visible => &mut plan.notes,
-                Severity::Note => continue,
+                FindingSeverity::Break => &mut plan.breaks,
+                FindingSeverity::Warning => &mut plan.warnings,
+                FindingSeverity::Note if is_visible => &mut plan.notes,
+                FindingSeverity::Note => continue,
             };
             let described = if is_visible {
                 finding.describe()
@@ -194,7 +194,7 @@ impl Finding {
         let is_running = |party: &Party| !party.is_latest || party.unfinished > 0;
         let needs_steps = match effect {
             Effect::Fails => to.version.is_some() && (is_running(from) || is_running(to)),
-            Effect::LeftOut => self.severity == Severity::Warning,
+            Effect::LeftOut => self.severity == FindingSeverity::Warning,
             Effect::MayFail | Effect::FailsForOperators => false,
         };
         match self.steps().filter(|_| needs_steps) {
@@ -225,10 +225,10 @@ impl Finding {
             )),
             Contact::Output if cause.field.is_some() => Some(format!(
                 "1. Let {from} accept {both}, and let {to} return both. \
-                 2. Migrate {from} and {to}, or let their old instances finish. \
+                 2. Let the old runs of {from} and the old instances of {to} finish. \
                  3. Remove the old one from both machines"
             )),
-            Contact::Output | Contact::Task(_) => None,
+            Contact::Output | Contact::Task(_) | Contact::Migration => None,
         }
     }
 }

@@ -97,22 +97,27 @@ impl InUse<'_> {
         self.is_latest || self.unfinished > 0
     }
 
+    /// Whether workers can still receive tasks of this version.
+    pub(super) fn has_tasks(&self) -> bool {
+        self.can_do(&DependencyKind::Tasks, self)
+    }
+
     pub(super) fn work(&self) -> u64 {
         self.work.map_or(0, |work| work.values().sum())
     }
 
     /// Whether this version, which names `machine`, can still invoke it or send it a message.
     pub(super) fn needs(&self, machine: &str) -> bool {
-        let first = (machine, &DependencyKind::ClosedRun { abandons: false });
+        let first = (machine, &DependencyKind::Children { creates: false });
         let next = self.work.and_then(|work| work.range(first..).next());
         self.can_move() || next.is_some_and(|((peer, _), _)| *peer == machine)
     }
 
     /// Whether this version of a parent or a sender can have a `contact` with `other`.
     pub(super) fn meets(&self, other: &InUse<'_>, contact: &Contact) -> bool {
-        let creates = || self.can_do(&DependencyKind::ClosedRun { abandons: true }, other);
+        let creates = || self.can_do(&DependencyKind::Children { creates: true }, other);
         let invokes =
-            || creates() || self.can_do(&DependencyKind::ClosedRun { abandons: false }, other);
+            || creates() || self.can_do(&DependencyKind::Children { creates: false }, other);
         let sends = |event: &Arc<str>| self.can_do(&DependencyKind::Message(event.clone()), other);
         match contact {
             // A new instance always has the latest version.
@@ -122,7 +127,7 @@ impl InUse<'_> {
             Contact::Output => other.can_do(&DependencyKind::Report, self) && invokes(),
             Contact::Cancel(_) => other.can_move() && invokes(),
             Contact::Message(event) => other.can_move() && sends(event),
-            Contact::Task(_) => false,
+            Contact::Task(_) | Contact::Migration => false,
         }
     }
 
@@ -153,7 +158,7 @@ impl Database {
             .into_iter()
             .flat_map(|work| work.iter())
             .filter(|(it, _)| {
-                *it.machine == *machine && it.kind != DependencyKind::ClosedRun { abandons: false }
+                *it.machine == *machine && it.kind != DependencyKind::Children { creates: false }
             })
             .map(|(_, count)| count)
             .sum::<u64>();

@@ -284,18 +284,17 @@ pub enum Reason {
         /// The number of its messages, outcomes and runs of abandoned children that are on their way.
         messages: u64,
     },
-    /// A migration would carry over a name whose meaning differs, because a version has rules only for an
-    /// older one.
-    RulesMissing {
-        /// The version that lacks the rules.
-        version: u64,
-        /// The version for which it lacks them.
+    /// No chain of `migrate` tables leads from the version of the instance to the newest one.
+    NoRoute {
+        /// The version of the instance.
         from: u64,
-        /// The field, state or invocation.
-        name: String,
+        /// The newest version.
+        to: u64,
     },
-    /// The corrected arguments of an abandoned child were written for other items than its run has.
-    ItemsChanged,
+    /// The input of an item could not be computed, and a retry has not supplied one.
+    NeedsInput,
+    /// A retry has supplied an input for an incident that has none.
+    HasNoInput,
     /// The cluster was restored, and nobody has resumed it yet.
     ClusterPaused,
     /// The version of the instance declares no stream with this name.
@@ -504,8 +503,9 @@ impl Reason {
             | Reason::CancelIgnored
             | Reason::Hazard(_)
             | Reason::DataLoss { .. }
-            | Reason::RulesMissing { .. }
-            | Reason::ItemsChanged
+            | Reason::NoRoute { .. }
+            | Reason::NeedsInput
+            | Reason::HasNoInput
             | Reason::ReservedByOtherImport
             | Reason::OffsetsNotReserved { .. }
             | Reason::StreamTypeChanged { .. }
@@ -648,14 +648,15 @@ impl std::fmt::Display for Reason {
             Reason::ChildStopping => f.write_str("the items that the child has cancelled must end first"),
             Reason::NoParent => f.write_str("the instance is not a child of another"),
             Reason::Hazard(hazard) => write!(f, "{hazard}"),
-            Reason::ItemsChanged => f.write_str(
-                "the new arguments expect other items than those that `forEach` has yielded; \
-                 retry under a version that corrects the arguments, but leaves `forEach` and its \
-                 fields as they were",
+            Reason::NeedsInput => f.write_str(
+                "its input cannot be computed; retry it with an explicit `input`, resolve it, or migrate with `restart`",
             ),
-            Reason::RulesMissing { version, from, name } => write!(
+            Reason::HasNoInput => {
+                f.write_str("only a task, or a child that does not exist, can receive another input")
+            }
+            Reason::NoRoute { from, to } => write!(
                 f,
-                "a migration has filled {name:?} or changed its meaning, and version {version} has no rules for version {from}; apply a version with `migrate.from = {from}` that converts it"
+                "no `migrate` tables lead from version {from} to version {to}; add one with `from = {from}`"
             ),
             Reason::DataLoss { from, to, field } => write!(
                 f,

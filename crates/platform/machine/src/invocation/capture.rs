@@ -11,32 +11,31 @@ use std::sync::Arc;
 
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::field;
-use quorate_definition::invocation::Template;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use serde::{Deserialize, Serialize};
 
 use super::record::Run;
 use crate::cost::{LOOKUP_COST, record_cost};
 use crate::instance::Apply;
-use crate::job::Declaration;
 use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{Storage, broken_invariant};
+use crate::task::Template;
 use crate::time_zone::TimeZones;
 
 /// What the expressions of a run read: the parent as it was when it entered the state. Items can start
 /// much later, and must not depend on what has happened to the parent since.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Capture {
-    pub(super) state: String,
+struct Capture {
+    state: String,
     id: String,
     now_ms: u64,
     created_ms: u64,
     /// The length of each stream of its definition.
-    pub(super) streams: Vec<u64>,
+    streams: Vec<u64>,
     #[serde(with = "crate::storage::values")]
-    pub(super) context: Box<[Data]>,
+    context: Box<[Data]>,
     /// The present rules, which are added when the capture is read.
     #[serde(skip)]
     zones: Arc<TimeZones>,
@@ -51,7 +50,7 @@ struct Usage {
 }
 
 impl Capture {
-    pub(super) fn scope<'a>(&'a self, actor: Option<&'a str>, meter: &'a Meter) -> Scope<'a> {
+    fn scope<'a>(&'a self, actor: Option<&'a str>, meter: &'a Meter) -> Scope<'a> {
         Scope {
             context: &self.context,
             event: &[],
@@ -90,14 +89,7 @@ impl Apply<'_> {
         let mut usage = read_usage(&self.db.storage, number);
         usage.runs += 1;
         self.db.storage.put(usage_key(number), to_slice(&usage));
-        run.captures.push((number, run.declaration));
-    }
-
-    /// Lets a run that has no items yet start afresh from `scope`.
-    pub(super) fn replace_captures(&mut self, run: &mut Run, scope: &Scope<'_>) {
-        self.release_captures(run);
-        run.earlier.clear();
-        self.capture(run, scope, &mut None);
+        run.capture = Some(number);
     }
 
     fn insert_capture(&mut self, scope: &Scope<'_>) -> u64 {
@@ -119,33 +111,24 @@ impl Apply<'_> {
         number
     }
 
-    /// Calls `work` with a template for each capture of a run. The run's machine must exist.
-    pub(super) fn with_captures<T>(
+    /// Calls `work` with the template from which the items of a run start. The run must have a capture,
+    /// and its machine must exist.
+    pub(super) fn with_capture<T>(
         &mut self,
         run: &mut Run,
-        work: impl FnOnce(&mut Self, &mut Run, &[Template<'_>]) -> T,
+        work: impl FnOnce(&mut Self, &mut Run, Template<'_>) -> T,
     ) -> T {
-        let read = |&(number, declaration): &(u64, Declaration)| {
-            let (definition, _) = self.resolve(run, declaration);
-            let stale_fields = run.stale_fields(definition, self.meter);
-            (Arc::clone(definition), declaration.id, self.read_capture(number), stale_fields)
+        let (Some(definition), Some(number)) = (self.definition_of(run).cloned(), run.capture)
+        else {
+            broken_invariant("a run has no template")
         };
-        let captures: Vec<_> = run.captures.iter().map(read).collect();
-        let meter = self.meter;
-        let actor = run.actor.clone();
-        let templates: Vec<_> = captures
-            .iter()
-            .map(|(definition, id, capture, stale_fields)| Template {
-                definition,
-                declared: definition.invocation(*id),
-                scope: capture.scope(actor.as_deref(), meter),
-                stale_fields,
-            })
-            .collect();
-        work(self, run, &templates)
+        let (capture, actor) = (self.read_capture(number), run.actor.clone());
+        let scope = capture.scope(actor.as_deref(), self.meter);
+        let declared = definition.invocation(run.declaration.id);
+        work(self, run, Template { definition: &definition, declared, scope })
     }
 
-    pub(super) fn read_capture(&self, number: u64) -> Capture {
+    fn read_capture(&self, number: u64) -> Capture {
         let record = self
             .db
             .storage
@@ -158,13 +141,8 @@ impl Apply<'_> {
         capture
     }
 
-    pub(super) fn release_captures(&mut self, run: &mut Run) {
-        for (number, _) in run.captures.drain(..) {
-            self.release_capture(number);
-        }
-    }
-
-    fn release_capture(&mut self, number: u64) {
+    pub(super) fn release_capture(&mut self, run: &mut Run) {
+        let Some(number) = run.capture.take() else { return };
         self.meter.charge(LOOKUP_COST);
         let mut usage = read_usage(&self.db.storage, number);
         usage.runs -= 1;
@@ -178,8 +156,7 @@ impl Apply<'_> {
 }
 
 pub(super) fn audit_captures(storage: &Storage, runs: &[Run], audit: &mut Audit) {
-    let mut numbers: Vec<u64> =
-        runs.iter().flat_map(|run| &run.captures).map(|(number, _)| *number).collect();
+    let mut numbers: Vec<u64> = runs.iter().filter_map(|run| run.capture).collect();
     numbers.sort_unstable();
     for users in numbers.chunk_by(|a, b| a == b) {
         let usage = read_usage(storage, users[0]);

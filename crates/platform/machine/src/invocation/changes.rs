@@ -54,7 +54,7 @@ impl RunChanges {
         new: &Definition,
         leaf: StateId,
         exited: Option<StateId>,
-        successors: &Successors,
+        successors: &Successors<'_>,
     ) -> RunChanges {
         let Instance { record, definition: old, .. } = instance;
         RunChanges::of(

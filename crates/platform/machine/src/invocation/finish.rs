@@ -52,7 +52,7 @@ impl Instance<'_> {
             .iter()
             .position(|it| it.number == run.key.number)
             .unwrap_or_else(|| broken_invariant("a parent has lost a run"));
-        let state = self.definition.invocation(run.declaration.id).state;
+        let state = self.definition.invocation(active[index].id).state;
         let is_left =
             state.is_some_and(|state| !is_above(&self.definition, state, decided.change.exited));
         if is_left && !self.definition.has_stopped_event() {
@@ -68,7 +68,7 @@ impl Instance<'_> {
 }
 
 impl Apply<'_> {
-    /// Cancels, migrates, starts or removes items, as far as the budget goes. The parent must have caught up.
+    /// Cancels, starts or removes items, as far as the budget goes. The parent must have caught up.
     pub(crate) fn work_on_items(
         &mut self,
         run: &mut Run,
@@ -80,16 +80,6 @@ impl Apply<'_> {
         while run.can_cancel() {
             (self.on_step)(Choice::Run(run.key.number, RunChoice::CancelItem(run.cancelled)));
             self.cancel_next_item(run);
-            if self.meter.is_exhausted() {
-                return Ok(());
-            }
-        }
-        while run.can_migrate() {
-            (self.on_step)(Choice::Run(
-                run.key.number,
-                RunChoice::MigrateItem(run.unmigrated.start),
-            ));
-            self.migrate_next_item(run);
             if self.meter.is_exhausted() {
                 return Ok(());
             }
@@ -152,7 +142,7 @@ impl Apply<'_> {
         run.phase = Phase::Ended;
         let hold = run.hold.take();
         self.blocked_mut().lift(&run.parent().machine, hold);
-        self.release_captures(run);
+        self.release_capture(run);
         if let Source::Run { number, .. } = std::mem::replace(&mut run.source, Source::None) {
             self.release_run_later(run.sibling(number));
         }
@@ -198,7 +188,7 @@ impl Apply<'_> {
 
     /// Decides `onDone` or `onError` for a run whose items have all ended.
     fn decide_outcome(&mut self, run: &Run, parent: &Instance<'_>) -> Result<Decided, Reason> {
-        let id = run.declaration.id;
+        let id = parent.handlers_of(run);
         let declared = parent.definition.invocation(id);
         // No item has had to wait, so a loop through this run is slowed here.
         if run.ended_as(OutcomeKind::NotStarted) == run.ended() {
@@ -243,11 +233,9 @@ impl Apply<'_> {
         run: &Run,
         parent: &'a Instance<'_>,
     ) -> Option<&'a Transition> {
-        let HandledError { failure, guard } = run.error.as_ref()?;
-        let mut all = parent.definition.invocation(run.declaration.id).on_error.iter();
-        let chosen = all.find(|it| it.guard.as_ref().map(|guard| guard.text()) == guard.as_deref());
-        // If a migration has removed the chosen transition, the new version chooses again.
-        chosen.or_else(|| self.choose_on_error(parent, run.declaration.id, failure).ok())
+        let HandledError { guard, .. } = run.error.as_ref()?;
+        let mut all = parent.definition.invocation(parent.handlers_of(run)).on_error.iter();
+        all.find(|it| it.guard.as_ref().map(|guard| guard.text()) == guard.as_deref())
     }
 
     /// Cancels the other runs within the state of `run` that its `onError` will close, so that undoing
@@ -260,7 +248,7 @@ impl Apply<'_> {
     ) -> Option<Reason> {
         let definition = &parent.definition;
         let target = on_error.target?;
-        let own_state = definition.invocation(run.declaration.id).state;
+        let own_state = definition.invocation(parent.handlers_of(run)).state;
         let source = effective_source(definition, parent.record.state, on_error);
         let domain = definition.domain(source, target, on_error.reenter);
         let mut awaited = None;

@@ -1,5 +1,6 @@
 //! The one set of rules for an item that ends, whether it is a task or a child.
 
+use quorate_definition::invocation::Invocation;
 use quorate_definition::invocation::OutcomeKind;
 
 use super::record::{HandledError, Item, ItemStatus, Phase, Run, RunWork, Target};
@@ -32,7 +33,7 @@ impl Apply<'_> {
         };
         let address = run.parent().clone();
         let parent = self.known_parent(&address);
-        match self.choose_on_error(&parent, run.declaration.id, &failure) {
+        match self.choose_on_error(&parent, parent.handlers_of(run), &failure) {
             Ok(transition) => {
                 let guard = transition.guard.as_ref().map(|guard| guard.text().to_owned());
                 self.end_item(run, item, outcome);
@@ -50,7 +51,14 @@ impl Apply<'_> {
 
     /// Checks an output against its declaration, and returns the declared fields.
     pub(super) fn accept_output(&self, run: &Run, output: &str) -> Result<String, Failure> {
-        let declared = self.declaration_of(run).ok_or(Failure::Cancelled)?;
+        self.check_output(self.declaration_of(run).ok_or(Failure::Cancelled)?, output)
+    }
+
+    pub(super) fn check_output(
+        &self,
+        declared: &Invocation,
+        output: &str,
+    ) -> Result<String, Failure> {
         declared.accept_output(output, self.meter).map_err(|error| {
             Failure::Output(Reason::invalid_output(declared.done_name(), error).into())
         })

@@ -22,9 +22,9 @@
 //! | `start`, `item` | start items, and end or cancel them |
 //! | `tasks`, `children` | what is particular to each kind of item |
 //! | `finish`, `decide`, `stopped` | select `onDone` and `onError`, and build `invoke.stopped` |
-//! | `migration` | carry runs over to a new version |
+//! | `migration` | matches runs with the invocations of a new version |
 //! | `remedy` | what an operator can do about an incident |
-//! | `usage` | counts the closed runs that keep a version in use |
+//! | `usage` | counts the runs that keep a version in use |
 //! | `query`, `audit` | read, and recount for tests |
 
 mod audit;
@@ -51,7 +51,7 @@ pub(crate) use self::audit::audit_runs;
 pub(crate) use self::changes::RunChanges;
 pub(crate) use self::children::Cancellation;
 pub(crate) use self::decide::{Decided, is_unhandled};
-pub(crate) use self::migration::{Renames, Successors};
+pub(crate) use self::migration::Successors;
 pub(crate) use self::query::{count_open_items, describe_runs, list_items};
 pub(crate) use self::record::Run;
 pub use self::remedy::Remedy;
@@ -70,7 +70,7 @@ pub(crate) enum RevisionKind<'a> {
     /// `exited` is a state of the new version, which an eventless transition has left.
     Migration {
         old: &'a Definition,
-        successors: &'a Successors,
+        successors: &'a Successors<'a>,
         exited: Option<StateId>,
     },
 }

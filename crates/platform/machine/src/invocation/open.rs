@@ -1,6 +1,5 @@
 //! Opens and closes runs as an instance moves.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::relations::EventCauseKind;
@@ -132,9 +131,8 @@ impl Apply<'_> {
             ancestors: instance.ancestors().to_vec(),
             machine_id: instance.machine_id,
             declaration: Declaration { version: definition.version(), id },
-            captures: Vec::new(),
-            earlier: Vec::new(),
-            assigned: BTreeMap::new(),
+            is_migrated: false,
+            capture: None,
             actor: None,
             name: Arc::clone(&declared.name),
             state: path_of(&definition, declared),
@@ -153,7 +151,6 @@ impl Apply<'_> {
             ended: [0; 4],
             completed: 0,
             cancelled: 0,
-            unmigrated: 0..0,
             only_item: None,
             ended_task: None,
             hold: None,

@@ -7,14 +7,13 @@
 //!
 //! A parent is given by the event that created it.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_api::incident::WorkKind;
 use quorate_api::task::TaskId;
 use quorate_definition::Definition;
 use quorate_definition::expr::Data;
+use quorate_definition::invocation::InvocationId;
 use quorate_definition::invocation::{Invocation, OutcomeKind, Work};
 use quorate_definition::meter::Meter;
 use quorate_store::Slice;
@@ -40,23 +39,19 @@ pub(super) const KEY_BYTES: u64 = 32;
 /// parent's machine.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
-    /// The first two fields are those that each task of a large run checks, without decoding the rest.
+    /// This comes first, because each task of a large run checks it without decoding the rest.
     pub(super) phase: Phase,
-    /// The declaration in the parent's version, which checks outputs and has the transitions.
+    /// The declaration that has opened the run. It supplies the items and their output type, and no
+    /// migration changes it. The parent's version supplies `onDone` and `onError`.
     pub(super) declaration: Declaration,
+    /// Whether the parent has migrated since.
+    pub(super) is_migrated: bool,
     pub(super) key: RunKey,
     pub(super) parent: Origin,
     pub(super) ancestors: Vec<EventId>,
     pub(super) machine_id: MachineId,
-    /// The numbers of the captures from which items start, each with the declaration that fits it.
-    /// A migration that changes an argument adds one.
-    pub(super) captures: Vec<(u64, Declaration)>,
-    /// The earlier declarations whose items or outputs had other types, oldest first. The first one
-    /// has the `forEach` that has yielded the items.
-    pub(super) earlier: Vec<EarlierDeclaration>,
-    /// For each context field that `migrate.assign` has changed, the version to which the latest such
-    /// migration has led.
-    pub(super) assigned: BTreeMap<String, u64>,
+    /// The number of the capture from which the items start, unless they all started with the run.
+    pub(super) capture: Option<u64>,
     /// The `actor` for all its expressions. It is kept only if they read it when the run is opened.
     pub(super) actor: Option<String>,
     #[serde(deserialize_with = "shared_text")]
@@ -89,8 +84,6 @@ pub(crate) struct Run {
     pub(super) completed: u32,
     /// While the run is stopping, the items before this index have been cancelled.
     pub(super) cancelled: u32,
-    /// The indexes of the tasks that have yet to follow a migration.
-    pub(super) unmigrated: Range<u32>,
     /// Most runs have one item. Keeping it here saves them a record.
     pub(super) only_item: Option<Item>,
     /// The attempts of that item if it is a task, until the history takes them.
@@ -127,13 +120,6 @@ pub(super) enum RunWork {
     },
 }
 
-#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
-pub(super) struct EarlierDeclaration {
-    pub(super) declaration: Declaration,
-    /// Whether any item had completed by the end of its time.
-    pub(super) has_outputs: bool,
-}
-
 /// The earlier run over whose outcomes `forEach` goes.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Source {
@@ -158,8 +144,7 @@ pub(super) enum Phase {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct HandledError {
     pub(super) failure: Failure,
-    /// The guard of that transition. Unlike a position, its text still identifies the transition after
-    /// a migration.
+    /// The guard of that transition.
     pub(super) guard: Option<String>,
 }
 
@@ -176,6 +161,8 @@ pub(super) struct Item {
     pub(super) status: ItemStatus,
     /// While a child is an incident, the output that it has reported. The child may be deleted meanwhile.
     pub(super) reported: Option<String>,
+    /// The input that an operator has given to a child, in place of that of the expressions.
+    pub(super) input: Option<String>,
     /// The incident that an operator has retried. Another failure continues it.
     pub(super) retried: Option<Hold>,
     /// Its incident, or its wait: for a place after a retry, or for a child to take its cancellation.
@@ -291,6 +278,10 @@ impl Run {
         self.started - self.ended() - self.incidents
     }
 
+    pub(super) fn has_incident(&self) -> bool {
+        self.incidents > 0 || self.hold.is_some_and(Hold::is_incident)
+    }
+
     pub(super) fn has_unstarted_items(&self) -> bool {
         self.phase != Phase::Ended && self.total != Some(self.started)
     }
@@ -330,10 +321,6 @@ impl Run {
             && self.ended() < self.started
     }
 
-    pub(super) fn can_migrate(&self) -> bool {
-        self.phase == Phase::Running && !self.unmigrated.is_empty() && self.ended() < self.started
-    }
-
     pub(super) fn can_finish(&self) -> bool {
         self.phase != Phase::Ended && self.have_all_items_ended()
     }
@@ -344,7 +331,6 @@ impl Run {
 
     pub(super) fn needs_job(&self) -> bool {
         self.can_cancel()
-            || self.can_migrate()
             || self.is_obsolete()
             || (self.hold.is_none() && (self.can_start() || self.can_finish()))
     }
@@ -370,22 +356,19 @@ impl Run {
     }
 }
 
+impl Instance<'_> {
+    /// Returns the invocation of the present version that has the `onDone` and `onError` of an open run.
+    pub(super) fn handlers_of(&self, run: &Run) -> InvocationId {
+        let active = self.record.runs.active.iter().find(|it| it.number == run.key.number);
+        active.unwrap_or_else(|| broken_invariant("a parent has lost a run")).id
+    }
+}
+
 impl Apply<'_> {
     /// Reads a run that an instance, an item or another run refers to.
     pub(crate) fn known_run(&self, key: RunKey) -> Run {
         Run::read(&self.db.storage, key, self.meter)
             .unwrap_or_else(|| broken_invariant("a run is missing"))
-    }
-
-    pub(super) fn head_of(&self, key: RunKey) -> (Phase, Declaration) {
-        self.meter.charge(LOOKUP_COST);
-        decode(
-            &self
-                .db
-                .storage
-                .get(&run_key(key))
-                .unwrap_or_else(|| broken_invariant("a run is missing")),
-        )
     }
 
     pub(super) fn item_of(&self, run: &Run, index: u32) -> Item {
@@ -399,26 +382,20 @@ impl Apply<'_> {
             .unwrap_or_else(|| broken_invariant("an open run has no parent"))
     }
 
-    /// Returns a version of the parent's machine, unless the machine has been deleted.
-    pub(super) fn definition_of(&self, run: &Run, version: u64) -> Option<&Arc<Definition>> {
+    pub(super) fn phase_of(&self, key: RunKey) -> Phase {
+        self.meter.charge(LOOKUP_COST);
+        let record = self.db.storage.get(&run_key(key));
+        decode(&record.unwrap_or_else(|| broken_invariant("a run is missing")))
+    }
+
+    /// Returns the version that has opened a run, unless the machine has been deleted.
+    pub(super) fn definition_of(&self, run: &Run) -> Option<&Arc<Definition>> {
         let machine = self.db.catalog.get(&run.parent().machine)?;
-        (machine.id() == run.machine_id).then(|| machine.definition(version))
+        (machine.id() == run.machine_id).then(|| machine.definition(run.declaration.version))
     }
 
     pub(super) fn declaration_of(&self, run: &Run) -> Option<&Invocation> {
-        Some(self.definition_of(run, run.declaration.version)?.invocation(run.declaration.id))
-    }
-
-    /// Looks up a present or an earlier declaration of a run whose machine exists.
-    pub(super) fn resolve(
-        &self,
-        run: &Run,
-        declaration: Declaration,
-    ) -> (&Arc<Definition>, &Invocation) {
-        let definition = self
-            .definition_of(run, declaration.version)
-            .unwrap_or_else(|| broken_invariant("a run has no machine"));
-        (definition, definition.invocation(declaration.id))
+        Some(self.definition_of(run)?.invocation(run.declaration.id))
     }
 
     /// The caller must then save the run.

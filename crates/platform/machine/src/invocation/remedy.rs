@@ -1,28 +1,29 @@
 //! Applies an operator's remedy to an item or a run that is an incident.
 
-use std::sync::Arc;
-
-use quorate_definition::invocation::{OutcomeKind, Template};
+use quorate_definition::invocation::OutcomeKind;
 use serde::{Deserialize, Serialize};
 
 use super::record::{Item, ItemStatus, Phase, Run, RunWork, Source, Target};
 use super::start::CreateChild;
+use crate::chart::read_object;
 use crate::error::{Failure, Reason};
 use crate::instance::{Apply, Instance, LinkStatus};
 use crate::job::{ItemKey, Job, Outcome};
 use crate::storage::broken_invariant;
-use crate::task::{Arguments, Ending, Output, Task};
+use crate::task::{Ending, Output};
 
 /// What an operator does with an incident.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Remedy {
-    /// Tries the work again, under the present version of its instance. A task gets a fresh set of
+    /// Tries the work again. A task receives a fresh set of
     /// attempts, and a child gives its present result.
     Retry {
         /// Whether to repeat work that has been done, or may have been: to run a handler whose output
         /// does not fit, or to replace a deleted child.
         rerun: bool,
     },
+    /// Runs a task or creates a child again, with this JSON object as its input.
+    RetryWith(String),
     /// Completes a task or a child with this output.
     Resolve(Output),
     /// Gives the work up. This is refused if an instance would then wait for ever.
@@ -48,11 +49,14 @@ impl Apply<'_> {
         remedy: &Remedy,
         create: CreateChild,
     ) -> Result<(), Failure> {
+        if let Remedy::RetryWith(input) = remedy {
+            self.replace_input(run, index, input)?;
+        }
         let Err(failure) = self.try_remedy(run, index, remedy, create) else { return Ok(()) };
         let mut item = self.item_of(run, index);
         let incident = item.hold.filter(|hold| hold.is_incident());
-        let has_failed_again =
-            matches!(remedy, Remedy::Retry { .. }) && !failure.is_failure_of_work();
+        let has_failed_again = matches!(remedy, Remedy::RetryWith(_))
+            || (matches!(remedy, Remedy::Retry { .. }) && !failure.is_failure_of_work());
         if failure.passes() {
             let job = Job::RepairItem(run.item_key(index));
             item.retried = incident.or(item.retried);
@@ -85,6 +89,7 @@ impl Apply<'_> {
         let item = self.item_of(run, index);
         let is_wanted = run.phase == Phase::Running
             || (run.is_abandoning() && matches!(item.target, Target::None) && !self.is_erased(run));
+        let rerun = !matches!(remedy, Remedy::Retry { rerun: false });
         match (remedy, item.target.clone()) {
             _ if !is_wanted => self.cancel_item(run, item),
             (Remedy::Discard, _) if run.fail_fast && run.phase == Phase::Running => {
@@ -92,13 +97,11 @@ impl Apply<'_> {
             }
             (Remedy::Discard, _) => self.cancel_item(run, item),
             (Remedy::Resolve(output), _) => self.resolve_item(run, item, output)?,
-            (Remedy::Retry { rerun }, Target::Task { number, .. }) => {
-                self.retry_task(run, item, number, *rerun)?
-            }
-            (Remedy::Retry { rerun }, Target::Child { id }) => {
+            (_, Target::Task { number, .. }) => self.retry_task(run, item, number, rerun)?,
+            (_, Target::Child { id }) => {
                 self.retry_child(run, item, &id, rerun.then_some(create))?
             }
-            (Remedy::Retry { .. }, Target::None) => self.recreate_child(run, item, create)?,
+            (_, Target::None) => self.recreate_child(run, item, create)?,
         }
         Ok(())
     }
@@ -107,15 +110,58 @@ impl Apply<'_> {
         self.open_item(key).is_some_and(|(_, item)| matches!(item.status, ItemStatus::Incident(_)))
     }
 
+    /// Replaces the input of an item. A task's must have the type of the version that opened the run.
+    fn replace_input(&mut self, run: &mut Run, index: u32, input: &str) -> Result<(), Failure> {
+        let item = self.item_of(run, index);
+        let definition = self.definition_of(run).ok_or(Reason::HasNoInput)?;
+        match (&item.target, definition.invocation(run.declaration.id).work.task()) {
+            (Target::Task { number, .. }, Some(declared)) => {
+                let given = read_object(Some(input), self.meter)?;
+                let input = definition.accept_input(declared, &given, self.meter)?;
+                let task = self.tasks().indexed_task(*number);
+                self.tasks_mut().replace_input(&task, &input);
+            }
+            (Target::Child { id }, _) if self.own_child(run, &item, id).is_some() => {
+                return Err(Reason::HasNoInput.into());
+            }
+            _ => self.save_item(run, Item { input: Some(input.to_owned()), ..item }),
+        }
+        Ok(())
+    }
+
+    /// Returns the input of an item that has not ended, unless it cannot be computed.
+    pub(crate) fn input_of(&mut self, key: ItemKey) -> Option<String> {
+        let (mut run, item) = self.open_item(key)?;
+        if let Target::Task { number, .. } = item.target {
+            return self.tasks().input_text(&self.tasks().indexed_task(number));
+        }
+        self.definition_of(&run)?;
+        item.input.clone().or_else(|| {
+            self.with_capture(&mut run, |apply, run, template| {
+                apply.with_variables(run, &item, template, |template| template.eval_input()).ok()
+            })
+        })
+    }
+
+    /// Checks an operator's output against the version that will read it, which is the parent's.
+    fn accept_resolution(&self, run: &Run, output: &Output) -> Result<String, Failure> {
+        let output = self.output_text(run, output)?;
+        if run.is_closed {
+            return self.accept_output(run, &output);
+        }
+        let parent = self.known_parent(run.parent());
+        self.check_output(parent.definition.invocation(parent.handlers_of(run)), &output)
+    }
+
     fn resolve_item(&mut self, run: &mut Run, item: Item, output: &Output) -> Result<(), Failure> {
-        let accepted = self.accept_output(run, &self.output_text(run, output)?)?;
-        let Target::Task { number, .. } = item.target else {
-            self.end_item(run, item, Outcome::completed(accepted));
-            return Ok(());
-        };
-        let ending = Ending::Completed(output);
-        let task = self.tasks().indexed_task(number).after(ending);
-        self.settle_task(run, &task, ending, self.tasks().recent_attempts(&task))
+        let outcome = Outcome::completed(self.accept_resolution(run, output)?);
+        if let Target::Task { number, .. } = item.target {
+            let ending = Ending::Completed(output);
+            let task = self.tasks().indexed_task(number).after(ending);
+            self.remove_ended_task(run, &task, ending, self.tasks().recent_attempts(&task));
+        }
+        self.end_item(run, item, outcome);
+        Ok(())
     }
 
     fn retry_task(
@@ -125,18 +171,15 @@ impl Apply<'_> {
         number: u64,
         rerun: bool,
     ) -> Result<(), Failure> {
-        let mut task = self.tasks().indexed_task(number);
+        let task = self.tasks().indexed_task(number);
         if task.effect == OutcomeKind::Completed && !rerun {
             let output = self.tasks().kept_output(&task).ok_or(Reason::NeedsRerun)?;
             return self.resolve_item(run, item, &Output::Json(output));
         }
-        // A retry that has waited for a place keeps the input that the operator has seen.
-        if !task.was_attempted() || item.hold.is_some_and(|hold| hold.is_incident()) {
-            let arguments = self.retry_arguments(run, &item, &task);
-            arguments.iter().try_for_each(Arguments::check)?;
-            task = self.tasks_mut().redeclare(&task, run.declaration, arguments);
+        if !task.has_input() {
+            return Err(Reason::NeedsInput.into());
         }
-        // The tasks that take the places may be waiting for this one.
+        // The tasks that take the slots may be waiting for this one.
         if !self.tasks().holds_up_key(&task) {
             run.check_free_place()?;
         }
@@ -145,27 +188,13 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Returns `None` if a retry leaves the arguments of a task as they are.
-    fn retry_arguments(&mut self, run: &mut Run, item: &Item, task: &Task) -> Option<Arguments> {
-        (!task.has_input() || self.have_arguments_changed(run, task.declaration)).then(|| {
-            self.with_templates(run, |apply, run, templates| {
-                apply.updated_arguments(run, item, task, templates)
-            })
-        })
-    }
-
-    /// Returns the input with which an item that is an incident has been attempted, and the one that a
-    /// retry would give it, if they differ. This changes nothing.
-    pub(crate) fn input_change(&mut self, key: ItemKey, rerun: bool) -> Option<(String, String)> {
-        let (mut run, item) = self.open_item(key).filter(|(run, _)| run.phase == Phase::Running)?;
-        let Target::Task { number, .. } = item.target else { return None };
-        let task = self.tasks().indexed_task(number);
-        if !task.was_attempted() || (task.effect == OutcomeKind::Completed && !rerun) {
-            return None;
-        }
-        let after = self.retry_arguments(&mut run, &item, &task)?.input.ok()?;
-        let before = self.tasks().input_text(&task)?;
-        (before != after).then_some((before, after))
+    /// Reads the child of an item, unless it has been deleted.
+    fn own_child<'a>(&self, run: &Run, item: &Item, id: &'a str) -> Option<Instance<'a>> {
+        let RunWork::Children { machine, .. } = &run.work else {
+            broken_invariant("a task is a child")
+        };
+        let child = self.db.load(self.db.catalog.get(machine)?, id, self.meter)?;
+        (child.parent()?.item == run.item_key(item.index)).then_some(child)
     }
 
     fn retry_child(
@@ -175,15 +204,7 @@ impl Apply<'_> {
         id: &str,
         recreate: Option<CreateChild>,
     ) -> Result<(), Failure> {
-        let RunWork::Children { machine, .. } = &run.work else {
-            broken_invariant("a task is a child")
-        };
-        let child =
-            self.db.catalog.get(machine).and_then(|machine| self.db.load(machine, id, self.meter));
-        let is_own = |child: &Instance<'_>| {
-            child.parent().is_some_and(|link| link.item == run.item_key(item.index))
-        };
-        match (child.filter(is_own), recreate) {
+        match (self.own_child(run, &item, id), recreate) {
             (Some(mut child), _) if child.is_final() => {
                 let outcome = self.final_outcome(&child, self.entry.actor.as_deref());
                 if child.record.runs.stopping == 0 {
@@ -222,49 +243,19 @@ impl Apply<'_> {
     ) -> Result<(), Failure> {
         run.check_free_place()?;
         self.admit_item(run)?;
-        let start = |apply: &mut Self, run: &mut Run, templates: &[Template<'_>]| {
-            apply.start_child(run, item, templates, create)
-        };
-        if run.is_closed {
-            self.with_corrected_captures(run, start)
-        } else {
-            self.with_templates(run, start)
-        }
-    }
-
-    /// The retry of an open run reads the parent as it is now, so that a corrected context or definition
-    /// helps.
-    fn with_templates<T>(
-        &mut self,
-        run: &mut Run,
-        work: impl FnOnce(&mut Self, &mut Run, &[Template<'_>]) -> T,
-    ) -> T {
-        let Apply { entry, meter, .. } = *self;
-        let address = run.parent().clone();
-        let actor = run.actor.clone();
-        let parent = self.known_parent(&address);
-        let zones = Arc::clone(&self.db.zones);
-        let present = Template {
-            definition: &parent.definition,
-            declared: parent.definition.invocation(run.declaration.id),
-            scope: parent.scope(actor.as_deref(), entry.timestamp_ms, &zones, meter),
-            stale_fields: &[],
-        };
-        work(self, run, &[present])
+        self.with_capture(run, |apply, run, template| {
+            apply.start_child(run, item, template, create)
+        })
     }
 
     /// Prepares a run whose `forEach` or whose transition has failed for another try. If this succeeds,
     /// the caller must advance the run.
     pub(crate) fn remedy_run(&mut self, run: &mut Run, remedy: &Remedy) -> Result<(), Failure> {
         match remedy {
-            Remedy::Retry { .. } if run.total.is_some() => {}
-            Remedy::Retry { .. } if run.is_closed => self.correct_for_each(run)?,
-            Remedy::Retry { .. } => self.with_templates(run, |apply, run, templates| {
-                apply.replace_captures(run, &templates[0].scope)
-            }),
+            Remedy::Retry { .. } => {}
+            Remedy::RetryWith(_) => return Err(Reason::HasNoInput.into()),
             Remedy::Resolve(output) if run.completed == 1 && run.only_item.is_some() => {
-                let outcome =
-                    Outcome::completed(self.accept_output(run, &self.output_text(run, output)?)?);
+                let outcome = Outcome::completed(self.accept_resolution(run, output)?);
                 let item = self.item_of(run, 0);
                 self.save_item(run, Item { status: ItemStatus::Ended(outcome), ..item });
             }

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use quorate_definition::expr::{Data, Scope};
-use quorate_definition::invocation::{
-    Argument, ForEach, Invocation, Items, MAX_DEPTH, OutcomeKind, Template, Work,
-};
+use quorate_definition::invocation::{ForEach, Invocation, Items, MAX_DEPTH, OutcomeKind, Work};
 use quorate_definition::task::InputError;
 use quorate_definition::{Definition, MAX_ID_BYTES};
 
@@ -17,7 +15,7 @@ use crate::events::EventId;
 use crate::instance::{Apply, Demand, LinkStatus, NewInstance, ParentLink};
 use crate::job::{Outcome, RunKey};
 use crate::storage::broken_invariant;
-use crate::task::{Arguments, EarlierArguments, NewTask};
+use crate::task::{Arguments, NewTask, Template};
 
 /// Leaves room in a default id for the number of the run and the index.
 const MAX_PARENT_ID_BYTES: usize = MAX_ID_BYTES - 32;
@@ -56,7 +54,6 @@ impl Apply<'_> {
             definition,
             declared: definition.invocation(run.declaration.id),
             scope: *scope,
-            stale_fields: &[],
         };
         if template.declared.work.task().is_some()
             && let Ok(supply) = self.count_items(run, template)
@@ -65,7 +62,7 @@ impl Apply<'_> {
         {
             // A delayed task shows in its queue, so it needs no further reason for its wait.
             let delay_ms = run.slowed_ms.and(self.db.loop_pause_ms()).unwrap_or(0);
-            self.start_task(run, item, &[template], delay_ms);
+            self.start_task(run, item, template, delay_ms);
         }
     }
 
@@ -82,17 +79,15 @@ impl Apply<'_> {
             run.total = Some(run.started);
             return Ok(());
         }
-        self.with_captures(run, |apply, run, templates| apply.start_from(run, templates, create))
+        self.with_capture(run, |apply, run, template| apply.start_from(run, template, create))
     }
 
     fn start_from(
         &mut self,
         run: &mut Run,
-        templates: &[Template<'_>],
+        template: Template<'_>,
         create: CreateChild,
     ) -> Result<(), Failure> {
-        // No migration changes the items, so they come from the first capture.
-        let template = templates[0];
         let is_cancelled = run.phase == Phase::Stopping && !run.is_abandoning();
         (self.on_step)(Choice::Run(run.key.number, RunChoice::CountItems));
         let supply = match self.count_items(run, template) {
@@ -122,9 +117,9 @@ impl Apply<'_> {
                     item,
                     Outcome::without_output(OutcomeKind::NotStarted, Failure::Cancelled),
                 ),
-                (Some(item), Work::Task(_)) => self.start_task(run, item, templates, 0),
+                (Some(item), Work::Task(_)) => self.start_task(run, item, template, 0),
                 (Some(item), Work::Machine(_)) => self
-                    .start_child(run, item, templates, create)
+                    .start_child(run, item, template, create)
                     .inspect_err(|_| (run.started, run.source) = before)?,
             }
             if self.meter.is_exhausted() {
@@ -149,21 +144,15 @@ impl Apply<'_> {
     }
 
     /// The number of items of an open run that have yet to end. It is 0 while `forEach` has no value.
-    pub(super) fn open_items(&self, key: RunKey) -> u64 {
+    pub(super) fn open_items(&mut self, key: RunKey) -> u64 {
         let mut run = self.known_run(key);
         if run.phase != Phase::Running {
             return 0;
         }
         if run.total.is_none() {
-            let (number, declaration) = run.captures[0];
-            let (definition, declared) = self.resolve(&run, declaration);
-            let capture = self.read_capture(number);
-            let actor = run.actor.take();
-            let scope = capture.scope(actor.as_deref(), self.meter);
-            drop(self.count_items(
-                &mut run,
-                Template { definition, declared, scope, stale_fields: &[] },
-            ));
+            self.with_capture(&mut run, |apply, run, template| {
+                drop(apply.count_items(run, template))
+            });
         }
         run.total.map_or(0, |total| total - run.ended()).into()
     }
@@ -236,6 +225,7 @@ impl Apply<'_> {
             target: Target::None,
             status: ItemStatus::Running,
             reported: None,
+            input: None,
             retried: None,
             hold: None,
             bytes: 0,
@@ -257,53 +247,32 @@ impl Apply<'_> {
         declared.variables(item.index, &item.value[0], outcome.as_ref(), self.meter)
     }
 
-    /// Calls `eval` with templates whose scopes have the variables of an item.
-    fn with_variables<T>(
+    /// Calls `eval` with a template whose scope has the variables of an item.
+    pub(super) fn with_variables<T>(
         &self,
         run: &Run,
         item: &Item,
-        templates: &[Template<'_>],
-        eval: impl FnOnce(&[Template<'_>]) -> Result<T, InputError>,
+        template: Template<'_>,
+        eval: impl FnOnce(Template<'_>) -> Result<T, InputError>,
     ) -> Result<T, InputError> {
-        if templates[0].declared.for_each.is_none() {
+        if template.declared.for_each.is_none() {
             self.meter.start_instance();
-            return eval(templates);
+            return eval(template);
         }
-        let variables = templates.iter().map(|it| self.variables(run, item, it.declared));
-        let variables = variables.collect::<Result<Vec<_>, _>>()?;
-        let templates: Vec<_> = templates
-            .iter()
-            .zip(&variables)
-            .map(|(it, event)| Template { scope: Scope { event, ..it.scope }, ..*it })
-            .collect();
-        eval(&templates)
+        let event = &self.variables(run, item, template.declared)?;
+        eval(Template { scope: Scope { event, ..template.scope }, ..template })
     }
 
-    pub(super) fn task_arguments(
-        &self,
-        run: &Run,
-        item: &Item,
-        templates: &[Template<'_>],
-        earlier: Option<&EarlierArguments<'_>>,
-    ) -> Arguments {
-        self.with_variables(run, item, templates, |all| Ok(Arguments::evaluate(all, earlier)))
-            .unwrap_or_else(|error| Arguments::failed(Arc::default(), error))
-    }
-
-    fn start_task(
-        &mut self,
-        run: &mut Run,
-        mut item: Item,
-        templates: &[Template<'_>],
-        delay_ms: u64,
-    ) {
-        let arguments = self.task_arguments(run, &item, templates, None);
+    fn start_task(&mut self, run: &mut Run, mut item: Item, template: Template<'_>, delay_ms: u64) {
+        let arguments = self
+            .with_variables(run, &item, template, |template| Ok(Arguments::evaluate(template)))
+            .unwrap_or_else(|error| Arguments::failed(Arc::default(), error));
         let checked = arguments.check();
         let epoch = self.entry.epoch;
         let new = NewTask {
             epoch,
             instance: run.parent(),
-            name: templates[0].declared.work.name(),
+            name: template.declared.work.name(),
             declaration: run.declaration,
             state: run.state.clone(),
             delay_ms,
@@ -321,10 +290,10 @@ impl Apply<'_> {
         &mut self,
         run: &mut Run,
         mut item: Item,
-        templates: &[Template<'_>],
+        template: Template<'_>,
         create: CreateChild,
     ) -> Result<(), Failure> {
-        match self.create_child(run, &item, templates, create) {
+        match self.create_child(run, &item, template, create) {
             Ok(id) => {
                 item.target = Target::Child { id };
                 if run.is_abandoning() {
@@ -360,20 +329,19 @@ impl Apply<'_> {
         &mut self,
         run: &Run,
         item: &Item,
-        templates: &[Template<'_>],
+        template: Template<'_>,
         create: CreateChild,
     ) -> Result<String, Failure> {
         self.meter.charge(WRITE_COST);
         if run.ancestors.len() >= MAX_DEPTH.into() {
             return Err(Failure::TooDeep);
         }
-        let (id, context) = self.with_variables(run, item, templates, |templates| {
-            let Template { declared, scope, .. } = Template::choose(templates, Argument::Id);
-            let id = declared.work.child().expect("the items are children").eval_id(scope)?;
-            Ok((id, Template::eval_input(templates, None)?))
-        })?;
-        let declared = templates[0].declared;
+        let declared = template.declared;
         let child = declared.work.child().expect("the items are children");
+        let (id, context) = self.with_variables(run, item, template, |template| {
+            let id = child.eval_id(&template.scope)?;
+            Ok((id, item.input.clone().map_or_else(|| template.eval_input(), Ok)?))
+        })?;
         let id = id
             .unwrap_or_else(|| default_id(run, declared.for_each.is_some().then_some(item.index)));
         let parent = ParentLink {

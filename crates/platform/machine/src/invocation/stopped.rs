@@ -17,18 +17,18 @@ use crate::job::Step;
 impl RevisionKind<'_> {
     /// Whether the instance has come to a state that handles the event.
     pub(super) fn begins_to_await_stopped(self, definition: &Definition, leaf: StateId) -> bool {
-        let was_waiting_in = |state| {
-            let stays = self.stays_in(definition, state);
-            let RevisionKind::Migration { successors, .. } = self else { return stays };
-            stays && successors.stopped_handlers.contains(&state)
+        let was_waiting = match self {
+            RevisionKind::Migration { successors, .. } => successors.has_handled_stopped,
+            RevisionKind::Creation | RevisionKind::Transition { .. } => true,
         };
-        definition
-            .ancestors(leaf)
-            .any(|state| declares_stopped(definition, state) && !was_waiting_in(state))
+        definition.ancestors(leaf).any(|state| {
+            declares_stopped(definition, state)
+                && !(was_waiting && self.stays_in(definition, state))
+        })
     }
 }
 
-pub(super) fn declares_stopped(definition: &Definition, state: StateId) -> bool {
+fn declares_stopped(definition: &Definition, state: StateId) -> bool {
     definition.event(STOPPED_EVENT).is_some_and(|it| definition.node(state).handler(it).is_some())
 }
 

@@ -36,6 +36,18 @@ impl Apply<'_> {
             return Err(failure);
         }
 
+        self.remove_ended_task(run, task, ending, attempts);
+        Ok(())
+    }
+
+    /// Removes the task of an item that ends, and keeps its attempts for the history.
+    pub(super) fn remove_ended_task(
+        &mut self,
+        run: &mut Run,
+        task: &Task,
+        ending: Ending<'_>,
+        attempts: Vec<Attempt>,
+    ) {
         self.tasks_mut().remove(task);
         let outcome = match ending {
             _ if task.is_cancelling() => TaskOutcome::Cancelled,
@@ -49,7 +61,6 @@ impl Apply<'_> {
         if run.only_item.is_some() {
             run.ended_task = Some(self.tasks().ended_task(task, outcome, attempts));
         }
-        Ok(())
     }
 
     pub(super) fn cancel_task(&mut self, run: &mut Run, item: Item, task: &Task) {
@@ -74,28 +85,18 @@ impl Apply<'_> {
     /// Whether a task was cancelled, or will be once the job of its run gets to it.
     pub(crate) fn is_cancelled(&self, task: &Task) -> bool {
         task.is_cancelling()
-            || (task.item.index > 0 && self.head_of(task.item.run).0 != Phase::Running)
+            || (task.item.index > 0 && self.phase_of(task.item.run) != Phase::Running)
     }
 
-    /// Cancels a task if its run is stopping, or migrates it if its run has migrated, and returns the task
-    /// as it is then. The job of a large run takes many entries to get to all tasks, but none of them may
-    /// start or complete meanwhile as if nothing had happened.
+    /// Cancels a task if its run is stopping, and returns the task as it is then. The job of a large run
+    /// takes many entries to reach all tasks, but none of them may start or complete meanwhile.
     pub(crate) fn follow_run(&mut self, task: Task) -> Option<Task> {
-        // The first task changes together with its run.
-        if task.item.index == 0 || task.is_cancelling() {
-            return Some(task);
-        }
-        let (phase, declaration) = self.head_of(task.item.run);
-        if phase == Phase::Running && (declaration == task.declaration || task.was_attempted()) {
+        if task.is_cancelling() || !self.is_cancelled(&task) {
             return Some(task);
         }
         let mut run = self.known_run(task.item.run);
         let item = self.item_of(&run, task.item.index);
-        if phase == Phase::Running {
-            self.migrate_item(&mut run, item);
-        } else {
-            self.cancel_task(&mut run, item, &task);
-        }
+        self.cancel_task(&mut run, item, &task);
         self.save_run(run);
         self.tasks().read_task(task.number)
     }

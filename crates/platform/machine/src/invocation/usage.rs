@@ -1,5 +1,5 @@
-//! Counts the closed runs that keep a version in use. An open run needs no count, because its parent
-//! is an unfinished instance of that version.
+//! Counts the closed and the migrated runs, which keep their version in use. Other runs need no count,
+//! because their parent is an unfinished instance of that version.
 
 use quorate_definition::meter::Meter;
 
@@ -10,24 +10,26 @@ use crate::storage::Storage;
 use crate::storage::key::{Key, kind};
 
 impl Run {
-    /// The version of the declaration, while the run is closed and has not ended.
+    /// The version of the declaration, while the run is closed or migrated, and has not ended.
     pub(super) fn version_kept_in_use(&self) -> Option<u64> {
-        (self.is_closed && self.phase != Phase::Ended).then_some(self.declaration.version)
+        // A cancelled task is not handed out again.
+        let has_children = matches!(self.work, RunWork::Children { .. });
+        let is_left = if self.is_closed { has_children } else { self.is_migrated };
+        (is_left && self.phase != Phase::Ended).then_some(self.declaration.version)
     }
 
-    /// A cancelled task is not handed out again, so only children can meet a new version.
     fn count_in(&self, work: &mut OpenWork, version: Option<u64>, change: i64) {
-        if let (RunWork::Children { machine: peer, cancel_event, .. }, Some(version)) =
-            (&self.work, version)
-        {
-            let machine = self.parent().machine.clone();
-            let kind = DependencyKind::ClosedRun { abandons: cancel_event.is_none() };
-            let machine_id = Some(self.machine_id);
-            work.count(
-                Dependency { peer: peer.clone(), machine, version, kind, machine_id },
-                change,
-            );
-        }
+        let Some(version) = version else { return };
+        let machine = self.parent().machine.clone();
+        let (peer, kind) = match &self.work {
+            RunWork::Tasks { .. } => (machine.clone(), DependencyKind::Tasks),
+            RunWork::Children { machine: peer, cancel_event, .. } => {
+                let creates = self.is_migrated || cancel_event.is_none();
+                (peer.clone(), DependencyKind::Children { creates })
+            }
+        };
+        let machine_id = Some(self.machine_id);
+        work.count(Dependency { peer, machine, version, kind, machine_id }, change);
     }
 }
 
@@ -42,7 +44,7 @@ impl Apply<'_> {
     }
 }
 
-/// Counts all closed runs again, for the audit.
+/// Counts all such runs again, for the audit.
 pub(crate) fn recount_closed_runs(storage: &Storage) -> OpenWork {
     let mut work = OpenWork::default();
     for (_, record) in storage.scan(&Key::new(kind::RUN)) {

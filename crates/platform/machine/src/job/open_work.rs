@@ -26,13 +26,15 @@ pub(crate) struct Dependency {
 pub(crate) enum DependencyKind {
     /// The outcome of a child, on its way to the parent.
     Report,
-    /// A closed run that still creates, cancels or awaits children.
-    ClosedRun {
-        /// Such a run ends once it has created all its children, for which it needs its definition.
-        abandons: bool,
+    /// A run whose parent has left the state or the version.
+    Children {
+        /// Whether it may still create children.
+        creates: bool,
     },
     /// A message with this event.
     Message(Arc<str>),
+    /// An open run of tasks whose parent has migrated. The peer is the machine itself.
+    Tasks,
 }
 
 /// How many there are of each [`Dependency`]. It grows with the definitions, not with the work. A clone is

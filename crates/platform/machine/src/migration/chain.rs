@@ -1,116 +1,65 @@
 //! Computes the state, context and timers that an instance has after a migration.
 
-use std::borrow::Cow;
-use std::collections::BTreeSet;
-
 use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, Migration, StateId, Transition};
+use quorate_definition::{Definition, StateId, Transition};
 
-use crate::catalog::{Machine, Routes, changed_fields, lineage, migration_of, renamed_state};
-use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
+use super::MigrateCommand;
+use crate::catalog::{Edge, Route};
+use crate::chart::timers::{self, MigratedTimers};
+use crate::chart::{EvalContext, Macrostep, Mode, fields, scope};
 use crate::cost::LOOKUP_COST;
-use crate::error::Reason;
+use crate::error::{Hazard, Reason};
 use crate::events::EventId;
 use crate::instance::{ActiveRun, Apply, Database, Instance, MigratingInstance};
-use crate::invocation::{Renames, RunChanges, Successors};
-
-/// A reply lists at most this many versions for a group, because it is cached.
-const MAX_LISTED_RULES: usize = 16;
+use crate::invocation::{RunChanges, Successors};
 
 /// What a migration will make of one instance.
-pub(super) struct Plan {
+pub(super) struct Plan<'a> {
     pub(super) to: MigratingInstance,
     /// Its new state before any eventless transition.
     pub(super) mapped_leaf: StateId,
-    pub(super) successors: Successors,
+    pub(super) successors: Successors<'a>,
     pub(super) runs: RunChanges,
+    /// The number of timers that start or move.
+    pub(super) changed_timers: u64,
+    /// The reasons to refuse the instance that concern its runs and its timers.
+    pub(super) hazards: Vec<Hazard>,
 }
 
-/// The versions of a machine, as the steps of migrations.
-pub(super) struct Chain<'a> {
-    pub(super) machine: &'a Machine,
-    routes: Routes<'a>,
-    allow_data_loss: bool,
-}
-
-impl<'a> Chain<'a> {
-    pub(super) fn new(machine: &'a Machine, allow_data_loss: bool) -> Chain<'a> {
-        Chain { machine, routes: Routes::new(machine, machine.latest().version()), allow_data_loss }
-    }
-
-    /// Returns the last versions whose rules change the instances of `version` on their way.
-    pub(super) fn rules_after(&self, version: u64, meter: &Meter) -> Vec<u64> {
-        let has_effect = |it: &Migration| {
-            !(it.assign.is_empty() && it.states.is_empty() && it.invocations.is_empty())
-        };
-        let mut versions = Vec::new();
-        for (old, new) in self.routes.steps(version) {
-            meter.charge(LOOKUP_COST);
-            if migration_of(old, new).is_some_and(has_effect) {
-                versions.push(new.version());
-            }
-        }
-        versions[versions.len().saturating_sub(MAX_LISTED_RULES)..].to_vec()
-    }
-
-    /// Computes what an instance would be after a migration to the newest version. This changes nothing.
-    pub(super) fn migrate(
-        &self,
-        apply: &Apply<'_>,
-        instance: &Instance<'_>,
-    ) -> Result<Plan, Reason> {
-        let record = &instance.record;
-        let now_ms = apply.entry.timestamp_ms;
-        // The chain has a budget of its own, so that an instance does not fail because of its
-        // position in the batch.
-        let own = Meter::default();
-        let fixed = Circumstances {
-            id: instance.id,
-            created_ms: record.created_ms,
-            now_ms,
-            db: apply.db,
-            created: record.history.created(),
-            meter: &own,
-            allow_data_loss: self.allow_data_loss,
-        };
-
-        let start = MigratingInstance {
-            state: record.state,
-            context: record.context.clone(),
-            ended_ms: record.ended_ms,
-            timers: record.timers.clone(),
-            stalled: instance.stalled_steps().to_vec(),
-            exited: None,
-            messages: Vec::new(),
-            appends: Vec::new(),
-        };
-        let mut renames = Renames::default();
-        let mut assigned = BTreeSet::new();
-        let migrated =
-            self.routes.steps(record.version).try_fold(start, |migrating, (old, new)| {
-                if own.is_exhausted() {
-                    return Err(Reason::OverBudget);
-                }
-                renames.0.extend(migration_of(old, new));
-                lineage::check(self.machine, old, new, &own)?;
-                let migrated = fixed.step(old, new, &migrating)?;
-                assigned.extend(changed_fields(old, &migrating.context, new, &migrated.context));
-                Ok(migrated)
-            });
-        let plan = migrated.and_then(|migrated| {
-            let new = self.machine.latest();
-            apply.db.check_streams_migrate(instance, self.allow_data_loss, &own)?;
-            let mapped_leaf = migrated.state;
-            let successors =
-                apply.find_successors(instance, new, mapped_leaf, &renames, assigned)?;
-            let to = fixed.settle(instance, new, migrated, &successors)?;
-            let runs = RunChanges::in_migration(instance, new, to.state, to.exited, &successors);
-            Ok(Plan { to, mapped_leaf, successors, runs })
-        });
-        apply.meter.charge(own.spent());
-        plan
-    }
+/// Computes what an instance would be at the end of `route`. This changes nothing.
+pub(super) fn plan<'a>(
+    apply: &Apply<'_>,
+    instance: &Instance<'_>,
+    route: &'a Route<'a>,
+    command: &MigrateCommand,
+) -> Result<Plan<'a>, Reason> {
+    // The chain has a budget of its own, so that an instance does not fail because of its position in
+    // the step.
+    let meter = &Meter::default();
+    let fixed = Circumstances {
+        id: instance.id,
+        created_ms: instance.record.created_ms,
+        now_ms: apply.entry.timestamp_ms,
+        db: apply.db,
+        created: instance.record.history.created(),
+        meter,
+        allow_data_loss: command.allow_data_loss,
+    };
+    let new = route.0.last().expect("the instance has an older version").new;
+    let plan = fixed.map(instance, route, new).and_then(|(mapped, changed_timers, of_timers)| {
+        apply.db.check_streams_migrate(instance, command.allow_data_loss, meter)?;
+        let mapped_leaf = mapped.state;
+        let (successors, mut hazards) =
+            apply.find_successors(instance, (new, mapped_leaf), route, command.restart);
+        hazards.extend(of_timers);
+        let to = fixed.settle(instance, new, mapped, &successors)?;
+        let runs = RunChanges::in_migration(instance, new, to.state, to.exited, &successors);
+        hazards.extend(apply.interrupted_run(instance, &runs, &successors));
+        Ok(Plan { to, mapped_leaf, successors, runs, changed_timers, hazards })
+    });
+    apply.meter.charge(meter.spent());
+    plan
 }
 
 /// What stays the same in all steps of one instance's migration.
@@ -149,55 +98,75 @@ impl Circumstances<'_> {
         }
     }
 
-    /// Migrates the state, context and timers of an instance from `old` to `new`.
-    fn step(
+    /// Converts the context of an instance in the old leaf `state` along one edge.
+    fn convert(
         &self,
-        old: &Definition,
-        new: &Definition,
-        from: &MigratingInstance,
-    ) -> Result<MigratingInstance, Reason> {
+        edge: Edge<'_>,
+        state: StateId,
+        context: &[Data],
+    ) -> Result<Box<[Data]>, Reason> {
+        let Edge { old, new, rules } = edge;
         self.meter.charge(LOOKUP_COST);
-        let state = new_leaf(old, new, from.state)
-            .map_err(|to| Reason::StateNotMapped { version: new.version(), state: to.into() })?;
-        let rules = migration_of(old, new);
+        if self.meter.is_exhausted() {
+            return Err(Reason::OverBudget);
+        }
         let streams = self.db.stream_lengths(self.created, new, self.meter);
-        let old_scope = scope(old, &self.eval_context(from.state, &from.context, &streams), &[]);
-        let context = fields::migrated_context(old, new, rules, &old_scope)?;
+        let old_scope = scope(old, &self.eval_context(state, context, &streams), &[]);
+        let converted = fields::migrated_context(old, new, rules, &old_scope)?;
         if !self.allow_data_loss
-            && let Some(field) = old.lost_value(&from.context, new, rules, self.meter)
+            && let Some(field) = old.lost_value(context, new, rules, self.meter)
         {
             return Err(Reason::DataLoss { from: old.version(), to: new.version(), field });
         }
+        Ok(converted)
+    }
+
+    /// Maps the state, the context and the timers to `new`. Also returns the number of timers that
+    /// change, and their hazards. The timers of the versions in between never run, so they do not count.
+    fn map(
+        &self,
+        instance: &Instance<'_>,
+        route: &Route<'_>,
+        new: &Definition,
+    ) -> Result<(MigratingInstance, u64, Vec<Hazard>), Reason> {
+        let Instance { record, definition: old, .. } = instance;
+        let (mut state, mut context) = (record.state, record.context.clone());
+        for edge in &route.0 {
+            (state, context) = (edge.leaf(state)?, self.convert(*edge, state, &context)?);
+        }
         let before = timers::Migrating {
             definition: old,
-            state: from.state,
-            context: &from.context,
-            timers: &from.timers,
-            ended_ms: from.ended_ms,
-            assigns: rules.is_some_and(|rules| !rules.assign.is_empty()),
+            state: record.state,
+            context: &record.context,
+            timers: &record.timers,
+            ended_ms: record.ended_ms,
         };
+        let streams = self.db.stream_lengths(self.created, new, self.meter);
         let eval = self.eval_context(state, &context, &streams);
-        let predecessor =
-            |id| before.predecessor(new, state, id, |path| renamed_state(old, new, path));
-        let timers = timers::migrate(&before, new, &eval, predecessor)?;
+        let predecessor = |id| {
+            self.meter.charge(route.0.len());
+            before.predecessor(new, state, id, |path| route.state(path))
+        };
+        let MigratedTimers { timers, changed, hazards } =
+            timers::migrate(&before, new, &eval, predecessor)?;
         let successor = |id| new.timers(state).find(|later| predecessor(*later) == Some(id));
-        let stalled = from.stalled.iter().filter_map(|it| it.migrated(successor)).collect();
-        self.meter.charge(from.stalled.len() * new.timers(state).count());
-        let ended_ms = match (old.is_final(from.state), new.is_final(state)) {
+        let stalled = instance.stalled_steps().iter().filter_map(|it| it.migrated(successor));
+        let ended_ms = match (instance.is_final(), new.is_final(state)) {
             (_, false) => 0,
             (false, true) => self.now_ms,
-            (true, true) => from.ended_ms,
+            (true, true) => record.ended_ms,
         };
-        Ok(MigratingInstance {
+        let mapped = MigratingInstance {
             state,
+            stalled: stalled.collect(),
             context,
             ended_ms,
             timers,
-            stalled,
             exited: None,
             messages: Vec::new(),
             appends: Vec::new(),
-        })
+        };
+        Ok((mapped, changed, hazards))
     }
 
     /// Takes the `always` and `onDone` transitions that are enabled after a migration. Without
@@ -207,7 +176,7 @@ impl Circumstances<'_> {
         instance: &Instance<'_>,
         definition: &Definition,
         mut migrated: MigratingInstance,
-        successors: &Successors,
+        successors: &Successors<'_>,
     ) -> Result<MigratingInstance, Reason> {
         // The new version may lack the last of the invocations that the state was waiting for.
         let runs = RunChanges::in_migration(instance, definition, migrated.state, None, successors);
@@ -258,14 +227,4 @@ fn has_handled_done(
         !run.is_finished && definition.invocation(run.id).state == Some(record.state)
     };
     is_spent(&leaf.on_done) && !record.runs.active.iter().any(is_pending)
-}
-
-/// Returns the leaf of `new` for the instances in a leaf of `old`, or the path that `new` lacks.
-fn new_leaf<'a>(
-    old: &'a Definition,
-    new: &Definition,
-    leaf: StateId,
-) -> Result<StateId, Cow<'a, str>> {
-    let path = renamed_state(old, new, old.state_name(leaf));
-    new.successor(&path).map(|state| new.initial_leaf(state)).ok_or(path)
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorate_api::migration::ItemCounts;
+use quorate_api::migration::MigrationCounts;
 use quorate_definition::expr::MAX_EXPRESSION_BYTES;
 use serde::{Deserialize, Serialize};
 
@@ -30,10 +30,12 @@ pub struct MigrateCommand {
     pub condition: Option<String>,
     /// The most instances to migrate in this step. Unfinished ones come first.
     pub limit: Option<u64>,
-    /// Whether to accept [`Hazard::Restart`](crate::Hazard::Restart).
-    pub allow_restart: bool,
-    /// Whether to accept the other hazards, which cancel work or make it an incident.
-    pub allow_drop: bool,
+    /// Whether to cancel the runs that do not correspond to the new invocations or that have an
+    /// incident, and to start the new invocations.
+    pub restart: bool,
+    /// Whether to migrate instances even if work may be repeated, skipped or become an incident, or a
+    /// timer would fire.
+    pub force: bool,
     /// Whether to accept [`Reason::DataLoss`], [`Reason::StreamTypeChanged`] and
     /// [`Reason::StreamInUse`].
     pub allow_data_loss: bool,
@@ -51,8 +53,8 @@ impl MigrateCommand {
             version: None,
             condition: None,
             limit: None,
-            allow_restart: false,
-            allow_drop: false,
+            restart: false,
+            force: false,
             allow_data_loss: false,
             dry_run: false,
             after: None,
@@ -110,18 +112,18 @@ pub struct MigratedGroup {
     /// The number of instances.
     pub instances: u64,
     /// What has happened to their items.
-    #[serde(with = "ItemCountsDef")]
-    pub items: ItemCounts,
+    #[serde(with = "MigrationCountsDef")]
+    pub items: MigrationCounts,
 }
 
 /// The stored form of the counts, which must not change with the HTTP API.
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "ItemCounts")]
-struct ItemCountsDef {
+#[serde(remote = "MigrationCounts")]
+struct MigrationCountsDef {
     kept: u64,
-    changed: u64,
     cancelled: u64,
     started: u64,
+    timers: u64,
 }
 
 impl Migrated {

@@ -1,14 +1,15 @@
-//! Refuses an instance whose migration would repeat or drop work, unless the operator allows that.
+//! Refuses an instance whose migration would repeat or drop work or fire a timer, unless the operator allows that.
 
 use std::collections::BTreeMap;
 
-use quorate_definition::invocation::Invocation;
+use quorate_api::migration::MigrationOverride;
+use quorate_definition::Position;
 use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
 use quorate_definition::{Definition, Handler, StateId};
 
 use super::MigrateCommand;
 use super::chain::Plan;
-use crate::catalog::Machine;
+use crate::catalog::{Machine, Route};
 use crate::error::{Hazard, Reason};
 use crate::instance::{Apply, Instance, Leaf};
 
@@ -16,41 +17,39 @@ use crate::instance::{Apply, Instance, Leaf};
 pub(super) struct Guard<'a> {
     machine: &'a Machine,
     command: &'a MigrateCommand,
-    /// The invocations that the instances in a state may have run.
-    past: BTreeMap<Leaf, Vec<&'a Invocation>>,
+    /// For each old leaf, an invocation that its instances would repeat or skip.
+    order: BTreeMap<Leaf, Option<Hazard>>,
     /// For each old version, the messages that fit it and not the new one.
     messages: BTreeMap<u64, Option<Hazard>>,
 }
 
 impl<'a> Guard<'a> {
     pub(super) fn new(machine: &'a Machine, command: &'a MigrateCommand) -> Guard<'a> {
-        Guard { machine, command, past: BTreeMap::new(), messages: BTreeMap::new() }
+        Guard { machine, command, order: BTreeMap::new(), messages: BTreeMap::new() }
     }
 
     pub(super) fn check(
         &mut self,
         apply: &Apply<'_>,
         instance: &Instance<'_>,
-        plan: &Plan,
+        route: &Route<'_>,
+        plan: &Plan<'_>,
     ) -> Result<(), Reason> {
-        let Plan { to, mapped_leaf, successors, runs } = plan;
+        let Plan { to, mapped_leaf, .. } = plan;
         let leaf = Leaf { version: instance.record.version, state: instance.record.state };
         let old = self.machine.definition(leaf.version);
         let new = self.machine.latest();
 
-        let mut hazards = runs.closing_hazards(old, new, *mapped_leaf, successors, apply.meter);
-        if runs.opens_runs() {
-            let past = self.past.entry(leaf).or_insert_with(|| {
-                apply.meter.charge(old.canonical_json().len() / JSON_BYTES_PER_UNIT);
-                old.invocations_until(leaf.state)
-            });
-            apply.meter.charge(past.len());
-            hazards.extend(runs.opening_hazard(past, new, successors));
-        }
-        if !new.is_final(to.state) {
-            hazards.extend(apply.outcomes_hazard(instance, new, runs, successors));
-        }
-        if !instance.is_final() && !self.command.allow_drop {
+        let mut hazards = plan.hazards.clone();
+        let order = self.order.entry(leaf).or_insert_with(|| {
+            let bytes = old.canonical_json().len() + new.canonical_json().len();
+            apply
+                .meter
+                .charge(bytes / JSON_BYTES_PER_UNIT + old.invocations().len() * route.cost());
+            order_hazard((old, leaf.state), (new, *mapped_leaf), route)
+        });
+        hazards.extend(order.clone());
+        if !instance.is_final() && !self.command.force {
             hazards.extend(deferred_hazard(apply, instance, new, to.state)?);
             let messages = self.messages.entry(leaf.version).or_insert_with(|| {
                 let (sender, version, event) =
@@ -60,18 +59,33 @@ impl<'a> Guard<'a> {
             hazards.extend(messages.clone());
         }
 
-        let is_allowed = |hazard: &Hazard| {
-            if matches!(hazard, Hazard::Restart { .. }) {
-                self.command.allow_restart
-            } else {
-                self.command.allow_drop
-            }
+        let is_allowed = |hazard: &Hazard| match hazard.allowed_by() {
+            Some(MigrationOverride::Restart) => self.command.restart,
+            Some(MigrationOverride::Force) => self.command.force,
+            Some(MigrationOverride::AllowDataLoss) | None => false,
         };
         hazards
             .into_iter()
             .find(|it| !is_allowed(it))
             .map_or(Ok(()), |it| Err(Reason::Hazard(it.into())))
     }
+}
+
+/// Finds an invocation that is behind an instance in one version, and ahead of it in the other.
+fn order_hazard(
+    (old, old_leaf): (&Definition, StateId),
+    (new, new_leaf): (&Definition, StateId),
+    route: &Route<'_>,
+) -> Option<Hazard> {
+    if old.invocations().is_empty() || new.is_final(new_leaf) {
+        return None;
+    }
+    let after = new.invocation_positions(new_leaf);
+    old.invocation_positions(old_leaf).into_iter().find_map(|(name, before)| {
+        let (name, after) = after.get_key_value(route.invocation(name)?)?;
+        let has_moved = before != *after && ![before, *after].contains(&Position::Both);
+        has_moved.then(|| Hazard::Reordered { invocation: (*name).to_owned() })
+    })
 }
 
 /// Finds a deferred event that an instance would have to reject in `leaf` of `new`.

@@ -1,5 +1,5 @@
 //! Migrations move instances from older versions of a machine to the newest version. An instance
-//! may pass through several versions, following the `migrate` rules of each, but its history
+//! may pass through several versions, along their `migrate` tables, but its history
 //! records a single migration.
 //!
 //! `chain` computes what becomes of one instance, and `guard` refuses it if that would repeat or drop
@@ -10,14 +10,14 @@ mod chain;
 mod command;
 mod guard;
 
-use quorate_api::migration::ItemCounts;
+use quorate_api::migration::MigrationCounts;
 use quorate_definition::meter::ITEMS_PER_UNIT;
 
-use self::chain::{Chain, Plan};
+use self::chain::Plan;
 use self::command::{Cohort, Cursor};
 pub use self::command::{MigrateCommand, Migrated, MigratedGroup};
 use self::guard::Guard;
-use crate::catalog::Machine;
+use crate::catalog::{Machine, Route, Routes};
 use crate::cost::{LOOKUP_COST, VERSION_COST};
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::EventId;
@@ -25,6 +25,8 @@ use crate::instance::{Apply, Condition, Instance};
 
 /// A step ends when its reply has this many groups, because the reply is cached and must stay small.
 const MAX_GROUPS: usize = 32;
+/// A reply lists at most this many versions for a group, for the same reason.
+const MAX_LISTED_RULES: usize = 16;
 /// A busy instance catches up within a few entries. After this many steps it is refused, so that the
 /// migration goes on.
 const MAX_BUSY_RETRIES: u64 = 16;
@@ -67,7 +69,7 @@ impl Apply<'_> {
         mut condition: Condition<'_>,
     ) -> Migrated {
         let Apply { entry, meter, .. } = *self;
-        let chain = Chain::new(machine, command.allow_data_loss);
+        let routes = Routes::new(machine);
         let mut guard = Guard::new(machine, command);
         let mut reply = Migrated {
             version: machine.latest().version(),
@@ -81,6 +83,8 @@ impl Apply<'_> {
         let start = command.after.as_deref().and_then(Cursor::parse).unwrap_or_default();
         let mut room = self.db.limits().max_instances_per_migration_step;
         for cohort in self.cohorts(machine).into_iter().filter(|it| *it >= start.cohort) {
+            let route = routes.from(cohort.version);
+            meter.charge(LOOKUP_COST * route.as_ref().map_or(0, |route| route.0.len()));
             let position = if cohort == start.cohort { start } else { Cursor::default() };
             let mut cursor = Cursor { dry_run: command.dry_run, cohort, ..position };
             if meter.is_exhausted() {
@@ -114,8 +118,8 @@ impl Apply<'_> {
                     reply.next = Some(again.to_string());
                     return reply;
                 }
-                let group = self.migrate_instance(&chain, &mut guard, instance);
-                reply.add(group, || chain.rules_after(cohort.version, meter));
+                let group = self.migrate_instance(command, &route, &mut guard, instance);
+                reply.add(group, || route.as_ref().map(versions_with_rules).unwrap_or_default());
             }
         }
         reply
@@ -145,26 +149,36 @@ impl Apply<'_> {
 
     fn migrate_instance(
         &mut self,
-        chain: &Chain<'_>,
+        command: &MigrateCommand,
+        route: &Result<Route<'_>, Reason>,
         guard: &mut Guard<'_>,
         mut instance: Instance<'_>,
     ) -> MigratedGroup {
         let version = instance.record.version;
         let state = instance.state_name().to_owned();
-        let plan = instance
-            .check_caught_up(self.entry.timestamp_ms)
-            .and_then(|()| chain.migrate(self, &instance))
-            .and_then(|plan| guard.check(self, &instance, &plan).map(|()| plan));
-        let mut items = ItemCounts::default();
+        let plan = instance.check_caught_up(self.entry.timestamp_ms).and_then(|()| {
+            let route = route.as_ref().map_err(Reason::clone)?;
+            let plan = chain::plan(self, &instance, route, command)?;
+            guard.check(self, &instance, route, &plan).map(|()| plan)
+        });
+        let mut items = MigrationCounts::default();
         let outcome = match plan {
-            Ok(Plan { to, successors, runs, .. }) => {
-                items = self.count_old_items(&instance, chain.machine.latest(), &runs, &successors);
+            Ok(Plan { to, successors, runs, changed_timers, .. }) => {
+                items = self.count_old_items(&instance, &runs);
                 self.write_migration(&mut instance, to, &successors);
                 items.started = self.count_new_items(&instance, &runs);
+                items.timers = changed_timers;
                 Ok(instance.state_name().to_owned())
             }
             Err(reason) => Err((instance.id.to_owned(), reason.without_context())),
         };
         MigratedGroup { version, rules: Vec::new(), state, outcome, instances: 1, items }
     }
+}
+
+/// Returns the last versions on a route whose rules change the instances.
+fn versions_with_rules(route: &Route<'_>) -> Vec<u64> {
+    let edges = route.0.iter().filter(|edge| edge.rules.has_effect());
+    let versions: Vec<_> = edges.map(|edge| edge.new.version()).collect();
+    versions[versions.len().saturating_sub(MAX_LISTED_RULES)..].to_vec()
 }

@@ -12,7 +12,6 @@ use super::command::Command;
 use super::registry::Registry;
 use super::reply::{Reply, TableChanged};
 use super::transaction::check_running;
-use super::view::View;
 use crate::access::{AccessChange, Authenticated, SignedProposal, principal_of};
 use crate::catalog::DefineOutcome;
 use crate::deployment::Defined;

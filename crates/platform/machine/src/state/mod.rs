@@ -26,3 +26,4 @@ pub use self::command::{Command, MAX_TRANSACTION_STEPS};
 pub use self::registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry, StateObserver};
 pub use self::reply::{Reply, TableChanged, Transacted};
 pub use self::view::View;
+pub use self::view::check_deployment;

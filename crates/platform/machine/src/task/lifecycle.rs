@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_definition::invocation::{Argument, Formulas, OutcomeKind, Template};
+use quorate_definition::Definition;
+use quorate_definition::expr::Scope;
+use quorate_definition::invocation::{Invocation, OutcomeKind};
 use quorate_definition::task::InputError;
 
 use super::TaskWriter;
@@ -27,6 +29,20 @@ pub(crate) struct NewTask<'a> {
     pub(crate) declaration: Declaration,
 }
 
+/// An invocation, with what its expressions read.
+#[derive(Copy, Clone)]
+pub(crate) struct Template<'a> {
+    pub(crate) definition: &'a Definition,
+    pub(crate) declared: &'a Invocation,
+    pub(crate) scope: Scope<'a>,
+}
+
+impl Template<'_> {
+    pub(crate) fn eval_input(&self) -> Result<String, InputError> {
+        self.declared.eval_input(self.definition.context(), &self.scope)
+    }
+}
+
 /// What the expressions of a task have yielded.
 pub(crate) struct Arguments {
     key: Arc<str>,
@@ -34,41 +50,17 @@ pub(crate) struct Arguments {
     pub(crate) input: Result<String, Failure>,
 }
 
-/// The arguments that a task has from an earlier version.
-pub(crate) struct EarlierArguments<'a> {
-    pub(crate) formulas: Formulas<'a>,
-    pub(crate) task: &'a Task,
-    pub(crate) input: String,
-}
-
 impl Arguments {
-    /// Evaluates the arguments, except those of `earlier` whose expressions have not changed.
-    ///
-    /// The key is evaluated first, so that a task with a bad input still holds up the later tasks of
-    /// its key if they are `ordered`.
-    pub(crate) fn evaluate(
-        templates: &[Template<'_>],
-        earlier: Option<&EarlierArguments<'_>>,
-    ) -> Arguments {
-        let choose = |argument| {
-            let template = Template::choose(templates, argument);
-            let kept = earlier.filter(|it| template.formulas().keeps(&it.formulas, argument));
-            (kept, template.declared.work.task().expect("the items are tasks"), &template.scope)
+    /// Evaluates the key first, so that a task with a bad input still blocks the later tasks of its key
+    /// if they are `ordered`.
+    pub(crate) fn evaluate(template: Template<'_>) -> Arguments {
+        let task = template.declared.work.task().expect("the items are tasks");
+        let key = match task.eval_key(&template.scope) {
+            Ok(key) => key.into(),
+            Err(error) => return Arguments::failed(Arc::default(), error),
         };
-        let key = match choose(Argument::Key) {
-            (Some(kept), ..) => Arc::clone(&kept.task.key),
-            (None, task, scope) => match task.eval_key(scope) {
-                Ok(key) => key.into(),
-                Err(error) => return Arguments::failed(Arc::default(), error),
-            },
-        };
-        let priority = match choose(Argument::Priority) {
-            (Some(kept), ..) => Ok(kept.task.priority),
-            (None, task, scope) => task.eval_priority(scope),
-        };
-        let input = earlier.map(|it| (&it.formulas, it.input.as_str()));
-        match priority.and_then(|priority| Ok((priority, Template::eval_input(templates, input)?)))
-        {
+        let priority = task.eval_priority(&template.scope);
+        match priority.and_then(|priority| Ok((priority, template.eval_input()?))) {
             Ok((priority, input)) => Arguments { key, priority, input: Ok(input) },
             Err(error) => Arguments::failed(key, error),
         }
@@ -115,39 +107,12 @@ impl TaskWriter<'_> {
         task.number
     }
 
-    /// Counts a task under the path that its state has after a migration, and returns it.
-    pub(crate) fn move_to_state(&mut self, old: &Task, state: Arc<str>) -> Task {
-        let new = Task { state, ..old.clone() };
+    /// Replaces the input of a failed task.
+    pub(crate) fn replace_input(&mut self, old: &Task, input: &str) {
+        let mut new = old.clone();
+        self.write_part(&mut new, Part::Input, input.as_bytes());
+        self.write_part(&mut new, Part::Output, &[]);
         self.write_task(Some(old), Some(&new));
-        new
-    }
-
-    /// Gives a task that no worker holds the `arguments` of a declaration, and returns it. `None` keeps
-    /// those that it has. If the new ones are invalid, it keeps the old ones and their declaration, and
-    /// waits for an operator.
-    pub(crate) fn redeclare(
-        &mut self,
-        old: &Task,
-        declaration: Declaration,
-        arguments: Option<Arguments>,
-    ) -> Task {
-        let mut new = Task { declaration, ..old.clone() };
-        if let Some(Arguments { input: Err(failure), .. }) = &arguments {
-            new.declaration = old.declaration;
-            self.mark_failed(&mut new, failure);
-        } else if let Some(Arguments { key, priority, input: Ok(input) }) = arguments {
-            if key != old.key
-                && let Phase::Ready { sequence, .. } = &mut new.phase
-            {
-                // The old key keeps its turn, which may be this number. No two keys can share one.
-                *sequence = self.tasks.next_sequence();
-            }
-            new.key = key;
-            new.priority = priority;
-            self.write_part(&mut new, Part::Input, input.as_bytes());
-        }
-        self.write_task(Some(old), Some(&new));
-        new
     }
 
     /// Asks the worker of a task to stop. Returns false if no worker holds the task.

@@ -350,6 +350,10 @@ impl Tasks {
         old.is_some_and(|old| old.is_paused || (is_limited(old) && !new.is_some_and(is_limited)))
     }
 
+    pub(crate) fn has_open_tasks(&self, machine: &str, task: &str) -> bool {
+        self.find(machine, task).is_ok_and(|id| self.queue(id).counts != TaskCounts::default())
+    }
+
     /// Finds the queues of a poll. A worker may be newer than the definition, so this fails only if
     /// none of the names is known.
     pub(crate) fn find_any(

@@ -135,11 +135,6 @@ impl Task {
         self.phase.status()
     }
 
-    /// Whether a worker may have seen the input.
-    pub(crate) fn was_attempted(&self) -> bool {
-        self.starts > 0
-    }
-
     /// Whether the input could be evaluated.
     pub(crate) fn has_input(&self) -> bool {
         self.bytes_of(Part::Input) > 0

@@ -242,8 +242,6 @@ pub(super) struct KeyWriter<'a> {
     key: &'a str,
     state: KeyState,
     is_new: bool,
-    /// Whether the task to update comes from another key or priority.
-    pub(super) is_task_moved: bool,
 }
 
 impl<'a> KeyWriter<'a> {
@@ -265,7 +263,7 @@ impl<'a> KeyWriter<'a> {
             // Otherwise a key that keeps running empty would always seem to have waited longest.
             state.last_start = writer.tasks.next_sequence();
         }
-        KeyWriter { writer, queue, key, state, is_new, is_task_moved: false }
+        KeyWriter { writer, queue, key, state, is_new }
     }
 
     /// Follows a task from `old` to `new`. `None` means that it does not belong to the key.
@@ -336,22 +334,11 @@ impl<'a> KeyWriter<'a> {
         keys::ready(self.queue, lane, self.key).bytes(&position.to_bytes()).into()
     }
 
-    fn add_ready(&mut self, lane: Lane, mut task: ReadyTask) {
+    fn add_ready(&mut self, lane: Lane, task: ReadyTask) {
         let ReadyList { len, front, .. } = &mut self.state.lanes[lane];
         let has_rest = *len > front.len();
         *len += 1;
         let index = front.partition_point(|other| other.position < task.position);
-        if self.is_task_moved {
-            // It has left its turn to its old key, and two keys must never stand in the same position.
-            self.state.last_start = self.writer.tasks.next_sequence();
-            task.turn = self.writer.tasks.next_sequence();
-            // If it overtakes younger tasks here, their key keeps the turn that it has.
-            if let Some(next) = front.get_mut(index)
-                && next.position.priority == task.position.priority
-            {
-                std::mem::swap(&mut task.turn, &mut next.turn);
-            }
-        }
         // A task that comes after all of the front may also come after some of the rest.
         let belongs_to_rest = has_rest && index == front.len();
         front.insert(index, task);

@@ -77,16 +77,8 @@ impl TaskWriter<'_> {
         self.write_task_record(old, new);
         self.index_task(old, new);
 
-        // A migration or an operator's retry can change the key and the priority.
-        let has_new_key = old.is_some_and(|old| old.key != task.key);
-        if let Some(old) = old.filter(|_| has_new_key) {
-            let mut key = KeyWriter::new(self.reborrow(), old.queue, &old.key);
-            key.update(Some(old), None);
-            key.finish();
-        }
         let mut key = KeyWriter::with_state(self.reborrow(), task.queue, &task.key, key_state);
-        key.is_task_moved = has_new_key || old.is_some_and(|old| old.priority != task.priority);
-        key.update(old.filter(|_| !has_new_key), new);
+        key.update(old, new);
         let position = key.finish();
 
         self.quota.resize(old.map_or(0, Task::size), new.map_or(0, Task::size));

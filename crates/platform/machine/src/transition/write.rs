@@ -94,7 +94,7 @@ impl Apply<'_> {
         &mut self,
         instance: &mut Instance<'_>,
         mut to: MigratingInstance,
-        successors: &Successors,
+        successors: &Successors<'_>,
     ) {
         let old = Arc::clone(&instance.definition);
         let revision_kind = RevisionKind::Migration { old: &old, exited: to.exited, successors };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_api::bulk::BulkCounts;
 use quorate_api::incident::{IncidentFilter, WorkKind};
-use quorate_api::migration::ItemCounts;
+use quorate_api::migration::MigrationCounts;
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::proposal::Expect;
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
@@ -152,7 +152,7 @@ fn commands() -> Vec<Command> {
             version: Some(2),
             condition: Some("true".into()),
             limit: Some(3),
-            allow_drop: true,
+            force: true,
             ..MigrateCommand::new("job")
         }),
     ]
@@ -252,8 +252,6 @@ fn repair_reply() -> Reply {
     Reply::Repaired(Repaired {
         repaired: 2,
         failed: (1..).zip(failures).collect(),
-        new_inputs: 1,
-        new_input_ids: vec![4],
         cursor: Some(3..9),
     })
 }
@@ -499,8 +497,8 @@ fn replies() -> Vec<Reply> {
         defined(DefineOutcome::Incompatible),
         defined(DefineOutcome::TooExpensive),
         rejected(Reason::Needed { versions: 1, messages: 2 }, None),
-        rejected(Reason::RulesMissing { version: 3, from: 2, name: "n".into() }, None),
-        rejected(Reason::ItemsChanged, None),
+        rejected(Reason::NoRoute { from: 2, to: 4 }, None),
+        rejected(Reason::NeedsInput, None),
         Reply::Transacted(Transacted {
             replies: vec![replies[12].clone()],
             failed: Some(0),
@@ -527,7 +525,7 @@ fn replies() -> Vec<Reply> {
                     state: text("A"),
                     outcome,
                     instances: 5,
-                    items: ItemCounts { kept: 4, changed: 3, cancelled: 2, started: 1 },
+                    items: MigrationCounts { kept: 4, cancelled: 3, started: 2, timers: 1 },
                 })
                 .into(),
             next: Some(text("1 ")),

@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList, MachineResumed};
 use quorate_api::deletion::{DeletedMachine, Deletion};
 use quorate_api::deployment::{ApplyDefinitions, Deployment};

@@ -82,8 +82,7 @@ impl Service {
         self.authorize_machine(context, Role::Operator, &machine)?;
         let context = &mut context.clone();
         request.cursor = self.decode_step_cursor(context, request.cursor).await?;
-        let dry_run = request.dry_run;
-        let command = RepairCommand::new(machine.clone(), request).map_err(|error| {
+        let command = RepairCommand::new(machine, request).map_err(|error| {
             let hint = r#"send a body such as {"action": "retry", "filter": {"code": "timeout"}}"#;
             ApiError::invalid_argument(error.to_string(), hint)
         })?;
@@ -96,14 +95,8 @@ impl Service {
         let Reply::Repaired(step) = proposed.reply else {
             return Err(ApiError::unexpected_reply());
         };
-        let ids = step.new_input_ids.clone();
         let mut response = Repaired::from(step);
         response.cursor = self.encode_step_cursor(proposed.index, response.cursor).await?;
-        // An operator is also a reader, and so may see the inputs of tasks.
-        if dry_run && !ids.is_empty() {
-            let read = self.scan(context, move |view, _| view.input_changes(&machine, &ids));
-            response.input_changes = read.await?.value;
-        }
         Ok(TaskResponse::Ok(response))
     }
 
@@ -130,6 +123,7 @@ pub(super) fn redact(context: &RequestContext, incidents: &mut [Incident]) {
         incident.name.clear();
         incident.state = None;
         incident.target = None;
+        incident.input = None;
         incident.error = TaskError {
             code: error_code::REDACTED.to_owned(),
             message: format!("the details need the role `reader:{}`", incident.machine),

@@ -7,7 +7,7 @@ use axum::extract::Request;
 use quorate_api::access::{Grant, Role};
 
 use crate::net::quota::ClientId;
-use crate::tests::support::{Cluster, Operation, operations, text_of, until};
+use crate::tests::support::{Cluster, Operation, operations, text_of};
 
 const GRANTS: [&str; 8] = [
     "support",

@@ -3,7 +3,7 @@
 use quorate_api::incident::{MIN_LONG_WAIT_MS, WaitReason};
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, MAIL, bounded, get, post, put};
+use crate::tests::support::{Cluster, MAIL, bounded, get, post};
 
 async fn define(cluster: &Cluster, machine: &str, chart: &str) {
     let source = format!("format = 1\nmachine = '{machine}'\nversion = 1\ninitial = 'A'\n{chart}");

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::tests::support::{Cluster, MAIL, delete, post, put, until};
+use crate::tests::support::{Cluster, MAIL, delete, post, until};
 
 const INTRO: &str = "# Metrics and alerts
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorate_machine::{Command, Limits, Registry};
+use quorate_machine::{Limits, Registry};
 use quorate_store::{MemoryStore, Reader, Slice, Store};
 
 use crate::query;

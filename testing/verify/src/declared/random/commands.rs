@@ -134,8 +134,8 @@ impl Client {
         }
     }
 
-    /// Defines the next version, migrates, or uses the migrated tasks. Each is more likely while there is
-    /// work that it could get wrong, because such moments are short.
+    /// Defines the next version or migrates. Each is more likely while there is work that it could
+    /// get wrong, because such moments are short.
     fn deployment_step(
         &mut self,
         machine: &'static str,
@@ -147,18 +147,8 @@ impl Client {
         let Some(newest) = versions.last() else {
             return next.filter(|_| self.rng.chance(900)).map(|it| self.define(it, catalog, model));
         };
-        if model.has_unmigrated_tasks(machine) && self.rng.chance(700) {
-            let request = LeaseRequest { max: 6, ..self.lease_request(machine, model) };
-            let operation = Operation::Poll { reports: Vec::new(), request: Some(request) };
-            return Some(Command::Task(TaskCommand { machine: machine.to_owned(), operation }));
-        }
-        if model.has_corrected_input(machine) && self.rng.chance(500) {
-            return Some(self.repair(machine, Vec::new(), model));
-        }
-        let is_delicate = |new: &Chart| {
-            model.has_idle_tasks(machine, new.version - 1)
-                || versions.iter().any(|old| model.may_drop_messages(old, new))
-        };
+        let is_delicate =
+            |new: &Chart| versions.iter().any(|old| model.may_drop_messages(old, new));
         if model.has_old_instances(machine)
             && self.rng.chance(if is_delicate(newest) { 400 } else { 50 })
         {
@@ -311,8 +301,8 @@ impl Client {
                 .then(|| model.versions(machine).len() as u64 + u64::from(rng.chance(200))),
             condition: rng.chance(200).then(|| pick(rng, &CONDITIONS).text()),
             limit: rng.chance(200).then(|| rng.between(1, 2)),
-            allow_restart: rng.chance(400),
-            allow_drop: rng.chance(400),
+            restart: rng.chance(400),
+            force: rng.chance(400),
             allow_data_loss: rng.chance(400),
             dry_run: rng.chance(200),
             ..MigrateCommand::new(machine)

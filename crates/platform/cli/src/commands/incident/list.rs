@@ -106,13 +106,14 @@ async fn list_incidents(
             context.output.line("")?;
         }
     }
-    let head = ["INCIDENT", "INSTANCE", "WORK", "SINCE", "ERROR"];
+    let head = ["INCIDENT", "INSTANCE", "WORK", "SINCE", "INPUT", "ERROR"];
     let row = |incident: &Incident| {
         vec![
             incident.id.to_string(),
             incident.instance.clone(),
             describe_work(incident.kind, &incident.name, incident.target.as_deref()),
             timestamp(incident.created_ms),
+            incident.input.as_ref().map(ToString::to_string).unwrap_or_default(),
             describe_failure(incident),
         ]
     };

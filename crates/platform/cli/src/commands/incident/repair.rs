@@ -2,16 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use quorate_api::incident::{
-    FailedRepair, IncidentFilter, InputChange, MAX_INPUT_CHANGES, RepairAction,
-};
+use quorate_api::incident::{FailedRepair, IncidentFilter, RepairAction};
 use quorate_api::status_codes::Exit;
 use quorate_api::task::error_code;
 use quorate_api::text::escape;
 use quorate_client::IncidentSelection;
 use quorate_client::request::Repair;
 use serde::Serialize;
-use serde_json::json;
 
 use super::FilterArgs;
 use super::list::note_descendants;
@@ -55,6 +52,9 @@ pub(crate) struct RetryArgs {
     /// deleted child
     #[arg(long)]
     rerun: bool,
+    /// Run one task or child again with this JSON object as its input
+    #[arg(long, value_name = "JSON")]
+    input: Option<String>,
 }
 
 #[derive(clap::Args, Debug)]
@@ -73,27 +73,17 @@ struct Summary {
     failed: u64,
     /// The reasons for the first of the failures.
     errors: Vec<FailedRepair>,
-    /// How many tasks get another input than their earlier attempts had.
-    new_inputs: u64,
-    /// The first of those changes.
-    input_changes: Vec<InputChange>,
 }
 
 pub(super) async fn retry(context: &mut Context, args: RetryArgs) -> Result<Exit, CliError> {
-    let request = async || {
-        let request = args.repair.request(context, RepairAction::Retry).await?;
-        Ok::<_, CliError>(if args.rerun { request.rerun() } else { request })
-    };
-    // A retry replaces the old inputs, so only a dry run can tell them. One step gives enough examples.
-    let mut preview = None;
-    if !args.repair.dry_run {
-        preview =
-            request().await?.dry_run().stream().try_next().await.map_err(CliError::from_write)?;
+    let mut request = args.repair.request(context, RepairAction::Retry).await?;
+    if args.rerun {
+        request = request.rerun();
     }
-    let mut summary = sum_steps(request().await?, args.repair.dry_run).await?;
-    if let Some(preview) = preview.filter(|_| summary.new_inputs > 0) {
-        summary.input_changes = preview.input_changes;
+    if let Some(input) = &args.input {
+        request = request.input(json_object("--input", input)?);
     }
+    let summary = sum_steps(request, args.repair.dry_run).await?;
     report(context, &args.repair, summary, "retried").await
 }
 
@@ -206,15 +196,6 @@ async fn report(
 fn print_summary(output: &mut Output, summary: &Summary, done: &str) -> Result<(), CliError> {
     let row = vec![number(summary.repaired), number(summary.failed)];
     output.table(&[&done.to_uppercase(), "FAILED"], vec![row])?;
-    if summary.new_inputs > 0 {
-        let tasks = pluralize(summary.new_inputs, "task gets", "tasks get");
-        output.line(&format!("\n{tasks} a new input under the same id."))?;
-    }
-    for InputChange { id, instance, before, after } in &summary.input_changes {
-        output.line(&format!("incident {id} of {}", escape(instance)))?;
-        output.line(&format!("  before: {}", escape(&json!(before).to_string())))?;
-        output.line(&format!("  after:  {}", escape(&json!(after).to_string())))?;
-    }
     Ok(())
 }
 
@@ -237,8 +218,5 @@ async fn sum_steps(request: Repair, dry_run: bool) -> Result<Summary, CliError> 
         summary.failed += step.failed.len() as u64;
         summary.errors.extend(step.failed);
         summary.errors.truncate(MAX_SHOWN_ERRORS);
-        summary.new_inputs += step.new_inputs;
-        summary.input_changes.extend(step.input_changes);
-        summary.input_changes.truncate(MAX_INPUT_CHANGES);
     }
 }

@@ -1,12 +1,14 @@
 //! Reads and checks a definition file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_api::status_codes::Exit;
-use quorate_machine::{Definition, Format, MAX_SOURCE_BYTES, link};
+use quorate_machine::{
+    BUILT_IN, Definition, FindingSeverity, Format, MAX_SOURCE_BYTES, check_deployment,
+};
 
 use crate::error::CliError;
 use crate::output::stderr::note;
@@ -69,26 +71,29 @@ impl DefinitionFile {
     }
 }
 
-/// Checks each valid definition against those among `files` that it invokes or sends messages to,
-/// and adds the errors to its file. Returns the machines that they name, and that no file defines.
+/// Checks the valid definitions as if they were applied to an empty cluster, and adds the findings to
+/// their files. Returns the machines that they name, and that no file defines.
 pub(crate) fn link_files(files: &mut [DefinitionFile]) -> BTreeSet<String> {
-    let mut all: Vec<_> = files.iter().filter_map(|file| file.checked.definition.clone()).collect();
-    all.push(Definition::lifecycle().into());
-    all.sort_by_key(|definition| definition.version());
-    let latest: BTreeMap<_, _> = all.iter().map(|it| (it.name(), it)).collect();
-
-    let mut unknown = BTreeSet::new();
-    for DefinitionFile { text, format, checked, .. } in files {
-        let Some(definition) = checked.definition.clone() else { continue };
-        let mut errors = Vec::new();
-        for machine in definition.reached_machines() {
-            if let Some(other) = latest.get(machine) {
-                errors.extend(link::check(&definition, other));
-            } else {
-                unknown.insert(machine.to_owned());
-            }
+    let all: Vec<_> = files.iter().filter_map(|file| file.checked.definition.clone()).collect();
+    let findings = check_deployment(&all);
+    for DefinitionFile { path, text, format, checked } in files {
+        let hash = checked.definition.as_ref().map(|definition| definition.hash());
+        let [errors, warnings, notes] =
+            [FindingSeverity::Break, FindingSeverity::Warning, FindingSeverity::Note].map(
+                |severity| {
+                    let own = findings
+                        .iter()
+                        .filter(|it| Some(it.hash) == hash && it.severity == severity);
+                    own.map(|finding| finding.misfit.clone()).collect::<Vec<_>>()
+                },
+            );
+        checked.add_misfits(text, *format, &errors, &warnings);
+        for misfit in notes {
+            note(&format!("{}, at {}: {}", path.display(), misfit.path, misfit.message));
         }
-        checked.add_link_errors(text, *format, errors);
     }
-    unknown
+    let is_defined =
+        |machine: &&str| *machine == BUILT_IN || all.iter().any(|it| it.name() == *machine);
+    let named = all.iter().flat_map(|definition| definition.reached_machines());
+    named.filter(|machine| !is_defined(machine)).map(str::to_owned).collect()
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorate_api::migration::{ItemCounts, MigrationOverride, MigrationRow, MigrationStep};
+use quorate_api::migration::{MigrationCounts, MigrationOverride, MigrationRow, MigrationStep};
 use quorate_api::status_codes::Exit;
 use quorate_api::text::escape;
 use quorate_client::Client;
@@ -30,12 +30,13 @@ pub(crate) struct MigrateArgs {
     /// Migrate at most this many instances, unfinished ones first
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Restart invocations that cannot continue; this repeats their work under new ids
+    /// Cancel the runs that do not correspond to the new invocations or have an incident, and start
+    /// the new invocations
     #[arg(long)]
-    allow_restart: bool,
-    /// Let work that does not fit the new version be cancelled, or become an incident
+    restart: bool,
+    /// Migrate even if work may be repeated, skipped or become an incident, or a timer would fire
     #[arg(long)]
-    allow_drop: bool,
+    force: bool,
     /// Let values of the context be dropped or reset if the new version has no place for them
     #[arg(long)]
     allow_data_loss: bool,
@@ -53,11 +54,11 @@ impl MigrateArgs {
         if let Some(limit) = self.limit {
             request = request.limit(limit);
         }
-        if self.allow_restart {
-            request = request.allow_restart();
+        if self.restart {
+            request = request.restart();
         }
-        if self.allow_drop {
-            request = request.allow_drop();
+        if self.force {
+            request = request.force();
         }
         if self.allow_data_loss {
             request = request.allow_data_loss();
@@ -147,7 +148,7 @@ fn show(
     } else {
         let target = format!("IN VERSION {version}");
         let head =
-            ["VERSION", "STATE", "INSTANCES", &target, "KEPT", "CHANGED", "CANCELLED", "STARTED"];
+            ["VERSION", "STATE", "INSTANCES", &target, "KEPT", "CANCELLED", "STARTED", "TIMERS"];
         output.table(&head, rows.iter().map(cells).collect())?;
         show_rules(output, rows)?;
         let instances = pluralize(*moved, "instance", "instances");
@@ -181,9 +182,9 @@ fn cells(row: &MigrationRow) -> Vec<String> {
     let to = row.to.as_deref().unwrap_or("(refused)");
     let mut cells =
         vec![row.version.to_string(), row.state.clone(), number(row.instances), to.to_owned()];
-    let ItemCounts { kept, changed, cancelled, started } = row.items;
+    let MigrationCounts { kept, cancelled, started, timers } = row.items;
     let cell = |count| if row.to.is_some() { number(count) } else { String::new() };
-    cells.extend([kept, changed, cancelled, started].map(cell));
+    cells.extend([kept, cancelled, started, timers].map(cell));
     cells
 }
 
@@ -203,13 +204,13 @@ fn ways_forward(plan: &MigrationStep) -> String {
         plan.rows.iter().filter_map(|row| row.refusal.as_ref()).any(|it| it.allowed_by == option)
     };
     let ways = [
-        (needs(None), "apply a version whose `migrate` section handles these instances"),
+        (needs(None), "wait, or apply a version whose `migrate` table handles these instances"),
         (plan.moved > 0, "--skip-refused migrates only the others"),
         (
-            needs(Some(MigrationOverride::AllowRestart)),
-            "--allow-restart accepts that work is repeated",
+            needs(Some(MigrationOverride::Restart)),
+            "--restart cancels those runs, and starts the new ones",
         ),
-        (needs(Some(MigrationOverride::AllowDrop)), "--allow-drop accepts that work is dropped"),
+        (needs(Some(MigrationOverride::Force)), "--force accepts the consequences"),
         (
             needs(Some(MigrationOverride::AllowDataLoss)),
             "--allow-data-loss accepts that values are lost",

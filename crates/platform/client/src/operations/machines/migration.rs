@@ -63,15 +63,17 @@ impl Migration {
         self
     }
 
-    /// Lets an invocation that cannot continue start again, which repeats its work.
-    pub fn allow_restart(mut self) -> Self {
-        self.body.allow_restart = true;
+    /// Cancels the runs that do not correspond to the new invocations or that have an incident, and
+    /// starts the new invocations.
+    pub fn restart(mut self) -> Self {
+        self.body.restart = true;
         self
     }
 
-    /// Lets work that does not fit the new version be cancelled, or become an incident.
-    pub fn allow_drop(mut self) -> Self {
-        self.body.allow_drop = true;
+    /// Migrates instances even if work may be repeated, skipped or become an incident, or a timer
+    /// would fire.
+    pub fn force(mut self) -> Self {
+        self.body.force = true;
         self
     }
 

@@ -3,8 +3,7 @@
 use futures_util::stream;
 use quorate_api::header::QUORATE_ACTOR;
 use quorate_api::incident::{
-    IncidentFilter, IncidentList, MAX_INPUT_CHANGES, RepairAction, RepairIncidents, Repaired,
-    WaitingList,
+    IncidentFilter, IncidentList, RepairAction, RepairIncidents, Repaired, WaitingList,
 };
 use serde::Serialize;
 
@@ -93,6 +92,7 @@ impl Client {
             ids,
             filter,
             output: None,
+            input: None,
             rerun: false,
             dry_run: false,
             cursor: None,
@@ -116,6 +116,12 @@ impl Repair {
     /// Sets the output with which each task or child is resolved. Default: `{}`.
     pub fn output(mut self, output: impl Serialize) -> Self {
         self.body.output = self.draft.encode("output", output);
+        self
+    }
+
+    /// Retries one task or child with another input, which must serialize to an object.
+    pub fn input(mut self, input: impl Serialize) -> Self {
+        self.body.input = self.draft.encode("input", input);
         self
     }
 
@@ -169,9 +175,6 @@ impl IntoFuture for Repair {
                 let step = step.map_err(|error| error.after_earlier_steps(self.body.dry_run))?;
                 sum.repaired += step.repaired;
                 sum.failed.extend(step.failed);
-                sum.new_inputs += step.new_inputs;
-                sum.input_changes.extend(step.input_changes);
-                sum.input_changes.truncate(MAX_INPUT_CHANGES);
                 sum.cursor = step.cursor;
             }
             Ok(sum)

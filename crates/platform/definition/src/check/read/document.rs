@@ -75,23 +75,15 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         reader.check_timers(&top, &states);
         reader.check_inferred_inputs(&top, &states);
     }
-    let migration = find(members, "migrate").and_then(|found| {
-        let invocations = states.iter().chain([&top]).flat_map(|state| &state.invocations);
-        reader.migration(found, &invocations.map(|it| &*it.invocation.name).collect())
-    });
+    let migrations =
+        find(members, "migrate").zip(version).map_or_else(Vec::new, |(found, version)| {
+            let invocations = states.iter().chain([&top]).flat_map(|state| &state.invocations);
+            reader.migrations(found, version, &invocations.map(|it| &*it.invocation.name).collect())
+        });
     let indexes = reader.indexes(members);
     let zoned = reader.zoned;
     if report.meter.is_exhausted() && !report.is_blocked() {
         report.error(root_span(root), "", TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
-    }
-    if let (Some(migration), Some(version), Some(found)) =
-        (&migration, version, find(members, "migrate"))
-        && migration.from >= version
-    {
-        let message =
-            format!("cannot migrate from version {} to version {version}", migration.from);
-        let hint = Some("`from` must be lower than `version`".to_owned());
-        report.error(found.key_span, "migrate.from", message, hint);
     }
     Some(Draft {
         machine: machine?,
@@ -107,7 +99,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         tree,
         root: top,
         states,
-        migration,
+        migrations,
     })
 }
 

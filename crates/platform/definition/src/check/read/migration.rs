@@ -1,4 +1,4 @@
-//! Reads the `migrate` section.
+//! Reads the `migrate` tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,35 +8,62 @@ use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{MigrationTable, check_keys};
 use crate::expr::field::Field;
 use crate::foundation::quote::quoted;
-use crate::model::definition::Migration;
+use crate::model::definition::{MAX_MIGRATIONS, Migration};
 use crate::syntax::members::{find, object, string};
-use crate::syntax::tree::{Member, Value};
+use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::join;
 
 impl Reader<'_, '_> {
-    /// Reads the `migrate` section: the rules for moving instances of an older version to this
-    /// version, which has `invocations` with these names.
-    pub(crate) fn migration(
+    /// Reads one `migrate` table or an array of them, and sorts them by `from`. This `version` has
+    /// `invocations` with these names.
+    pub(crate) fn migrations(
         &mut self,
         found: &Member,
+        version: u64,
+        invocations: &BTreeSet<&str>,
+    ) -> Vec<Migration> {
+        let mut tables = std::slice::from_ref(&found.item);
+        if let Value::Array(items) = &found.item.value {
+            tables = items;
+        }
+        if !(1..=MAX_MIGRATIONS).contains(&tables.len()) {
+            let message = format!("expected 1 to {MAX_MIGRATIONS} tables");
+            self.report.error(found.item.span, "migrate", message, None);
+            return Vec::new();
+        }
+        let mut migrations = BTreeMap::new();
+        for table in tables {
+            if let Some(migration) = self.migration(table, version, invocations)
+                && let Some(Migration { from, .. }) = migrations.insert(migration.from, migration)
+            {
+                let message = format!("two tables migrate from version {from}");
+                let hint = "give each table another `from`".to_owned();
+                self.report.error(table.span, "migrate.from", message, Some(hint));
+            }
+        }
+        migrations.into_values().collect()
+    }
+
+    fn migration(
+        &mut self,
+        table: &Item,
+        version: u64,
         invocations: &BTreeSet<&str>,
     ) -> Option<Migration> {
-        let members = object(&found.item, "migrate", self.report)?;
+        let members = object(table, "migrate", self.report)?;
         check_keys(members, "migrate", &MigrationTable::KEYS, self.report);
-        let from = match find(members, "from").map(|from| &from.item.value) {
+        let given = find(members, "from").map(|from| &from.item);
+        let from = match given.map(|from| &from.value) {
+            None => version - 1,
             Some(Value::Int(from @ 1..)) => from.unsigned_abs(),
-            _ => {
-                let hint =
-                    Some("set `from` to an older version, for example `from = 1`".to_owned());
-                self.report.error(
-                    found.key_span,
-                    "migrate",
-                    "`migrate` requires a `from` of at least 1",
-                    hint,
-                );
-                return None;
-            }
+            Some(_) => 0,
         };
+        if !(1..version).contains(&from) {
+            let message = format!("there is no such version before version {version}");
+            let hint = "`from` must be at least 1, and lower than `version`".to_owned();
+            self.report.error(given.unwrap_or(table).span, "migrate.from", message, Some(hint));
+            return None;
+        }
         let mut states = BTreeMap::new();
         let renamed = find(members, "states")
             .and_then(|states| object(&states.item, "migrate.states", self.report));

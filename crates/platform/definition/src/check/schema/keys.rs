@@ -148,7 +148,8 @@ tables! {
         /// A task or a child machine, or a list of them, that runs until the instance ends.
         invoke: one_or_list(shared("invoke"), 1..=MAX_INVOCATIONS_PER_STATE),
         states: shared("states"),
-        migrate: shared("migration"),
+        /// How to convert the instances of an older version, or a list of such tables.
+        migrate: one_or_list(shared("migration"), 1..=crate::model::definition::MAX_MIGRATIONS),
     }
     rules { "required": ["format", "machine", "version", "initial", "states"] }
     unsupported &[
@@ -227,7 +228,7 @@ tables! {
 
     /// How to convert the instances of an older version.
     MigrationTable("a migration") {
-        /// The older version.
+        /// The older version. By default, the preceding number.
         from: positive(),
         /// The new state for each old one.
         states: map(string()),
@@ -238,7 +239,6 @@ tables! {
         /// The values of new fields.
         assign: shared("assignment"),
     }
-    rules { "required": ["from"] }
 
     /// The maximum number of instances in this state.
     LimitTable("a limit") {

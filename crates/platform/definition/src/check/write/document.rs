@@ -48,7 +48,7 @@ impl Draft {
             exit: root.exit,
             invoke: root.invoke,
             states: root.states,
-            migrate: self.migration.as_ref().map(|migration| migration_value(migration, &name)),
+            migrate: migrations_value(&self.migrations, self.version, &name),
         }
         .into_value()
     }
@@ -182,6 +182,19 @@ impl Draft {
         }
         .into_value()
     }
+}
+
+fn migrations_value<'a>(
+    migrations: &[Migration],
+    version: u64,
+    name: &impl Fn(usize) -> &'a str,
+) -> Option<Value> {
+    let is_default =
+        |it: &Migration| it.from == version - 1 && it.context.is_empty() && !it.has_effect();
+    if matches!(migrations, [only] if is_default(only)) {
+        return None;
+    }
+    one_or_many(migrations.iter().map(|it| migration_value(it, name)).collect())
 }
 
 fn migration_value<'a>(migration: &Migration, name: &impl Fn(usize) -> &'a str) -> Value {

@@ -30,14 +30,12 @@
 mod migration;
 pub(crate) mod outcome;
 pub(crate) mod stopped;
-mod template;
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 pub use outcome::{ItemOutcome, OutcomeKind};
-pub use template::{Argument, Formulas, Template};
 
 use crate::expr::field::{self, Field};
 use crate::expr::reads::Reads;
@@ -202,6 +200,18 @@ impl Items {
 }
 
 impl Invocation {
+    /// Returns the expressions of `forEach`, and of the input, key, priority and id of an item.
+    pub(crate) fn expressions(&self) -> impl Iterator<Item = &Arc<Expression>> {
+        let (task, child) = (self.work.task(), self.work.child());
+        let others = [
+            self.for_each.as_ref().and_then(ForEach::expression),
+            task.and_then(|task| task.key.as_ref()),
+            task.and_then(|task| task.priority.as_ref()),
+            child.and_then(|child| child.id.as_ref()),
+        ];
+        self.input.iter().flatten().map(|(_, it)| it).chain(others.into_iter().flatten())
+    }
+
     /// Returns the transitions of `onDone`, and then those of `onError`.
     pub fn transitions(&self) -> impl Iterator<Item = &Transition> + Clone {
         self.on_done.iter().chain(&self.on_error)

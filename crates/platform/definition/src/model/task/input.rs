@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::expr::field::{self, Field, FieldError, RunningSize};
 use crate::expr::object::Object;
 use crate::expr::{Data, EvalError, Expression, Scope, Type};
+use crate::foundation::meter::Meter;
 use crate::foundation::meter::{FIELD_COST, JSON_BYTES_PER_UNIT};
 use crate::foundation::names::check_id;
 use crate::foundation::quote::quoted;
@@ -129,6 +130,22 @@ fn inferred_fields(input: Option<&Input>, context: &[Field]) -> Vec<Field> {
 }
 
 impl Definition {
+    /// Checks an input that an operator has given to `task`, and returns it with its defaults, as the
+    /// text of a JSON object.
+    ///
+    /// # Errors
+    /// If the input does not have the fields that a handler of this version expects.
+    pub fn accept_input(
+        &self,
+        task: &Task,
+        input: &Object,
+        meter: &Meter,
+    ) -> Result<String, InputError> {
+        meter.charge(self.canonical_json().len() / JSON_BYTES_PER_UNIT);
+        let fields = self.input_fields(task);
+        Ok(field::to_text(&fields, &field::read_values(&fields, input, meter)?))
+    }
+
     /// Returns the fields that a handler of `task` reads, sorted by name: the declared input, or
     /// else the fields that the invocations pass. Only [optional](Field::is_optional) fields can be
     /// absent.

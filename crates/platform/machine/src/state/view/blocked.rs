@@ -1,8 +1,6 @@
 //! Queries about incidents and waiting work.
 
-use quorate_api::incident::{
-    BlockedCounts, Incident, IncidentFilter, IncidentList, InputChange, WaitingList,
-};
+use quorate_api::incident::{BlockedCounts, Incident, IncidentFilter, IncidentList, WaitingList};
 use quorate_definition::meter::Meter;
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::Context;
@@ -47,7 +45,7 @@ impl View {
         self.db.catalog.find(machine)?;
         let storage = &self.db.storage;
         reading(|| {
-            let (page, next) = Blocked::page(
+            let (page, mut next) = Blocked::page(
                 storage,
                 machine,
                 Status::Incident,
@@ -58,6 +56,18 @@ impl View {
             let shown = page
                 .into_iter()
                 .filter(|it| !self.db.events.was_purged(storage, &it.subject.instance));
+            let entry = &Context::new(EntryId::default(), self.db.now_ms());
+            let (db, meter) = (&mut self.db.clone(), &Meter::default());
+            let mut apply = Apply { db, entry, meter, on_step: &|_| {} };
+            let mut incidents = Vec::new();
+            for incident in shown {
+                // Inputs can be large, so they can end the page early.
+                if meter.is_exhausted() {
+                    next = Some(incident.hold.number);
+                    break;
+                }
+                incidents.push(apply.describe_with_input(incident));
+            }
             Ok(IncidentList {
                 total: self.db.blocked.len_of(machine, Status::Incident),
                 causes: if cursor.is_none() {
@@ -65,7 +75,7 @@ impl View {
                 } else {
                     Vec::new()
                 },
-                incidents: shown.map(Blocked::describe_incident).collect(),
+                incidents,
                 cursor: next.map(|number| number.to_string()),
             })
         })
@@ -101,22 +111,6 @@ impl View {
                 cursor: next.map(|number| number.to_string()),
             })
         })
-    }
-
-    /// Returns how a retry would change the inputs of the incidents with these `ids`. Those
-    /// whose input would stay are left out.
-    ///
-    /// # Errors
-    /// If the store fails.
-    pub fn input_changes(
-        &self,
-        machine: &str,
-        ids: &[u64],
-    ) -> Result<Vec<InputChange>, QueryError> {
-        let entry = &Context::new(EntryId::default(), self.db.now_ms());
-        let db = &mut self.db.clone();
-        let mut apply = Apply { db, entry, meter: &Meter::default(), on_step: &|_| {} };
-        reading(|| Ok(ids.iter().filter_map(|id| apply.preview_input(machine, *id)).collect()))
     }
 
     pub(super) fn describe_blocked(

@@ -12,13 +12,13 @@ mod tasks;
 use std::sync::Arc;
 
 use quorate_api::definition::MachineSummary;
-use quorate_api::feed::LogPosition;
 use quorate_api::outcome::Rejection;
 use quorate_api::statistics::Statistics;
 use quorate_api::storage::StorageUsage;
 use quorate_definition::Definition;
 
 use crate::access::{Access, Principals};
+use crate::deployment::FileFinding;
 use crate::error::{QueryError, Rejected, reading};
 use crate::instance::{Database, StateUsage};
 use crate::scheduler::Scheduler;
@@ -191,4 +191,10 @@ impl View {
     pub fn principals(&self) -> Principals {
         self.access.principals.clone()
     }
+}
+
+/// Returns the findings that applying `definitions` to an empty cluster would give, except for those
+/// about machines that none of them defines.
+pub fn check_deployment(definitions: &[Arc<Definition>]) -> Vec<FileFinding> {
+    crate::Registry::new().view().db.check_deployment(definitions)
 }

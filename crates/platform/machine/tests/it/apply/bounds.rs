@@ -124,7 +124,7 @@ fn definitions_have_a_total_size() {
     let second = ORDER.replace("version = 1", "version = 2");
     assert_eq!(driver.define(&second), format!("order 2: limit of {bytes} bytes reached"));
     driver.apply(&Command::Drop { machine: "order".to_owned(), force: true });
-    assert_eq!(driver.define(&second), "order 2: new");
+    assert_eq!(driver.define(ORDER), "order 1: new");
 }
 
 /// Each of 60 fields gets its own copy of 60 KB.

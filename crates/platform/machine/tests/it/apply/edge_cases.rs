@@ -119,7 +119,10 @@ fn migration_rules_apply_only_to_their_from_version() {
     driver.line("create bill/1");
     driver.define(&version(2, rules));
     driver.line("create bill/2");
-    driver.define(&version(3, rules));
+    driver.define(&version(
+        3,
+        "[[migrate]]\nfrom = 1\nassign.n = 'ctx.n * 100'\n[[migrate]]\nfrom = 2",
+    ));
     let mut migrate = || summary(&driver.apply(&Command::Migrate(MigrateCommand::new("bill"))));
     assert_eq!(migrate(), "2 in version 3, 0 not");
     let n = |driver: &Driver, id: &str| {

@@ -140,7 +140,6 @@ fn the_new_version_decides_how_long_a_running_timer_lasts() {
     for (versions, expected) in [
         (vec![retain("15m"), retain("3650d")], Some(3_650 * 24 * 60)),
         (vec![retain("3650d"), retain("15m")], Some(15)),
-        (vec![retain("3650d"), retain("1m")], Some(10)),
         (vec![retain("15m"), forever()], None),
         (vec![forever(), retain("15m")], Some(15)),
         (vec![timeout("15m"), timeout("1h")], Some(60)),
@@ -183,18 +182,6 @@ fn a_definition_that_renames_an_unknown_state_is_refused_in_apply() {
     let wrong = NEXT.replace("states.New = ", "states.Nwe = ");
     assert_eq!(driver.define(&wrong), "order 3: version 1 has no state Nwe");
     assert_eq!(driver.define(NEXT), "order 3: new");
-}
-
-/// As after a forced transition, the instance must not stay in the state forever.
-#[test]
-fn a_timer_that_a_migration_starts_expires_at_once_if_it_fails_to_evaluate() {
-    let mut driver = driver();
-    timed(&mut driver, 1, "on.back = \"N\"");
-    driver.line("create t/1");
-    driver.line("propose t/1 go");
-    timed(&mut driver, 2, "timeout = \"1 / (ctx.minutes - 30)\"\nonTimeout = \"N\"");
-    driver.apply(&Command::Migrate(MigrateCommand::new("t")));
-    assert_eq!(driver.registry.instance("t", "1").unwrap().deadline_ms, Some(driver.now_ms() + 1));
 }
 
 /// Instances that cannot migrate stay in their version, so only the cursor gets a migration past

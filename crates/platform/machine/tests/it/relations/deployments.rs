@@ -140,7 +140,7 @@ fn an_output_is_renamed_as_the_hint_says() {
         &[
             "1. Let delivery accept both",
             "let box return both",
-            "2. Migrate delivery and box",
+            "2. Let the old runs of delivery and the old instances of box finish",
             "3. Remove the old one from both",
         ],
     );
@@ -152,9 +152,11 @@ fn an_output_is_renamed_as_the_hint_says() {
     machines.deploys(&[("box", 2, &returns_both), ("delivery", 2, &accepts_both)]);
     machines.migrate("delivery");
     machines.migrate("box");
-    assert_eq!(machines.deploys(&[("box", 3, &child), ("delivery", 3, &parent)]).warnings, []);
+    // The open run still has the output type of version 1.
+    machines.refuses(&[("box", 3, &child), ("delivery", 3, &parent)]);
     machines.propose("box/d.1 pack");
     assert_eq!(machines.state("delivery/d"), "Done");
+    assert_eq!(machines.deploys(&[("box", 3, &child), ("delivery", 3, &parent)]).warnings, []);
 }
 
 #[test]

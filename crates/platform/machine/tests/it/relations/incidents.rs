@@ -10,7 +10,8 @@ use super::{Machines, creation};
 use crate::store::snapshot::snapshot_bytes;
 use crate::support::propose;
 
-/// Each event of `A` leads to another kind of incident, whose cause the event `fix` removes.
+/// Each event of `A` leads to another kind of incident, whose cause the event `fix` removes. Only
+/// an explicit input repairs an item, because its run is immutable.
 const FAULTY: &str = r#"
     context.n = { type = "int", default = 0 }
     on.fix.assign.n = "1"
@@ -64,6 +65,13 @@ fn with_incident(kind: &str) -> Machines {
     machines
 }
 
+/// Retries the only incident of `m/p`.
+fn retry(machines: &mut Machines, kind: &str) -> String {
+    let id = machines.get("m/p").incidents[0].id;
+    let input = matches!(kind, "task" | "child").then(|| json!({ "n": 1 }));
+    machines.repair("m", json!({ "action": "retry", "ids": [id], "input": input }))
+}
+
 /// The records about incidents in the feed of `m`.
 fn feed(machines: &Machines) -> Vec<Value> {
     let filter = EventFilter { machine: Some("m".into()), ..EventFilter::default() };
@@ -85,7 +93,7 @@ fn an_incident_stays_until_a_retry_does_its_work() {
         machines.restart();
         assert_eq!(machines.incidents("m"), format!("p {kind} {name}: {code}"));
 
-        assert_eq!(machines.retry("m"), "1 repaired", "{kind}");
+        assert_eq!(retry(&mut machines, kind), "1 repaired", "{kind}");
         for task in machines.poll("m/work") {
             machines.report("m", &task, json!({ "action": "complete" }));
         }
@@ -96,7 +104,7 @@ fn an_incident_stays_until_a_retry_does_its_work() {
 
 #[test]
 fn a_retry_that_fails_again_keeps_its_incident() {
-    for (kind, _, code) in KINDS {
+    for (kind, _, code) in KINDS.into_iter().filter(|(kind, ..)| *kind != "task") {
         let mut machines = with_incident(kind);
         let mut expected = machines.get("m/p").incidents;
         machines.wait(5_000);
@@ -189,7 +197,7 @@ fn the_feed_and_the_history_record_who_did_what() {
         raise(&mut machines, "p", kind);
         machines.propose("m/p fix");
         machines.driver.actor = Some("bob".into());
-        machines.retry("m");
+        retry(&mut machines, kind);
         let expected = [json!(["raised", kind, code, null]), json!(["retried", kind, code, "bob"])];
         assert_eq!(feed(&machines), expected);
         assert_eq!(actions(machines.history("m/p").iter().map(|it| json!(it))), expected);
@@ -306,9 +314,11 @@ fn a_filter_selects_the_same_incidents_for_a_list_and_for_a_repair_in_steps() {
             expected
         );
 
-        let mut request = json!({ "action": "retry", "filter": filter });
-        while let Some(cursor) = machines.driver.repair("m", request.clone()).cursor {
-            request["cursor"] = cursor.into();
+        for action in ["retry", "resolve"] {
+            let mut request = json!({ "action": action, "filter": filter });
+            while let Some(cursor) = machines.driver.repair("m", request.clone()).cursor {
+                request["cursor"] = cursor.into();
+            }
         }
         assert_eq!(list(&machines).incidents, []);
         assert_eq!(list(&machines).total, (KINDS.len() - expected.len()) as u64);
@@ -346,16 +356,6 @@ fn all_ancestors_show_an_incident_until_they_stop_waiting() {
         assert_eq!(machines.get("root/p").incidents, []);
         assert_eq!(machines.get("parent/p").incidents, [incident]);
     }
-}
-
-#[test]
-fn a_migration_delivers_a_failed_invoke_stopped_again() {
-    let mut machines = with_incident("transition");
-    machines.upgrade("m", FAULTY);
-    assert_eq!(machines.get("m/p").incidents.len(), 1);
-    machines.upgrade("m", &FAULTY.replace("1 / ctx.n", "1"));
-    assert_eq!(machines.state("m/p"), "Done");
-    assert_eq!(machines.incidents("m"), "");
 }
 
 #[test]

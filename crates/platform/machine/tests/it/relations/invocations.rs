@@ -247,7 +247,7 @@ fn only_a_rerun_repeats_work_that_may_have_been_done() {
 }
 
 #[test]
-fn a_bad_input_is_an_incident_and_a_retry_reads_the_corrected_context() {
+fn a_bad_input_is_an_incident_that_only_an_explicit_input_repairs() {
     for shape in Shape::all() {
         let chart = shape
             .chart("'Done'", &["onError = 'Undoing'"], UNDOING)
@@ -258,9 +258,11 @@ fn a_bad_input_is_an_incident_and_a_retry_reads_the_corrected_context() {
             invoker.machines.incidents("m"),
             format!("p {} work: input_invalid", shape.kind())
         );
-        assert_eq!(invoker.machines.retry("m"), "0 repaired, input_invalid");
         invoker.machines.propose("m/p flag");
-        assert_eq!(invoker.machines.retry("m"), "1 repaired");
+        assert!(invoker.machines.retry("m").starts_with("0 repaired"));
+        let id = invoker.machines.get("m/p").incidents[0].id;
+        let retry = json!({ "action": "retry", "ids": [id], "input": { "n": 0 } });
+        assert_eq!(invoker.machines.repair("m", retry), "1 repaired");
         assert_eq!(invoker.begin(), [0]);
         invoker.complete(&shape.items());
         assert_eq!(invoker.state(), "Done");
@@ -278,8 +280,7 @@ fn a_for_each_that_cannot_be_evaluated_is_an_incident() {
         );
         assert_eq!(invoker.machines.discard("m"), "0 repaired, conflict");
         invoker.machines.propose("m/p flag");
-        assert_eq!(invoker.machines.retry("m"), "1 repaired");
-        assert_eq!(invoker.begin(), shape.items());
+        assert_eq!(invoker.machines.retry("m"), "0 repaired, input_invalid");
     }
 }
 
@@ -395,8 +396,8 @@ fn a_list_of_outcomes_is_complete_or_an_incident_and_has_only_what_is_read() {
                 format!("p transition {event}: transition_failed")
             );
 
-            invoker.machines.upgrade("m", &chart("id"));
-            invoker.machines.retry("m");
+            let mut invoker = Invoker::start(shape, &chart("id"));
+            (0..6).for_each(|n| invoker.complete_with(n, &json!("x".repeat(60_000))));
             assert_eq!(invoker.machines.field("m/p", "flag"), 6);
         }
     }

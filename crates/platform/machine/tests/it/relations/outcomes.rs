@@ -176,21 +176,6 @@ fn an_imported_cancellation_does_not_skip_the_undoing() {
 }
 
 #[test]
-fn a_version_that_selects_other_outcomes_repeats_no_item() {
-    let shape = Shape { form: Form::ForEach, has_children: false };
-    let chart = shape.chart("'Refunding'", &[], REFUNDING);
-    let mut invoker = Invoker::start(shape, &chart);
-    invoker.complete(&shape.items());
-    let machines = &mut invoker.machines;
-    for (task, action) in machines.poll("m/refund").iter().zip(["complete", "complete", "release"])
-    {
-        machines.report("m", task, json!({ "action": action }));
-    }
-    machines.upgrade("m", &chart.replace("unknown", "failed"));
-    assert_eq!(refund(machines, "item"), ["c"]);
-}
-
-#[test]
 fn on_error_follows_at_once_when_the_last_cancelled_run_has_no_items() {
     let chart = r#"
         states.Failed.type = "final"

@@ -2,7 +2,7 @@
 
 use quorate_api::feed::{EventFilter, LogPosition, Position};
 use quorate_api::history::HistoryKind;
-use quorate_machine::{Command, FeedEvent, Limits, QueryError, Registry, Reply, StorageChange};
+use quorate_machine::{Command, FeedEvent, Limits, QueryError, Registry, StorageChange};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::contexts::{MINUTE_MS, ORDER, create, driver};

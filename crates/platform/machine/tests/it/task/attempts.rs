@@ -293,10 +293,9 @@ fn a_task_that_cannot_be_created_is_failed_and_holds_up_only_its_key() {
     jobs.add("a- a2 b");
     assert_eq!(jobs.status("a-"), "A failed input_invalid");
     assert_eq!(instances(&jobs.poll(9)), "b");
-    let retry = json!({ "action": "retry", "ids": [jobs.get("a-").incidents[0].id] });
-    let message = jobs.repair(retry.clone()).failed.remove(0).error.message;
-    assert!(message.contains("100 / (ctx.n + 1)"), "{message}");
-    jobs.propose("a- bump");
+    let incident = jobs.get("a-").incidents.remove(0);
+    assert!(incident.error.message.contains("100 / (ctx.n + 1)"), "{incident:?}");
+    let retry = json!({ "action": "retry", "ids": [incident.id], "input": { "cents": 1 } });
     assert_eq!(jobs.repair(retry.clone()).repaired, 1);
     assert_eq!(instances(&jobs.poll(9)), "a-");
     assert_eq!(

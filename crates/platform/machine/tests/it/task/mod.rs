@@ -126,8 +126,8 @@ impl Jobs {
     /// Migrates all instances, whatever becomes of their tasks.
     fn migrate(&mut self) -> Migrated {
         self.driver.migrate(MigrateCommand {
-            allow_restart: true,
-            allow_drop: true,
+            restart: true,
+            force: true,
             ..MigrateCommand::new("m")
         })
     }

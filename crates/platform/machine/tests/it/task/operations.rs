@@ -111,7 +111,7 @@ fn a_migration_keeps_a_task_that_the_new_state_invokes_too() {
     // Its task has ended too early for the new `onDone`, so only a restart lets it go on.
     assert_eq!(jobs.status("ended"), "B ready");
     assert_eq!(jobs.status("moved+"), "C ready cancelling");
-    assert_eq!(jobs.queue().states["B"].running, 1);
+    assert_eq!(jobs.queue().states["A"].running, 1);
     assert_eq!(jobs.complete(tasks[1].lease), "completed");
     assert_eq!(jobs.status("kept"), "Done");
 }

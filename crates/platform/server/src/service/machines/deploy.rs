@@ -258,6 +258,9 @@ fn explain_rollback(error: ApiError) -> ApiError {
     )
 }
 
+/// How far back a rollback can go and still take the instances of the later versions with it.
+const MAX_ROLLBACK_VERSIONS: usize = 16;
+
 /// Turns a superseded definition into the next version of its machine, or into the latest if that
 /// is such a copy already. Any other definition is returned as it is.
 fn restored(view: &View, old: Arc<Definition>) -> Result<Arc<Definition>> {
@@ -269,9 +272,16 @@ fn restored(view: &View, old: Arc<Definition>) -> Result<Arc<Definition>> {
     };
     let mut copy: Map<String, Value> =
         serde_json::from_str(old.canonical_json()).map_err(ApiError::internal)?;
-    // The instances that still have the old version then skip the versions in between.
-    copy.insert("migrate".into(), json!({ "from": old.version() }));
     let mut with_version = |version: u64| {
+        // The instances that still have the old version skip the versions in between. Those of the
+        // later ones can follow only if no rules have converted them.
+        let later = (old.version() + 1..version).rev().take(MAX_ROLLBACK_VERSIONS);
+        let later: Vec<_> =
+            later.filter_map(|it| view.definition(old.name(), Some(it)).ok()).collect();
+        let is_unconverted = version - old.version() <= MAX_ROLLBACK_VERSIONS as u64
+            && !later.iter().flat_map(|it| it.migrations()).any(|it| it.has_effect());
+        let sources = later.iter().filter(|_| is_unconverted).chain([&old]);
+        copy.insert("migrate".into(), sources.map(|it| json!({ "from": it.version() })).collect());
         copy.insert("version".into(), version.into());
         quorate_machine::parse(&json!(copy).to_string(), Format::Json).definition.ok_or_else(|| {
             let detail = format!("{} cannot be restored as version {version}", old.name());

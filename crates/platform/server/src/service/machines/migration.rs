@@ -5,9 +5,7 @@ use quorate_api::migration::{
     Migrate, MigrationOverride, MigrationRefusal, MigrationRow, MigrationStep,
 };
 use quorate_api::problem::{HintCode, ProblemCode};
-use quorate_machine::{
-    Command, Hazard, MigrateCommand, Migrated, MigratedGroup, Reason, Rejected, Reply,
-};
+use quorate_machine::{Command, MigrateCommand, Migrated, MigratedGroup, Reason, Rejected, Reply};
 
 use crate::error::{ApiError, Result};
 use crate::service::{RequestContext, Service};
@@ -21,24 +19,16 @@ impl Service {
         request: Migrate,
     ) -> Result<MigrationStep> {
         self.authorize_machine(context, Role::Definer, &machine)?;
-        let Migrate {
-            version,
-            condition,
-            limit,
-            allow_restart,
-            allow_drop,
-            allow_data_loss,
-            dry_run,
-            cursor,
-        } = request;
+        let Migrate { version, condition, limit, restart, force, allow_data_loss, dry_run, cursor } =
+            request;
         let context = &mut context.clone();
         let command = Command::Migrate(MigrateCommand {
             machine,
             version,
             condition,
             limit,
-            allow_restart,
-            allow_drop,
+            restart,
+            force,
             allow_data_loss,
             dry_run,
             after: self.decode_step_cursor(context, cursor).await?,
@@ -106,6 +96,5 @@ fn override_for(reason: &Reason) -> Option<MigrationOverride> {
         return Some(MigrationOverride::AllowDataLoss);
     }
     let Reason::Hazard(hazard) = reason else { return None };
-    let is_restart = matches!(**hazard, Hazard::Restart { .. });
-    Some(if is_restart { MigrationOverride::AllowRestart } else { MigrationOverride::AllowDrop })
+    hazard.allowed_by()
 }

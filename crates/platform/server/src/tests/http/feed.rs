@@ -1,6 +1,5 @@
 //! Batch requests and the change feed.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use bytes::Bytes;

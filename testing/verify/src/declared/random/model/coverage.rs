@@ -7,11 +7,9 @@ use quorate_api::stream::AttemptEnd;
 use super::migration::Hazard;
 
 /// The names of the coverage counters of the declared machines.
-pub const COUNTERS: [&str; 110] = [
+pub const COUNTERS: [&str; 107] = [
     ALREADY_PAST,
     APPEND_FENCED,
-    ARGUMENTS_KEPT,
-    ARGUMENTS_MIGRATED,
     ASSIGNMENT_FAILED,
     ATTEMPT_TIMED_OUT,
     BULK_RESUMED,
@@ -56,8 +54,6 @@ pub const COUNTERS: [&str; 110] = [
     MESSAGE_INCIDENT,
     MESSAGE_WAITED,
     MIGRATED_AND_SETTLED,
-    MIGRATED_BY_JOB,
-    MIGRATED_BY_POLL,
     MIGRATED_SPENT_TIMER,
     MIGRATED_TIMER,
     MIGRATED_TWICE,
@@ -80,7 +76,6 @@ pub const COUNTERS: [&str; 110] = [
     RESOLVED,
     RETRIED,
     RETRIED_NOW,
-    RETRIED_WITH_NEW_INPUT,
     REVIVED,
     ROLLED_BACK,
     RUN_MIGRATED,
@@ -106,6 +101,8 @@ pub const COUNTERS: [&str; 110] = [
     TRANSITION_WAITED,
     WAIT_ENDED,
     WOULD_CANCEL,
+    WOULD_FIRE,
+    WOULD_MEET_STOPPING,
     WOULD_DROP_DEFERRED,
     WOULD_DROP_MESSAGE,
     WOULD_DROP_OUTCOMES,
@@ -122,8 +119,6 @@ pub const COUNTERS: [&str; 110] = [
 
 pub(super) const ALREADY_PAST: &str = "machine: `at` already past on entry";
 pub(super) const APPEND_FENCED: &str = "machine: append without a valid lease";
-pub(super) const ARGUMENTS_KEPT: &str = "machine: attempted task kept its arguments";
-pub(super) const ARGUMENTS_MIGRATED: &str = "machine: task got new arguments in a migration";
 pub(super) const ASSIGNMENT_FAILED: &str = "machine: assignment failed";
 pub(super) const ATTEMPT_TIMED_OUT: &str = "machine: attempt timed out";
 pub(super) const BULK_RESUMED: &str = "machine: bulk operation resumed";
@@ -168,8 +163,6 @@ pub(super) const MESSAGE_HELD: &str = "machine: message held up by an earlier on
 pub(super) const MESSAGE_INCIDENT: &str = "machine: message became an incident";
 pub(super) const MESSAGE_WAITED: &str = "machine: message waited";
 pub(super) const MIGRATED_AND_SETTLED: &str = "machine: migration followed by `always` or `onDone`";
-pub(super) const MIGRATED_BY_JOB: &str = "machine: task migrated by the job of its run";
-pub(super) const MIGRATED_BY_POLL: &str = "machine: task migrated by a poll";
 pub(super) const MIGRATED_SPENT_TIMER: &str = "machine: migrated with a spent timer";
 pub(super) const MIGRATED_TIMER: &str = "machine: migrated with a running timer";
 pub(super) const MIGRATED_TWICE: &str = "machine: migrated across several versions";
@@ -192,7 +185,6 @@ pub(super) const REPORT_UNPROCESSED: &str = "machine: report left for a later en
 pub(super) const RESOLVED: &str = "machine: incident resolved";
 pub(super) const RETRIED: &str = "machine: incident retried";
 pub(super) const RETRIED_NOW: &str = "machine: waiting retry run now";
-pub(super) const RETRIED_WITH_NEW_INPUT: &str = "machine: retry changed an input";
 pub(super) const REVIVED: &str = "machine: forced out of a final state";
 pub(super) const ROLLED_BACK: &str = "machine: transaction rolled back";
 pub(super) const RUN_MIGRATED: &str = "machine: run kept by a migration";
@@ -222,6 +214,8 @@ pub(super) const WOULD_DROP_DEFERRED: &str = "machine: migration would drop a de
 pub(super) const WOULD_DROP_MESSAGE: &str = "machine: migration might drop a message";
 pub(super) const WOULD_LOSE_VALUE: &str = "machine: migration would lose a value";
 pub(super) const WOULD_DROP_OUTCOMES: &str = "machine: migration would forget outcomes";
+pub(super) const WOULD_FIRE: &str = "machine: migration would fire a timer";
+pub(super) const WOULD_MEET_STOPPING: &str = "machine: migration met work that is stopping";
 pub(super) const WOULD_REPEAT: &str = "machine: migration would repeat an invocation";
 pub(super) const WOULD_REPLACE: &str = "machine: migration would replace a run";
 pub(super) const WRITER_CANCELLED: &str = "machine: attempt with items cancelled";
@@ -233,9 +227,11 @@ pub(super) const WRITER_TIMED_OUT: &str = "machine: attempt with items timed out
 
 pub(super) fn of_hazard(hazard: Hazard) -> &'static str {
     match hazard {
-        Hazard::Replaced => WOULD_REPLACE,
-        Hazard::Repeated => WOULD_REPEAT,
-        Hazard::Cancelled | Hazard::Forgotten => WOULD_CANCEL,
+        Hazard::Stopping => WOULD_MEET_STOPPING,
+        Hazard::Mismatch => WOULD_REPLACE,
+        Hazard::Started => WOULD_CANCEL,
+        Hazard::Reordered => WOULD_REPEAT,
+        Hazard::Timer => WOULD_FIRE,
         Hazard::Outcomes => WOULD_DROP_OUTCOMES,
         Hazard::DeferredEvent => WOULD_DROP_DEFERRED,
         Hazard::Message => WOULD_DROP_MESSAGE,

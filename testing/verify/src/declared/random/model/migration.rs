@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_api::migration::ItemCounts;
+use quorate_api::migration::MigrationCounts;
 use quorate_machine::{MigrateCommand, RejectionCode, Reply};
 
 use super::blocked::Work;
@@ -12,10 +12,10 @@ use super::coverage::{
     MIGRATION_FAILED, MIGRATION_FORCED, MIGRATION_LIMITED, MIGRATION_PREVIEWED, MIGRATION_RESUMED,
 };
 use super::macrostep::Macrostep;
-use super::text::{MigrationCounts, MigrationGroup};
+use super::text::{MigrationGroup, MigrationTotals};
 use super::{Instance, Model, Outcome, RunningTimer, text};
 use crate::declared::random::chart::{Chart, RETAIN, Schedule, Timer, lineage, parent};
-use crate::declared::random::data::{FIELDS, Guard};
+use crate::declared::random::data::Guard;
 
 /// The place of an instance in the order of a migration. As a cursor, the last place that was visited.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -28,13 +28,16 @@ pub(super) struct MigrationCursor {
 /// A way in which a migration would repeat or drop work.
 #[derive(Copy, Clone)]
 pub(super) enum Hazard {
-    /// No invocation continues a run, and another one starts in its place.
-    Replaced,
-    /// An invocation starts that may have run already.
-    Repeated,
-    Cancelled,
-    /// A finished run of an active state is gone.
-    Forgotten,
+    /// Work is being cancelled or undone.
+    Stopping,
+    /// The runs do not correspond to the new invocations.
+    Mismatch,
+    /// A run that would be cancelled has an item that is running or done.
+    Started,
+    /// An invocation would be repeated or skipped.
+    Reordered,
+    /// A timer would be overdue, or may repeat one that has fired.
+    Timer,
     /// The outcomes that a `forEach` reads are forgotten.
     Outcomes,
     DeferredEvent,
@@ -43,15 +46,15 @@ pub(super) enum Hazard {
 
 impl Hazard {
     fn is_allowed(self, command: &MigrateCommand) -> bool {
-        if matches!(self, Hazard::Replaced | Hazard::Repeated) {
-            command.allow_restart
+        if matches!(self, Hazard::Mismatch) {
+            command.restart
         } else {
-            command.allow_drop
+            command.force && !matches!(self, Hazard::Stopping)
         }
     }
 }
 
-impl MigrationCounts {
+impl MigrationTotals {
     fn add(&mut self, new: MigrationGroup) {
         self.moved += u64::from(new.to.is_ok());
         self.failed += u64::from(new.to.is_err());
@@ -103,9 +106,9 @@ impl Model {
         command: &MigrateCommand,
         newest: u64,
         mut cursor: MigrationCursor,
-    ) -> (MigrationCounts, Option<MigrationCursor>) {
+    ) -> (MigrationTotals, Option<MigrationCursor>) {
         let condition = command.condition.as_deref().map(Guard::of_condition);
-        let mut counts = MigrationCounts::default();
+        let mut counts = MigrationTotals::default();
         let mut drops_messages = BTreeMap::new();
         let mut room = self.limits.max_instances_per_migration_step;
         // An instance that an overdue timer ends in the first pass can come up again in the second.
@@ -163,12 +166,10 @@ impl Model {
         old: &Instance,
         command: &MigrateCommand,
         drops_messages: &mut BTreeMap<u64, bool>,
-    ) -> Option<ItemCounts> {
+    ) -> Option<MigrationCounts> {
         let mut instance = old.clone();
         let was_done = old.chart.states[&old.leaf].is_final || self.is_leaf_done(old);
         let owner = instance.address();
-        let mut blocked: Vec<_> =
-            self.blocked_timers(owner).map(|it| (it.work(owner), Some(it.clone()))).collect();
         for chart in self.versions(instance.key.machine).to_vec() {
             if chart.version > instance.chart.version {
                 let new = self.migrate_once(&instance, chart).ok()?;
@@ -177,13 +178,15 @@ impl Model {
                     self.count(coverage::WOULD_LOSE_VALUE, true);
                     return None;
                 }
-                for (_, timer) in &mut blocked {
-                    *timer = timer.as_ref().and_then(|timer| successor(&instance, &new, timer));
-                }
                 instance = new;
             }
         }
-        self.find_successors(&mut instance);
+        let mut hazards = self.find_successors(old, &mut instance, command.restart);
+        let (timers, may_fire) = self.migrate_timers(old, &mut instance);
+        hazards.extend(may_fire.then_some(Hazard::Timer));
+        let blocked = self.blocked_timers(owner);
+        let blocked =
+            blocked.map(|it| (it.work(owner), self.successor(old, &instance, it))).collect();
         let [before, after] = [old, &instance].map(|it| {
             let states = &it.chart.states;
             &states[if states[&it.leaf].is_final { parent(&it.leaf) } else { &it.leaf }].on_done
@@ -195,8 +198,8 @@ impl Model {
             .with_leaf_done(self.is_leaf_done(&instance))
             .resume(has_handled_done)
             .ok()?;
+        hazards.extend(self.interrupts_work(&step).then_some(Hazard::Started));
 
-        let mut hazards = self.hazards_of_runs(old, &instance, &step);
         if !old.has_ended() {
             hazards
                 .extend(old.would_drop_deferred(&step.instance).then_some(Hazard::DeferredEvent));
@@ -214,7 +217,7 @@ impl Model {
         self.count(MIGRATION_FORCED, !hazards.is_empty());
         self.count(MIGRATED_AND_SETTLED, step.has_exited);
         self.move_blocked_timers(blocked);
-        Some(self.commit_migration(step))
+        Some(MigrationCounts { timers, ..self.commit_migration(step) })
     }
 
     /// Gives each blocked timer its place in the new version, or cancels it if it has none.
@@ -248,55 +251,77 @@ impl Model {
         let mut new = Instance { chart, leaf, timers: Vec::new(), ..old.clone() };
         if let Some(assignment) = new.chart.migration.assign {
             assignment.apply(&mut new.context, None)?;
-            let changed = FIELDS.into_iter().filter(|it| new.context[*it] != old.context[*it]);
-            new.invocations.assigned.extend(changed);
         }
         if !old.has_ended() {
             new.ended_ms = self.now_ms;
         }
-        let mut timers = Vec::new();
-        for path in new.chart.active(&new.leaf) {
-            for timer in &new.chart.states[path].timers {
-                timers.extend(self.migrate_timer(old, &new, path, timer));
-            }
-        }
-        new.timers = timers;
-        new.follow_schedules(self.now_ms);
         Ok(new)
     }
 
-    /// How the `timer` of the state `path` runs in the new version. `None` if it stays spent.
-    fn migrate_timer(
-        &mut self,
-        old: &Instance,
-        new: &Instance,
-        path: &str,
-        timer: &Timer,
-    ) -> Option<RunningTimer> {
+    /// Gives `new` its timers. Returns how many start or move, and whether one may fire by surprise.
+    fn migrate_timers(&mut self, old: &Instance, new: &mut Instance) -> (u64, bool) {
         let now_ms = self.now_ms;
-        let restart = |start_ms| {
-            let running = RunningTimer::start(new, path, timer, start_ms);
-            RunningTimer { deadline_ms: running.deadline_ms.map(|it| it.max(now_ms)), ..running }
-        };
-        if timer.name == RETAIN {
-            return Some(restart(new.ended_ms));
+        let (mut changed, mut is_overdue, mut has_added) = (0, false, false);
+        let mut spent: Vec<_> = (old.chart.active(&old.leaf))
+            .flat_map(|path| old.chart.states[path].timers.iter().map(move |it| (path, it.name)))
+            .filter(|(path, name)| {
+                old.timers.iter().all(|it| it.state != *path || it.name != *name)
+            })
+            .collect();
+        let mut timers = Vec::new();
+        for path in new.chart.active(&new.leaf) {
+            for timer in &new.chart.states[path].timers {
+                let previous = self.predecessor(old, new, path, timer.name);
+                has_added |= previous.is_none();
+                spent.retain(|it| Some(*it) != previous.map(|state| (state, timer.name)));
+                let running = old
+                    .timers
+                    .iter()
+                    .find(|it| Some(&*it.state) == previous && it.name == timer.name);
+                self.count(MIGRATED_TIMER, running.is_some());
+                if previous.is_some() && running.is_none() && !timer.schedule.repeats() {
+                    self.count(MIGRATED_SPENT_TIMER, true);
+                    continue;
+                }
+                let timer = carry_over(old, running, new, (path, timer), now_ms);
+                if timer.deadline_ms != running.and_then(|it| it.deadline_ms) {
+                    changed += 1;
+                    is_overdue |= timer.deadline_ms.is_some_and(|it| it <= now_ms);
+                }
+                let deadline_ms = timer.deadline_ms.map(|it| it.max(now_ms));
+                timers.push(RunningTimer { deadline_ms, ..timer });
+            }
         }
-        let Some(previous) = predecessor(old, new, path, timer.name) else {
-            return Some(RunningTimer::start(new, path, timer, now_ms));
-        };
-        let running = old.timers.iter().find(|it| it.state == previous && it.name == timer.name);
-        self.count(MIGRATED_TIMER, running.is_some());
-        self.count(MIGRATED_SPENT_TIMER, running.is_none());
-        let running = running?;
-        let keeps_deadline = !matches!(timer.schedule, Schedule::Fixed(_))
-            && schedule_of(old, previous, timer.name) == Some(timer.schedule)
-            && new.chart.migration.assign.is_none();
-        Some(if keeps_deadline || timer.schedule.repeats() {
-            RunningTimer { state: path.to_owned(), ..running.clone() }
-        } else {
-            restart(if running.deadline_ms.is_some() { running.start_ms } else { now_ms })
-        })
+        let may_repeat = has_added && !spent.is_empty();
+        new.timers = timers;
+        (changed, is_overdue || may_repeat)
     }
+}
+
+/// How a `timer` of the state `path` runs in `new`, given the old one that it continues.
+fn carry_over(
+    old: &Instance,
+    running: Option<&RunningTimer>,
+    new: &Instance,
+    (path, timer): (&str, &Timer),
+    now_ms: u64,
+) -> RunningTimer {
+    let start = |start_ms| RunningTimer::start(new, path, timer, start_ms);
+    let is_kept = |running: &&RunningTimer| {
+        if timer.schedule.repeats() {
+            return running.schedule_ms == start(now_ms).schedule_ms;
+        }
+        schedule_of(old, &running.state, timer.name) == Some(timer.schedule)
+    };
+    if let Some(running) = running.filter(is_kept) {
+        return RunningTimer { state: path.to_owned(), ..running.clone() };
+    }
+    let counted = running.filter(|it| it.deadline_ms.is_some() && !timer.schedule.repeats());
+    start(if timer.name == RETAIN {
+        new.ended_ms
+    } else {
+        counted.map_or(now_ms, |it| it.start_ms)
+    })
 }
 
 fn schedule_of(instance: &Instance, path: &str, name: &str) -> Option<Schedule> {
@@ -304,26 +329,39 @@ fn schedule_of(instance: &Instance, path: &str, name: &str) -> Option<Schedule> 
     timers.iter().find(|timer| timer.name == name).map(|timer| timer.schedule)
 }
 
-/// The old state whose timer `name` continues in the new state `path`: the one that is mapped to it
-/// or has the same path, or else the old leaf for the new leaf.
-fn predecessor<'a>(old: &'a Instance, new: &Instance, path: &str, name: &str) -> Option<&'a str> {
-    let corresponds = |from: &str, to: &str| {
-        (from == to || new.chart.migration.translate(from) == to)
-            && schedule_of(old, from, name).is_some()
-            && schedule_of(new, to, name).is_some()
-    };
-    old.chart.active(&old.leaf).find(|from| corresponds(from, path)).or_else(|| {
-        let moves_with_leaf = path == new.leaf
-            && schedule_of(old, &old.leaf, name).is_some()
-            && !new.chart.active(&new.leaf).any(|to| corresponds(&old.leaf, to));
-        moves_with_leaf.then_some(old.leaf.as_str())
-    })
-}
+impl Model {
+    /// The old state whose timer `name` continues in the new state `path`: the one that is mapped to it
+    /// or has the same path, or else the old leaf for the new leaf.
+    fn predecessor<'a>(
+        &self,
+        old: &'a Instance,
+        new: &Instance,
+        path: &str,
+        name: &str,
+    ) -> Option<&'a str> {
+        let corresponds = |from: &str, to: &str| {
+            (from == to || self.renamed_path(&old.chart, from) == to)
+                && schedule_of(old, from, name).is_some()
+                && schedule_of(new, to, name).is_some()
+        };
+        old.chart.active(&old.leaf).find(|from| corresponds(from, path)).or_else(|| {
+            let moves_with_leaf = path == new.leaf
+                && schedule_of(old, &old.leaf, name).is_some()
+                && !new.chart.active(&new.leaf).any(|to| corresponds(&old.leaf, to));
+            moves_with_leaf.then_some(old.leaf.as_str())
+        })
+    }
 
-fn successor(old: &Instance, new: &Instance, timer: &RunningTimer) -> Option<RunningTimer> {
-    let state = new.chart.active(&new.leaf).find(|path| {
-        schedule_of(new, path, timer.name).is_some()
-            && predecessor(old, new, path, timer.name) == Some(&timer.state)
-    })?;
-    Some(RunningTimer { state: state.to_owned(), ..timer.clone() })
+    fn successor(
+        &self,
+        old: &Instance,
+        new: &Instance,
+        timer: &RunningTimer,
+    ) -> Option<RunningTimer> {
+        let state = new.chart.active(&new.leaf).find(|path| {
+            schedule_of(new, path, timer.name).is_some()
+                && self.predecessor(old, new, path, timer.name) == Some(&timer.state)
+        })?;
+        Some(RunningTimer { state: state.to_owned(), ..timer.clone() })
+    }
 }

@@ -6,7 +6,7 @@ use quorate_api::incident::{IncidentFilter, WorkKind};
 use quorate_machine::{Remedy, RepairCommand, Reply};
 
 use super::blocked::Work;
-use super::coverage::{DISCARDED, REPAIR_FAILED, RESOLVED, RETRIED, RETRIED_WITH_NEW_INPUT};
+use super::coverage::{DISCARDED, REPAIR_FAILED, RESOLVED, RETRIED};
 use super::{Model, Outcome, text};
 use crate::declared::random::observe::{BlockedSummary, Cause, Step};
 
@@ -21,20 +21,19 @@ fn matches(incident: &BlockedSummary, filter: &IncidentFilter) -> bool {
 impl Model {
     pub(super) fn repair(&mut self, command: &RepairCommand, reply: &Reply) -> Outcome {
         self.newest(&command.machine)?;
-        let Reply::Repaired(actual) = reply else { return Ok(text::repaired(0, 0, [])) };
+        let Reply::Repaired(actual) = reply else { return Ok(text::repaired(0, [])) };
         // A dry run shows no choices to follow, so the model only checks that it changes nothing.
         if command.dry_run {
             return Ok(text::of_reply(reply));
         }
         let mut repaired = 0;
-        let mut new_inputs = 0;
         let mut failed = BTreeSet::new();
         let mut seen = BTreeSet::new();
         while let Some(&Step::Repair(id)) = self.steps.front() {
             self.steps.pop_front();
             let work = self.selection(command).find(|(_, other)| *other == id);
             self.require(work.is_some() && seen.insert(id), REPAIRS_SELECTION, id);
-            if work.is_some_and(|(work, _)| self.remedy(&work, &command.remedy, &mut new_inputs)) {
+            if work.is_some_and(|(work, _)| self.remedy(&work, &command.remedy)) {
                 repaired += 1;
             } else {
                 failed.insert(id);
@@ -49,13 +48,12 @@ impl Model {
         self.count(REPAIR_FAILED, !failed.is_empty());
         failed.extend(command.ids.iter().copied().filter(is_passed_over));
         let counter = match command.remedy {
-            Remedy::Retry { .. } => RETRIED,
+            Remedy::Retry { .. } | Remedy::RetryWith(_) => RETRIED,
             Remedy::Resolve(_) => RESOLVED,
             Remedy::Discard => DISCARDED,
         };
         self.count(counter, repaired > 0);
-        self.count(RETRIED_WITH_NEW_INPUT, new_inputs > 0);
-        Ok(text::repaired(repaired, new_inputs, failed))
+        Ok(text::repaired(repaired, failed))
     }
 
     /// The incidents that a command is about, with their ids.
@@ -72,7 +70,7 @@ impl Model {
     }
 
     /// Returns whether the remedy has ended the incident.
-    fn remedy(&mut self, work: &Work, remedy: &Remedy, new_inputs: &mut u64) -> bool {
+    fn remedy(&mut self, work: &Work, remedy: &Remedy) -> bool {
         // A timer can leave its state, enter it again, and then fail as another incident.
         let remains =
             |model: &Model| model.is_incident(work) && model.incident_ids.contains_key(work);
@@ -80,13 +78,10 @@ impl Model {
         if !remains(self) {
             return false;
         }
-        if let (Work::Item(item), Remedy::Retry { rerun }) = (work, remedy) {
-            *new_inputs += u64::from(self.gets_new_input(*item, *rerun));
-        }
         match (work, remedy) {
             (Work::Item(item), _) => self.remedy_item(*item, remedy),
             (Work::Run(number), _) => self.remedy_run(*number, remedy),
-            (_, Remedy::Resolve(_))
+            (_, Remedy::Resolve(_) | Remedy::RetryWith(_))
             | (Work::Timeout(_), Remedy::Retry { .. })
             | (Work::Stopped(_), Remedy::Discard) => {}
             (Work::Message(number), Remedy::Retry { .. }) => self.resend(*number),

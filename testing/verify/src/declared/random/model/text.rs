@@ -1,6 +1,6 @@
 //! Replies as text, in which the model states what it expects. The trace shows the same text.
 
-use quorate_api::migration::ItemCounts;
+use quorate_api::migration::MigrationCounts;
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use quorate_machine::task::TaskReply;
 use quorate_machine::{DefineOutcome, MigratedGroup, Reply, TableOutcome};
@@ -28,9 +28,7 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
             polled(results.iter().map(|it| it.result), leases)
         }
         Reply::Task(TaskReply::Renewed(results)) => renewed(results.iter().map(|it| it.status)),
-        Reply::Repaired(step) => {
-            repaired(step.repaired, step.new_inputs, step.failed.iter().map(|(id, _)| *id))
-        }
+        Reply::Repaired(step) => repaired(step.repaired, step.failed.iter().map(|(id, _)| *id)),
         Reply::Deferred(it) => proposed(it.created, DEFERRED),
         Reply::Appended(it) => appended(it.offset, it.length),
         Reply::Abandoned => ABANDONED.to_owned(),
@@ -45,7 +43,7 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
             let groups = it.groups.iter().map(MigrationGroup::from).collect();
             migrated(
                 it.version,
-                &MigrationCounts { moved: it.moved, failed: it.failed, groups },
+                &MigrationTotals { moved: it.moved, failed: it.failed, groups },
                 it.next.is_some(),
             )
         }
@@ -90,15 +88,8 @@ pub(super) fn renewed(results: impl Iterator<Item = LeaseStatus>) -> String {
     format!("renewed [{}]", results.map(LeaseStatus::as_str).collect::<Vec<_>>().join(" "))
 }
 
-pub(super) fn repaired(
-    repaired: u64,
-    new_inputs: u64,
-    failed: impl IntoIterator<Item = u64>,
-) -> String {
-    format!(
-        "{repaired} repaired, {new_inputs} with new inputs, but not {:?}",
-        Vec::from_iter(failed)
-    )
+pub(super) fn repaired(repaired: u64, failed: impl IntoIterator<Item = u64>) -> String {
+    format!("{repaired} repaired, but not {:?}", Vec::from_iter(failed))
 }
 
 /// `steps` are the results of all steps, or only that of the `failed` one.
@@ -109,7 +100,7 @@ pub(super) fn transacted(failed: Option<u64>, steps: &[String]) -> String {
 
 /// What a step of a migration has done.
 #[derive(Default)]
-pub(super) struct MigrationCounts {
+pub(super) struct MigrationTotals {
     pub(super) moved: u64,
     pub(super) failed: u64,
     pub(super) groups: Vec<MigrationGroup>,
@@ -123,7 +114,7 @@ pub(super) struct MigrationGroup {
     /// The new state, or the id of the first refused instance.
     pub(super) to: Result<String, String>,
     pub(super) instances: u64,
-    pub(super) items: ItemCounts,
+    pub(super) items: MigrationCounts,
 }
 
 impl From<&MigratedGroup> for MigrationGroup {
@@ -133,8 +124,8 @@ impl From<&MigratedGroup> for MigrationGroup {
     }
 }
 
-pub(super) fn migrated(version: u64, counts: &MigrationCounts, has_more: bool) -> String {
-    let MigrationCounts { moved, failed, groups } = counts;
+pub(super) fn migrated(version: u64, counts: &MigrationTotals, has_more: bool) -> String {
+    let MigrationTotals { moved, failed, groups } = counts;
     format!("{moved} migrated to version {version}, {failed} failed, more: {has_more}, {groups:?}")
 }
 

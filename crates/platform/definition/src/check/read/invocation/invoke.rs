@@ -209,9 +209,8 @@ impl Reader<'_, '_> {
         if let Work::Machine(child) = &mut invocation.work {
             child.id = id;
         }
-        let reads_actor = invocation.arguments().any(|(_, it)| it.reads_actor());
-        invocation.reads_actor =
-            reads_actor || invocation.list().is_some_and(|it| it.reads_actor());
+        let reads_actor = invocation.expressions().any(|it| it.reads_actor());
+        invocation.reads_actor = reads_actor;
 
         let hint = if invocation.for_each.is_some() {
             "`onDone` reads `event.completed`, `event.failed` and `event.outcomes`; it also gets \

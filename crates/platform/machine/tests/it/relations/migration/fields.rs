@@ -29,8 +29,7 @@ fn list(members: &[&str]) -> String {
 
 #[track_caller]
 fn expect_loss(machines: &mut Machines, from: u64, field: &str) {
-    let done =
-        machines.checked_step(MigrateCommand { allow_restart: true, allow_drop: true, ..plain() });
+    let done = machines.checked_step(MigrateCommand { restart: true, force: true, ..plain() });
     let loss = Reason::DataLoss { from, to: from + 1, field: field.into() };
     assert_eq!(done.failure(), Some(&("p".into(), loss)));
 }

@@ -1,9 +1,9 @@
-//! Invocations are matched by name, and keep their items.
+//! Invocations are matched by name, and their runs never change.
 
 use quorate_machine::Mismatch;
 use serde_json::json;
 
-use super::{Machines, OUTPUT, inputs, invoke, plain, restart, start};
+use super::{Machines, OUTPUT, inputs, invoke, mismatch, plain, start};
 
 /// An invocation that squares `n` into the context field `into`.
 fn square(work: &str, name: &str, n: u32, into: &str) -> String {
@@ -19,11 +19,7 @@ fn results(machines: &Machines) -> [serde_json::Value; 2] {
 #[test]
 fn a_fan_out_keeps_its_items_when_its_settings_or_its_list_change() {
     let chart = |keys| invoke(&format!("task = 't', input.n = 'item', onDone = 'Done', {keys}"));
-    for keys in [
-        "forEach = '4', failFast = false",
-        "forEach = '4', maxConcurrency = 1",
-        "forEach = '[7, 8]'",
-    ] {
+    for keys in ["forEach = '4', maxConcurrency = 1", "forEach = '[7, 8]'"] {
         let mut machines = start(&chart("forEach = '4', maxConcurrency = 2"));
         let tasks = machines.poll("m/t");
         machines.finish(&tasks[..1]);
@@ -35,11 +31,54 @@ fn a_fan_out_keeps_its_items_when_its_settings_or_its_list_change() {
 }
 
 #[test]
-fn a_higher_concurrency_takes_effect_at_once() {
-    let chart = |max| invoke(&format!("machine = 'child', forEach = '4', maxConcurrency = {max}"));
-    let mut machines = start(&chart(1));
-    machines.migrate_to(&chart(3));
-    assert_eq!(machines.count("child"), 3);
+fn items_that_start_after_a_migration_have_the_arguments_of_their_run() {
+    let chart = |task, n| {
+        invoke(&format!(
+            "name = 'a', task = '{task}', forEach = '3', maxConcurrency = 1, input.n = '{n}'"
+        )) + &format!("tasks.{task} = {{ key = 'string({n})' }}\n")
+    };
+    let mut machines = start(&chart("t", "ctx.n"));
+    machines.propose("m/p bump");
+    let next = chart("u", "ctx.n * 10") + "migrate.assign.n = '7'";
+    assert_eq!(machines.migrate_to(&next), "3 kept");
+
+    assert_eq!(machines.poll("m/u"), []);
+    let tasks = machines.work_off("m/t");
+    assert_eq!(inputs(&tasks), json!(vec![json!({ "n": 1 }); 3]));
+    assert!(tasks.iter().all(|it| it.version == 1 && it.key.as_deref() == Some("1")));
+}
+
+#[test]
+fn children_that_start_after_a_migration_have_the_arguments_of_their_run() {
+    let chart =
+        |keys| invoke(&format!("machine = 'child', forEach = '2', maxConcurrency = 1, {keys}"));
+    let mut machines = start(&chart("input.n = 'ctx.n'"));
+    machines.migrate_to(&chart("input.n = 'ctx.n * 10', id = 'string(item)'"));
+    machines.propose("child/p.1.0 finish");
+    assert_eq!(["child/p.1.0", "child/p.1.1"].map(|id| machines.field(id, "n")), [1, 1]);
+}
+
+#[test]
+fn the_new_version_supplies_the_handlers() {
+    for (keys, output) in [("task = 't'", "output"), ("task = 't', forEach = '1'", "outputs[0]")] {
+        let mut machines = start(&(invoke(&format!("{keys}, input.n = '3'")) + OUTPUT));
+        let tasks = machines.poll("m/t");
+        let keys = format!("{keys}, input.n = '3', onDone.assign.x = 'event.{output}.square'");
+        machines.migrate_to(&(invoke(&keys) + OUTPUT));
+        machines.finish(&tasks);
+        assert_eq!(machines.field("m/p", "x"), 9);
+    }
+}
+
+#[test]
+fn an_open_run_keeps_its_version_in_use() {
+    let chart = invoke("task = 't', onDone = 'Done'");
+    let mut machines = start(&chart);
+    for _ in 0..3 {
+        machines.migrate_to(&chart);
+    }
+    assert_eq!(machines.work_off("m/t")[0].version, 1);
+    assert_eq!(machines.state("m/p"), "Done");
 }
 
 #[test]
@@ -95,7 +134,7 @@ fn namesakes_in_nested_states_are_told_apart_by_their_paths() {
     // Here both runs would have the same path, so neither may take the place of the other.
     let mut machines = start(&chart("B"));
     machines.revise(&format!("{outer}migrate = {{ from = 1, states = {{ 'A.B' = 'A' }} }}"));
-    assert_eq!(machines.hazard(plain()), restart("a", Mismatch::Missing));
+    assert_eq!(machines.hazard(plain()), mismatch("a", Mismatch::Removed));
 }
 
 #[test]
@@ -113,66 +152,17 @@ fn the_outcomes_of_a_closed_run_follow_a_rename() {
     machines.work_off("m/t");
     machines.migrate_to(&(chart("b") + "migrate = { from = 1, invocations.a = 'b' }"));
     machines.propose("m/p undo");
-    let renamed = chart("c") + "migrate = { from = 2, invocations.b = 'c' }";
-    assert_eq!(machines.migrate_to(&renamed), "2 kept");
     assert_eq!(inputs(&machines.poll("m/undo")), json!([{ "n": 0 }, { "n": 1 }]));
-}
-
-#[test]
-fn a_running_task_gets_the_new_output_type_and_handler() {
-    for (keys, output) in [("task = 't'", "output"), ("task = 't', forEach = '1'", "outputs[0]")] {
-        let mut machines = start(&invoke(&format!("{keys}, input.n = '3'")));
-        let tasks = machines.poll("m/t");
-        let keys = format!("{keys}, input.n = '3', onDone.assign.x = 'event.{output}.square'");
-        machines.migrate_to(&(invoke(&keys) + OUTPUT));
-        machines.finish(&tasks);
-        assert_eq!(machines.field("m/p", "x"), 9);
-    }
-}
-
-#[test]
-fn an_added_invocation_starts_and_a_finished_one_does_not() {
-    let mut machines = start("states.A.invoke = [{ task = 't' }, { task = 'u' }]");
-    machines.work_off("m/t");
-    let chart = "states.A.invoke = [{ task = 'v', forEach = '3', input.n = 'item' }, { task = 'u' }, { task = 't' }]";
-    assert_eq!(machines.migrate_to(chart), "1 kept, 3 started");
-    assert_eq!(["m/t", "m/u", "m/v"].map(|queue| machines.poll(queue).len()), [0, 1, 3]);
 }
 
 #[test]
 fn a_renamed_state_does_not_get_invoke_stopped_again() {
     let state = |name| format!("states.{name}.on.'invoke.stopped'.assign.x = 'ctx.x + 1'\n");
     let chart = |name| {
-        invoke("task = 't'")
-            + &state(name)
-            + &state("D")
-            + &format!("states.A.on = {{ go = '{name}', other = 'D' }}\n")
+        invoke("task = 't'") + &state(name) + &format!("states.A.on = {{ go = '{name}' }}\n")
     };
     let mut machines = start(&chart("B"));
     machines.propose("m/p go");
     machines.migrate_to(&(chart("C") + "migrate = { from = 1, states.B = 'C' }"));
     assert_eq!(machines.field("m/p", "x"), 1);
-    // This is no rename, and the other state may have no other way out.
-    machines.migrate_to(&(chart("C") + "migrate = { from = 2, states.C = 'D' }"));
-    assert_eq!(machines.field("m/p", "x"), 2);
-}
-
-/// Regression test: the migration was accepted, and `onDone` became an incident once it had a place.
-#[test]
-fn an_output_that_waits_for_a_place_must_fit_the_new_type() {
-    let chart = |max| {
-        invoke("task = 't', input.n = '3', onDone = 'B'")
-            + "states.A.on.go = 'B'\nstates.B = { limit.max = 1, on.go = 'Done' }\n"
-            + &format!("tasks.t.output.square = {{ type = 'int', max = {max} }}")
-    };
-    let mut machines = start(&chart(9));
-    machines.create("m/q", json!({}));
-    machines.propose("m/q go");
-    machines.work_off("m/t");
-    machines.revise(&chart(8));
-    let (id, reason) = machines.checked_step(plain()).failure().cloned().expect("p is refused");
-    assert!(id == "p" && reason.to_string().contains("output.square"), "{id}: {reason}");
-    machines.propose("m/q go");
-    machines.wait(60_000);
-    assert_eq!(machines.state("m/p"), "B");
 }

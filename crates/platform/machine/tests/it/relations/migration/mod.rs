@@ -3,14 +3,13 @@
 //! The instance that migrates is `m/p`. Each migration here follows a dry run, which must change
 //! nothing and predict the result.
 
-mod arguments;
 mod fields;
 mod kept;
 mod refusals;
 mod repairs;
 mod selection;
 
-use quorate_api::migration::ItemCounts;
+use quorate_api::migration::{MigrationCounts, MigrationOverride};
 use quorate_api::task::LeasedTask;
 use quorate_machine::{Hazard, Limits, MigrateCommand, Migrated, Mismatch, Reason};
 use serde_json::{Value, json};
@@ -49,8 +48,12 @@ fn plain() -> MigrateCommand {
     MigrateCommand::new("m")
 }
 
-fn restart(invocation: &str, cause: Mismatch) -> Hazard {
-    Hazard::Restart { invocation: invocation.into(), cause }
+fn mismatch(invocation: &str, cause: Mismatch) -> Hazard {
+    Hazard::Mismatch { invocation: invocation.into(), cause }
+}
+
+fn restarting() -> MigrateCommand {
+    MigrateCommand { restart: true, ..plain() }
 }
 
 fn inputs(tasks: &[LeasedTask]) -> Value {
@@ -83,15 +86,15 @@ impl Machines {
         done
     }
 
-    /// Migrates `m/p`, and returns the counts of its items that are not zero.
+    /// Migrates `m/p`, and returns the counts that are not zero.
     fn accepts(&mut self, command: MigrateCommand) -> String {
         let done = self.checked_step(command);
         assert_eq!(done.failure(), None);
         self.restart();
         self.wait(0);
-        let ItemCounts { kept, changed, cancelled, started } = done.groups[0].items;
+        let MigrationCounts { kept, cancelled, started, timers } = done.groups[0].items;
         let counts =
-            [(kept, "kept"), (changed, "changed"), (cancelled, "cancelled"), (started, "started")];
+            [(kept, "kept"), (cancelled, "cancelled"), (started, "started"), (timers, "timers")];
         let parts =
             counts.iter().filter(|it| it.0 > 0).map(|(count, name)| format!("{count} {name}"));
         parts.collect::<Vec<_>>().join(", ")
@@ -111,9 +114,8 @@ impl Machines {
 
     /// Expects that `hazard` refuses `m/p`, and that only its own flag overrides that.
     fn overrides(&mut self, hazard: &Hazard) -> String {
-        let is_restart = matches!(hazard, Hazard::Restart { .. });
-        let flag =
-            |allow_restart| MigrateCommand { allow_restart, allow_drop: !allow_restart, ..plain() };
+        let is_restart = hazard.allowed_by() == Some(MigrationOverride::Restart);
+        let flag = |restart| MigrateCommand { restart, force: !restart, ..plain() };
         assert_eq!(self.hazard(plain()), *hazard);
         assert_eq!(self.hazard(flag(!is_restart)), *hazard);
         self.accepts(flag(is_restart))

@@ -3,45 +3,93 @@
 use quorate_machine::{Hazard, MigrateCommand, Mismatch, Reason};
 use serde_json::json;
 
-use super::{OUTPUT, invoke, plain, restart, start};
+use super::{OUTPUT, inputs, invoke, mismatch, plain, restarting, start};
+
+fn forced_restart() -> MigrateCommand {
+    MigrateCommand { force: true, ..restarting() }
+}
 
 #[test]
-fn an_invocation_that_cannot_continue_restarts_only_with_the_flag() {
-    for work in ["task = 't'", "machine = 'child'"] {
-        for (keys, cause, started) in [
-            (format!("{work}, name = 'b', forEach = '3', input.n = 'item'"), Mismatch::Missing, 3),
-            (
-                "task = 'child', name = 'a', forEach = '4', input.n = 'item'".to_owned(),
-                Mismatch::Work,
-                4,
-            ),
-            ("task = 'renamed'".to_owned(), Mismatch::Work, 1),
-            (format!("{work}, name = 'a'"), Mismatch::ForEach, 1),
-            (
-                format!("{work}, name = 'a', forEach = '[id]', input.n = 'size(item)'"),
-                Mismatch::Field("item".into()),
-                1,
-            ),
-        ] {
-            let mut machines = start(&invoke(&format!(
-                "{work}, name = 'a', forEach = '3', input.n = 'item', maxConcurrency = 2"
-            )));
-            machines.revise(&invoke(&keys));
-            assert_eq!(
-                machines.overrides(&restart("a", cause)),
-                format!("3 cancelled, {started} started")
-            );
-        }
+fn runs_that_do_not_correspond_restart_only_with_the_flag() {
+    for (keys, cause, started) in [
+        ("name = 'b', forEach = '2', input.n = 'item'", Mismatch::Removed, 2),
+        ("name = 'a'", Mismatch::Shape, 1),
+        ("name = 'a', forEach = '3', input.n = 'item', failFast = false", Mismatch::Shape, 3),
+    ] {
+        let mut machines =
+            start(&invoke("task = 't', name = 'a', forEach = '3', input.n = 'item'"));
+        machines.revise(&invoke(&format!("task = 't', {keys}")));
+        let counts = machines.overrides(&mismatch("a", cause));
+        assert_eq!(counts, format!("3 cancelled, {started} started"));
     }
 }
 
 #[test]
-fn fail_fast_cannot_be_set_after_an_item_has_failed() {
-    let mut machines = start(&invoke("machine = 'child', forEach = '2', failFast = false"));
-    machines.propose("child/p.1.0 fail");
-    machines.revise(&invoke("machine = 'child', forEach = '2'"));
-    assert_eq!(machines.overrides(&restart("child", Mismatch::FailFast)), "1 cancelled, 2 started");
-    assert_eq!(["child/p.1.1", "child/p.2.0"].map(|id| machines.state(id)), ["Undoing", "A"]);
+fn a_restart_starts_an_added_invocation_and_keeps_the_others() {
+    let mut machines = start("states.A.invoke = [{ task = 't' }, { task = 'u' }]");
+    machines.work_off("m/t");
+    machines.revise("states.A.invoke = [{ task = 'v' }, { task = 'u' }, { task = 't' }]");
+    assert_eq!(machines.overrides(&mismatch("v", Mismatch::Added)), "1 kept, 1 started");
+    assert_eq!(["m/t", "m/u", "m/v"].map(|queue| machines.poll(queue).len()), [0, 1, 1]);
+}
+
+#[test]
+fn a_restart_of_running_or_completed_work_must_be_forced() {
+    for (work, is_completed) in
+        [("task = 't'", false), ("task = 't'", true), ("machine = 'child'", false)]
+    {
+        let chart = |name| {
+            invoke(&format!(
+                "{work}, name = '{name}', forEach = '2', input.n = 'item', maxConcurrency = 1"
+            ))
+        };
+        let mut machines = start(&chart("a"));
+        if work.starts_with("task") {
+            let tasks = machines.poll("m/t");
+            machines.finish(if is_completed { &tasks } else { &[] });
+        }
+        machines.revise(&chart("b"));
+        assert_eq!(machines.hazard(restarting()), Hazard::Started { invocation: "a".into() });
+        assert!(machines.accepts(forced_restart()).ends_with("cancelled, 2 started"));
+    }
+}
+
+#[test]
+fn a_new_always_cancels_running_work_only_if_forced() {
+    let chart = invoke("task = 't'");
+    let mut machines = start(&chart);
+    machines.poll("m/t");
+    machines
+        .revise(&format!("{chart}states.A.always = {{ guard = 'ctx.n > 0', target = 'Done' }}"));
+    assert_eq!(machines.overrides(&Hazard::Started { invocation: "t".into() }), "1 cancelled");
+}
+
+#[test]
+fn a_restart_replaces_a_run_that_has_an_incident() {
+    let chart = |n| invoke(&format!("task = 't', input.n = '{n}'"));
+    let mut machines = start(&chart("1 / ctx.x"));
+    machines.migrate_to(&chart("2"));
+    assert_eq!(machines.incidents("m"), "p task t: input_invalid");
+    machines.revise(&chart("3"));
+    machines.accepts(restarting());
+    assert_eq!(machines.incidents("m"), "");
+    assert_eq!(inputs(&machines.poll("m/t")), json!([{ "n": 3 }]));
+}
+
+#[test]
+fn the_new_handlers_must_be_able_to_read_the_old_outputs() {
+    let reads = "onDone.assign.x = 'event.output.square'";
+    for (old, new) in [
+        (invoke("task = 't'"), invoke(&format!("task = 't', {reads}")) + OUTPUT),
+        (
+            invoke("task = 't'") + "tasks.t.output.square.type = 'string'",
+            invoke(&format!("task = 't', {reads}")) + OUTPUT,
+        ),
+    ] {
+        let mut machines = start(&old);
+        machines.revise(&new);
+        machines.overrides(&mismatch("t", Mismatch::Field("output.square".into())));
+    }
 }
 
 #[test]
@@ -51,64 +99,22 @@ fn on_done_cannot_begin_to_collect_too_many_outputs() {
     machines.revise(
         &(invoke(&format!("{keys}, onDone.assign.x = 'event.outputs[0].square'")) + OUTPUT),
     );
-    assert_eq!(machines.hazard(plain()), restart("t", Mismatch::TooManyItems));
-}
-
-/// Regression test: the new field got its default, although every child had a value for it.
-#[test]
-fn on_done_cannot_begin_to_read_an_output_that_was_not_kept() {
-    let keys = "machine = 'child', forEach = '2', onDone.target = 'Done'";
-    let mut machines = start(&invoke(keys));
-    machines.propose("child/p.1.0 finish");
-    machines.revise(&invoke(&format!(
-        "{keys}, output.square = {{ type = 'int', default = -1 }}, onDone.assign.x = 'event.outputs[0].square'"
-    )));
-    assert_eq!(machines.hazard(plain()), restart("child", Mismatch::Field("output.square".into())));
-    machines.propose("child/p.1.1 finish");
-    assert_eq!(machines.accepts(plain()), "");
+    assert_eq!(machines.hazard(plain()), mismatch("t", Mismatch::Field("event.outputs".into())));
 }
 
 #[test]
-fn a_run_takes_a_limited_number_of_changes() {
-    let chart =
-        |n| invoke(&format!("task = 't', forEach = '2', maxConcurrency = 1, input.n = '{n}'"));
-    let mut machines = start(&chart(1));
-    for n in 2..=16 {
-        machines.migrate_to(&chart(n));
-    }
-    machines.revise(&chart(17));
-    assert_eq!(machines.hazard(plain()), restart("t", Mismatch::TooManyChanges));
-}
-
-#[test]
-fn an_invocation_that_the_instance_has_passed_does_not_run_again() {
-    let chart = invoke("task = 't', onDone = 'B'") + "states.B.on.go = 'Done'\n";
-    let mapped_back = format!("{chart}migrate = {{ from = 1, states.B = 'A' }}");
-    let moved = "states.A.on.go = 'B'\nstates.B.invoke = { task = 't', name = 'later' }";
-    for next in [&mapped_back, moved] {
-        let mut machines = start(&chart);
-        machines.work_off("m/t");
-        machines.revise(next);
-        assert_eq!(machines.overrides(&restart("t", Mismatch::AlreadyRun)), "1 started");
-    }
-}
-
-#[test]
-fn a_running_invocation_is_cancelled_only_with_the_flag() {
-    for (work, items) in [
-        ("task = 't'", 1),
-        ("machine = 'child'", 1),
-        ("task = 't', forEach = '3', input.n = 'item'", 3),
-    ] {
-        let chart = invoke(&format!("{work}, name = 'a'"));
-        let left = format!("{chart}states.A.always = {{ guard = 'ctx.n > 0', target = 'Done' }}");
-        for next in ["states.A.on.go = 'Done'", &left] {
-            let mut machines = start(&chart);
-            machines.revise(next);
-            let counts = machines.overrides(&Hazard::Cancel { invocation: "a".into() });
-            assert_eq!(counts, format!("{items} cancelled"));
-        }
-    }
+fn an_instance_between_two_reordered_invocations_is_refused() {
+    let chart = |first, second| {
+        format!(
+            "states.A.invoke = {{ task = '{first}', onDone = 'B' }}
+            states.B.on.go = 'C'
+            states.C.invoke = {{ task = '{second}', onDone = 'Done' }}\n"
+        )
+    };
+    let mut machines = start(&chart("t", "u"));
+    machines.work_off("m/t");
+    machines.revise(&chart("u", "t"));
+    machines.overrides(&Hazard::Reordered { invocation: "t".into() });
 }
 
 #[test]
@@ -122,35 +128,14 @@ fn outcomes_that_an_undo_step_needs_must_stay_readable() {
             states.C.invoke.forEach = {{ invocation = '{name}', outcomes = ['completed'] }}\n"
         )
     };
-    for (next, cause) in [
-        (chart("b", "item"), Mismatch::Missing),
-        (chart("a", "outcome.output.square") + OUTPUT, Mismatch::Field("output.square".into())),
-    ] {
+    for next in [chart("b", "item"), chart("a", "outcome.output.square") + OUTPUT] {
         let mut machines = start(&chart("a", "item"));
         machines.work_off("m/t");
         machines.revise(&next);
-        machines.overrides(&Hazard::Outcomes { invocation: "a".into(), cause });
+        machines.overrides(&Hazard::Outcomes { invocation: "a".into() });
         machines.propose("m/p undo");
         assert!(machines.incidents("m").starts_with("p task undo: "));
     }
-}
-
-#[test]
-fn a_restart_must_be_able_to_read_the_outcomes_that_it_replaces() {
-    let chart = |work, input| {
-        format!(
-            "states.A.invoke = {{ task = 't', forEach = '2', input.n = 'item', onDone = 'B' }}
-            states.B.invoke.task = '{work}'
-            states.B.invoke.input.n = '{input}'
-            states.B.invoke.forEach = {{ invocation = 't', outcomes = ['completed'] }}\n"
-        )
-    };
-    let mut machines = start(&chart("undo", "item"));
-    machines.work_off("m/t");
-    machines.revise(&(chart("t", "outcome.output.square") + OUTPUT));
-    let done = machines.checked_step(MigrateCommand { allow_restart: true, ..plain() });
-    assert_eq!(done.moved, 0);
-    assert!(format!("{:?}", done.failure()).contains("output.square"), "{done:?}");
 }
 
 #[test]
@@ -203,84 +188,6 @@ fn messages_on_their_way_must_still_fit() {
 }
 
 #[test]
-fn going_back_over_a_changed_meaning_needs_rules() {
-    let chart = "states.A.invoke = [{ task = 't', name = 'a' }, { task = 't', name = 'b' }]
-        states.A.on.go = 'B'
-        states.B.on.go = 'C'
-        states.C.on.go = 'Done'\n";
-    let with = |from, rules| format!("{chart}[migrate]\nfrom = {from}\n{rules}");
-    for (rules, name) in [
-        ("assign.n = '-ctx.n'", "n"),
-        ("invocations = { a = 'b', b = 'a' }", "a"),
-        ("states = { B = 'C', C = 'B' }", "B"),
-    ] {
-        let missing = |from| Reason::RulesMissing { version: from + 1, from, name: name.into() };
-        let mut machines = start(chart);
-        machines.migrate_to(&with(1, rules));
-        // The next file still has the old section.
-        machines.migrate_to(&with(1, rules));
-        machines.revise(&with(1, ""));
-        assert_eq!(machines.checked_step(plain()).failure().unwrap().1, missing(3));
-        machines.migrate_to(&with(3, rules));
-        assert_eq!(machines.field("m/p", "n"), 1);
-
-        // Rules for an older version must not be skipped either.
-        let mut machines = start(chart);
-        machines.migrate_to(chart);
-        machines.revise(&with(1, rules));
-        assert_eq!(machines.checked_step(plain()).failure().unwrap().1, missing(2));
-    }
-    let mut machines = start(chart);
-    machines.migrate_to(&with(1, "assign.z = '1'\n[context.z]\ntype = 'int'\ndefault = 1"));
-    machines.revise(&with(1, ""));
-    machines.accepts(super::MigrateCommand { allow_data_loss: true, ..plain() });
-}
-
-#[test]
-fn arguments_for_a_new_list_do_not_get_the_old_items() {
-    let chart = |list, n| invoke(&format!("task = 't', forEach = '{list}', input.n = '{n}'"));
-    for list_in_between in ["2", "[500, 700]"] {
-        let mut machines = start(&chart("2", "[500, 700][item]"));
-        machines.migrate_to(&chart(list_in_between, "[500, 700][item]"));
-        machines.revise(&chart("[500, 700]", "item"));
-        assert_eq!(machines.hazard(plain()), restart("t", Mismatch::Items));
-        assert_eq!(machines.migrate_to(&chart("2", "item + 1")), "2 kept, 2 changed");
-    }
-    let mut machines = start(&chart("[ctx.n]", "item"));
-    machines.revise(&(chart("[ctx.n]", "item") + "migrate = { from = 1, assign.n = '100' }"));
-    assert_eq!(machines.hazard(plain()), restart("t", Mismatch::Items));
-}
-
-#[test]
-fn a_finished_invocation_is_neither_forgotten_nor_awaited() {
-    let rest = invoke("task = 'u', onDone = 'B'") + "states.B.on.go = 'Done'\n";
-    let awaited = "states.A.invoke = [{ task = 't', onDone = 'Done' }, { task = 'u' }]";
-    for (next, hazard) in [
-        (format!("{rest}states.B.invoke.task = 't'"), restart("t", Mismatch::Moved)),
-        (rest, Hazard::Forget { invocation: "t".into() }),
-        (awaited.to_owned(), restart("t", Mismatch::NewTarget)),
-    ] {
-        let mut machines =
-            start("states.A = { invoke = [{ task = 't' }, { task = 'u' }], onDone = 'Done' }");
-        machines.work_off("m/t");
-        machines.revise(&next);
-        machines.overrides(&hazard);
-    }
-}
-
-#[test]
-fn a_run_that_is_stopping_keeps_its_on_error() {
-    let keys = "task = 't', forEach = '2', input.n = 'item'";
-    let mut machines = start(&invoke(&format!("{keys}, onError = 'Done'")));
-    let tasks = machines.poll("m/t");
-    machines.fail("m", &tasks[0], "bad");
-    machines.revise(&invoke(keys));
-    assert_eq!(machines.hazard(plain()), restart("t", Mismatch::OnError));
-    machines.finish(&tasks[1..]);
-    assert_eq!(machines.state("m/p"), "Done");
-}
-
-#[test]
 fn a_deferred_event_must_have_the_new_roles() {
     let chart = |roles| {
         format!(
@@ -298,15 +205,76 @@ fn a_deferred_event_must_have_the_new_roles() {
 }
 
 #[test]
-fn a_rollback_does_not_replace_an_assigned_value_by_a_default() {
-    let old = "states.A.on.go = 'Done'\n";
-    let new = format!("{old}context.copy = {{ type = 'int', default = 0 }}\n");
-    let mut machines = start(old);
-    machines.revise(&format!("{new}migrate = {{ from = 1, assign.copy = 'ctx.n' }}"));
-    machines.revise(&format!("{old}migrate.from = 1"));
-    machines.revise(&format!("{new}migrate.from = 2"));
-    let missing = Reason::RulesMissing { version: 4, from: 3, name: "copy".into() };
-    assert_eq!(machines.checked_step(plain()).failure().unwrap().1, missing);
-    machines.migrate_to(&format!("{new}migrate = {{ from = 3, assign.copy = 'ctx.n' }}"));
-    assert_eq!(machines.field("m/p", "copy"), 1);
+fn a_finished_run_cannot_gain_a_target() {
+    let mut machines = start("states.A.invoke = [{ task = 't' }, { task = 'u' }]");
+    machines.work_off("m/t");
+    machines.revise("states.A.invoke = [{ task = 't', onDone = 'Done' }, { task = 'u' }]");
+    assert_eq!(machines.hazard(plain()), mismatch("t", Mismatch::Finished));
+}
+
+#[test]
+fn no_flag_migrates_a_run_that_is_stopping() {
+    let chart = invoke("task = 't', forEach = '2', input.n = 'item', onError = 'Done'");
+    let mut machines = start(&chart);
+    let tasks = machines.poll("m/t");
+    machines.fail("m", &tasks[0], "bad");
+    machines.revise(&chart);
+    assert_eq!(machines.hazard(forced_restart()), Hazard::Stopping);
+    machines.finish(&tasks[1..]);
+    machines.accepts(plain());
+}
+
+#[test]
+fn instances_migrate_only_along_declared_edges() {
+    let chart = "states.A.on.go = 'Done'\n";
+    let mut machines = start(chart);
+    machines.define("m", 3, &format!("{}{chart}", super::COMMON));
+    let done = machines.checked_step(forced_restart());
+    assert_eq!(done.failure().unwrap().1, Reason::NoRoute { from: 1, to: 3 });
+
+    machines.migrate_to(&format!(
+        "{chart}migrate = [{{ from = 3 }}, {{ from = 1, assign.n = 'ctx.n * 100' }}]"
+    ));
+    assert_eq!(machines.field("m/p", "n"), 100);
+}
+
+#[test]
+fn a_timer_keeps_its_deadline_unless_its_expression_has_changed() {
+    let chart = |delay| format!("states.A.after.late = {{ delay = '{delay}', target = 'Done' }}\n");
+    let mut machines = start(&chart("ctx.n * 1000"));
+    machines.propose("m/p bump");
+    assert_eq!(machines.migrate_to(&chart("ctx.n*1000")), "");
+    assert_eq!(machines.migrate_to(&chart("ctx.n * 2000")), "1 timers");
+    machines.wait(3_999);
+    assert_eq!(machines.state("m/p"), "A");
+    machines.wait(1);
+    assert_eq!(machines.state("m/p"), "Done");
+}
+
+#[test]
+fn a_timer_that_cannot_be_computed_refuses_the_instance_whatever_the_flags() {
+    let mut machines = start("states.A.on.go = 'Done'");
+    machines.revise("states.A.after.late = { delay = '1000 / ctx.x', target = 'Done' }");
+    let done = machines.checked_step(forced_restart());
+    assert_eq!(done.failure().unwrap().1.code().as_str(), "guard_failed");
+}
+
+#[test]
+fn a_timer_that_would_be_overdue_must_be_forced() {
+    let chart = |delay| format!("states.A = {{ timeout = '{delay}', onTimeout = 'Done' }}");
+    let mut machines = start(&chart("1h"));
+    machines.wait(60_000);
+    machines.revise(&chart("1s"));
+    machines.overrides(&Hazard::TimerOverdue { timer: "timeout".into() });
+    assert_eq!(machines.state("m/p"), "Done");
+}
+
+#[test]
+fn a_timer_that_may_repeat_a_spent_one_must_be_forced() {
+    let chart = |delay| format!("states.A.after.{delay}.assign.x = 'ctx.x + 1'");
+    let mut machines = start(&chart("1s"));
+    machines.wait(1_000);
+    assert_eq!(machines.migrate_to(&chart("1s")), "");
+    machines.revise(&chart("5s"));
+    machines.overrides(&Hazard::TimerRepeated { old: "1s".into(), new: "5s".into() });
 }

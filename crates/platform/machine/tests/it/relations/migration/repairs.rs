@@ -1,8 +1,10 @@
-//! "Correct the definition, migrate, retry" repairs each incident that a definition can cause.
+//! Each incident that a definition can cause has a repair: a migration and a retry for a handler, and
+//! a restart or an explicit input for the arguments of a run.
 
+use quorate_api::incident::IncidentFilter;
 use serde_json::json;
 
-use super::{CHILD, Machines, OUTPUT, inputs, invoke, start};
+use super::{CHILD, Machines, OUTPUT, inputs, invoke, restarting, start};
 
 /// An expression that fails, because `x` is 0.
 const WRONG: &str = "3 / ctx.x";
@@ -34,6 +36,23 @@ fn fail_task(machines: &mut Machines) {
     machines.fail("m", &tasks[0], "bad");
 }
 
+/// Runs `chart` with [`WRONG`] in place of `HOLE`, and restarts it with `3` there.
+fn restart(chart: &str) -> Machines {
+    let mut machines = start(&chart.replace("HOLE", WRONG));
+    assert_ne!(machines.incidents("m"), "", "{chart}");
+    machines.revise(&chart.replace("HOLE", "3"));
+    machines.accepts(restarting());
+    assert_eq!(machines.incidents("m"), "", "{chart}");
+    machines
+}
+
+/// Returns the id and the input of the first incident.
+fn first_incident(machines: &Machines) -> (u64, serde_json::Value) {
+    let list = machines.driver.registry.incidents("m", &IncidentFilter::default(), 1, None);
+    let incident = list.unwrap().incidents.remove(0);
+    (incident.id, json!(incident.input))
+}
+
 #[test]
 fn the_arguments_of_a_task() {
     let task = invoke("task = 't', input.n = '3'");
@@ -45,28 +64,57 @@ fn the_arguments_of_a_task() {
         (format!("{task}tasks.t.key = 'string(HOLE)'"), 1),
         (format!("{task}tasks.t.priority = 'HOLE'"), 1),
     ] {
-        let mut machines = repair(&chart, [WRONG, "3"], "task", |_| {});
-        assert_eq!(inputs(&machines.work_off("m/t")), json!(vec![json!({ "n": 3 }); items]));
+        let tasks = restart(&chart).work_off("m/t");
+        assert_eq!(inputs(&tasks), json!(vec![json!({ "n": 3 }); items]));
     }
 }
 
 #[test]
-fn the_input_type_of_a_task() {
-    let chart =
-        invoke("task = 't', input.n = 'ctx.n'") + "tasks.t.input.n = { type = 'int', max = HOLE }";
-    assert_eq!(repair(&chart, ["0", "9"], "task", |_| {}).poll("m/t").len(), 1);
+fn only_an_explicit_input_changes_the_input_of_a_task() {
+    let chart = |n| invoke(&format!("task = 't', input.n = '{n}'"));
+    let mut machines = start(&chart(1));
+    fail_task(&mut machines);
+    machines.migrate_to(&chart(2));
+    machines.retry("m");
+    fail_task(&mut machines);
+    let (id, input) = first_incident(&machines);
+    assert_eq!(input, json!({ "n": 1 }));
+
+    let retry = |input| json!({ "action": "retry", "ids": [id], "input": input });
+    assert_eq!(machines.repair("m", retry(json!({ "n": "five" }))), "0 repaired, input_invalid");
+    assert_eq!(machines.repair("m", retry(json!({ "n": 5 }))), "1 repaired");
+    assert_eq!(inputs(&machines.poll("m/t")), json!([{ "n": 5 }]));
 }
 
 #[test]
-fn the_output_type_of_a_task() {
-    for (keys, output) in
-        [("input.n = '3'", "output"), ("forEach = '[1, 3]', input.n = 'item'", "outputs[1]")]
-    {
-        let chart =
-            invoke(&format!("task = 't', {keys}, onDone.assign.y = 'event.{output}.square'"))
-                + "tasks.t.output.square = { type = 'int', max = HOLE }";
-        assert_eq!(repair(&chart, ["1", "9"], "task", complete_tasks).field("m/p", "y"), 9);
+fn an_input_that_cannot_be_computed_can_be_given() {
+    for work in ["task = 't'", "machine = 'child'"] {
+        let mut machines = start(&invoke(&format!("{work}, input.n = '{WRONG}'")));
+        assert!(machines.retry("m").starts_with("0 repaired"));
+        let (id, input) = first_incident(&machines);
+        assert_eq!(input, json!(null));
+        let retry = json!({ "action": "retry", "ids": [id], "input": { "n": 5 } });
+        assert_eq!(machines.repair("m", retry), "1 repaired");
+        if work.starts_with("task") {
+            assert_eq!(inputs(&machines.poll("m/t")), json!([{ "n": 5 }]));
+        } else {
+            assert_eq!(machines.field("child/p.1", "n"), 5);
+        }
     }
+}
+
+#[test]
+fn a_resolution_has_the_output_type_of_the_current_version() {
+    let chart = |max| {
+        invoke("task = 't', input.n = '3', onDone.assign.y = 'event.output.square'")
+            + &format!("tasks.t.output.square = {{ type = 'int', max = {max} }}")
+    };
+    let mut machines = start(&chart(1));
+    complete_tasks(&mut machines);
+    machines.migrate_to(&chart(9));
+    assert_eq!(machines.resolve("m", &json!({ "square": 10 })), "0 repaired, output_invalid");
+    assert_eq!(machines.resolve("m", &json!({ "square": 9 })), "1 repaired");
+    assert_eq!(machines.field("m/p", "y"), 9);
 }
 
 #[test]
@@ -81,9 +129,9 @@ fn the_handlers_of_an_invocation() {
                 3
             );
         }
-        let on_error = invoke(&format!("{keys}, onError.assign.y = 'HOLE'"));
-        assert_eq!(repair(&on_error, [WRONG, "3"], "transition", fail_task).field("m/p", "y"), 3);
     }
+    let on_error = invoke("task = 't', onError.assign.y = 'HOLE'");
+    assert_eq!(repair(&on_error, [WRONG, "3"], "transition", fail_task).field("m/p", "y"), 3);
 }
 
 #[test]
@@ -91,14 +139,6 @@ fn an_on_done_that_needs_another_field_of_the_output() {
     let chart = invoke("task = 't', input.n = '3', onDone.assign.y = 'HOLE'") + OUTPUT;
     let machines = repair(&chart, [WRONG, "event.output.square"], "transition", complete_tasks);
     assert_eq!(machines.field("m/p", "y"), 9);
-}
-
-#[test]
-fn the_handler_of_invoke_stopped() {
-    let chart = invoke("task = 't'")
-        + "states.A.on.go = 'B'\nstates.B.on.'invoke.stopped'.assign.y = 'HOLE'";
-    let machines = repair(&chart, [WRONG, "3"], "transition", |it| drop(it.propose("m/p go")));
-    assert_eq!(machines.field("m/p", "y"), 3);
 }
 
 #[test]
@@ -128,16 +168,8 @@ fn the_arguments_of_a_child() {
         "id = 'string(item)', input.n = 'item', forEach = '[HOLE]'",
     ] {
         let chart = invoke(&format!("machine = 'child', {keys}"));
-        assert_eq!(repair(&chart, [WRONG, "3"], "child", |_| {}).field("child/3", "n"), 3);
+        assert_eq!(restart(&chart).field("child/3", "n"), 3);
     }
-}
-
-#[test]
-fn the_output_that_a_parent_expects() {
-    let chart = invoke("machine = 'child', output.HOLE.type = 'int', onDone = 'Done'");
-    let machines =
-        repair(&chart, ["cube", "square"], "child", |it| drop(it.propose("child/p.1 finish")));
-    assert_eq!(machines.state("m/p"), "Done");
 }
 
 #[test]
@@ -173,14 +205,6 @@ fn a_task_whose_invocation_is_renamed() {
 }
 
 #[test]
-fn the_input_of_an_abandoned_child_after_its_state_is_left() {
-    let chart = invoke("machine = 'child', abandon = true, id = 'string(ctx.n)', input.n = 'HOLE'")
-        + "states.A.on.go = { target = 'Done', assign.n = '2' }";
-    let machines = repair(&chart, [WRONG, "3"], "child", |it| drop(it.propose("m/p go")));
-    assert_eq!(machines.field("child/1", "n"), 3);
-}
-
-#[test]
 fn the_guard_of_the_on_done_of_a_state() {
     let chart = |guard| {
         format!(
@@ -194,23 +218,6 @@ fn the_guard_of_the_on_done_of_a_state() {
     assert_eq!(machines.state("m/p"), "Done");
 }
 
-/// The context may hold the next batch by the time of the retry.
-#[test]
-fn abandoned_children_get_the_context_with_which_their_state_was_entered() {
-    for keys in ["id = 'string(HOLE)'", "forEach = '[HOLE]', id = 'string(item)'"] {
-        for (rules, id) in [("", 1), ("migrate = { from = 1, assign.n = 'ctx.n * 7' }", 7)] {
-            let chart =
-                invoke(&format!("machine = 'child', abandon = true, input.n = 'ctx.n', {keys}"))
-                    + "states.A.on.go = { target = 'Done', assign.n = '2' }\n";
-            let mut machines = start(&chart.replace("HOLE", WRONG));
-            machines.propose("m/p go");
-            machines.migrate_to(&(chart.replace("HOLE", "ctx.n") + rules));
-            assert_eq!(machines.retry("m"), "1 repaired");
-            assert_eq!(machines.field(&format!("child/{id}"), "n"), id);
-        }
-    }
-}
-
 #[test]
 fn a_message_with_a_wrong_receiver_is_replaced_by_its_sender() {
     let chart = "states.A.on.go.send = { machine = 'm', id = 'string(ctx.n)', event = 'pay' }
@@ -221,73 +228,4 @@ fn a_message_with_a_wrong_receiver_is_replaced_by_its_sender() {
         send = { machine = 'm', id = 'id', event = 'pay' }";
     let machines = repair(chart, ["", handler], "message", |it| drop(it.propose("m/p go")));
     assert_eq!(machines.field("m/p", "y"), 1);
-}
-
-/// Abandons a child for each item of `list`, in a state that `go` enters anew with another `n`.
-fn batches(name: &str, list: &str) -> String {
-    invoke(&format!(
-        "name = '{name}', machine = 'child', abandon = true, forEach = '{list}', \
-         id = 'string(item)', input.n = 'ctx.n'"
-    )) + "states.A.on.go = { target = 'A', reenter = true, assign.n = 'ctx.n + 1' }
-        states.A.on.stop = { target = 'Done', assign.n = '9' }\n"
-}
-
-fn with_failed_batches(further_states: &str) -> Machines {
-    let mut machines = start(&(batches("a", WRONG) + further_states));
-    machines.propose("m/p go");
-    machines.propose("m/p stop");
-    machines
-}
-
-#[test]
-fn all_closed_runs_follow_a_rename() {
-    let mut machines = with_failed_batches("");
-    machines.migrate_to(&(batches("b", "[ctx.n]") + "migrate = { from = 1, invocations.a = 'b' }"));
-    assert_eq!(machines.retry("m"), "2 repaired");
-    assert_eq!(["child/1", "child/2"].map(|it| machines.field(it, "n")), [1, 2]);
-}
-
-#[test]
-fn a_closed_run_is_not_corrected_by_its_namesake_in_another_state() {
-    let other = "states.B.invoke = { name = 'a', machine = 'child', abandon = true, forEach = '1', input.n = '0' }";
-    for earlier in ["", other] {
-        let mut machines = with_failed_batches(earlier);
-        machines.migrate_to(&(batches("b", "[ctx.n]") + other));
-        assert!(machines.retry("m").starts_with("0 repaired"));
-        assert_eq!(machines.count("child"), 0);
-    }
-}
-
-#[test]
-fn a_capture_that_would_lose_a_value_waits_for_a_version_that_carries_it_over() {
-    let field = |name| format!("context.{name} = {{ type = 'int', default = 0 }}\n");
-    let fills = "states.A.entry.old = '1'\nstates.Done.entry.old = '0'";
-    let mut machines = with_failed_batches(&(field("old") + fills));
-    let renamed = batches("a", "[ctx.n * ctx.new]") + &field("new");
-    machines.migrate_to(&renamed);
-    assert!(machines.retry("m").starts_with("0 repaired"));
-    let rules = "migrate = { from = 1, context.old.type = 'int', assign.new = 'ctx.old' }";
-    machines.migrate_to(&(renamed + rules));
-    assert_eq!(machines.retry("m"), "2 repaired");
-    assert_eq!(machines.field("child/2", "n"), 2);
-}
-
-#[test]
-fn a_capture_does_not_skip_a_conversion_by_way_of_a_rollback() {
-    let mut machines = with_failed_batches("");
-    machines
-        .migrate_to(&(batches("a", WRONG) + "migrate = { from = 1, assign.n = 'ctx.n * 100' }"));
-    machines.revise(&(batches("a", WRONG) + "migrate.from = 1"));
-    machines.migrate_to(&(batches("a", "[ctx.n]") + "migrate.from = 2"));
-    assert!(machines.retry("m").starts_with("0 repaired"));
-}
-
-#[test]
-fn a_correction_does_not_read_items_in_an_old_unit() {
-    let chart = batches("a", "[ctx.n]");
-    let mut machines = start(&chart.replace("string(item)", "string(item / ctx.x)"));
-    machines.propose("m/p stop");
-    machines.migrate_to(&(chart + "migrate = { from = 1, assign.n = 'ctx.n * 100' }"));
-    assert!(machines.retry("m").starts_with("0 repaired"));
-    assert!(machines.get("m/p").incidents[0].error.message.contains("expect other items"));
 }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::tests::support::{Cluster, put, put_toml};
+use crate::tests::support::{Cluster, put_toml};
 
 const JOB: &str = r#"
 format = 1

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::tests::support::{Cluster, MAIL, TestRequest, batch, bounded, get, post, put, put_toml};
+use crate::tests::support::{Cluster, MAIL, TestRequest, batch, bounded, get, post, put_toml};
 
 const MACHINE: &str = "/v1/machines/mail";
 const FINDINGS: &str = "/v1/cluster/findings?timeout=30s";

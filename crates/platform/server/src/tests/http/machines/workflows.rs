@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, batch, delete, get, post, send};
+use crate::tests::support::{Cluster, batch, delete, post};
 
 const JOB: &str = r#"
 format = 1

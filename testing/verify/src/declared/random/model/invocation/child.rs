@@ -4,7 +4,7 @@ use quorate_api::incident::{WaitReason, WorkKind};
 use quorate_api::task::error_code;
 use quorate_machine::RejectionCode;
 
-use super::{Ending, ItemId, Template};
+use super::{Ending, ItemId};
 use crate::declared::random::Key;
 use crate::declared::random::chart::{CANCEL, FinalResult};
 use crate::declared::random::data::{Effect, child_id};
@@ -67,10 +67,10 @@ impl Instance {
 
 impl Model {
     /// Returns false, and changes nothing, if the child must wait for a place.
-    pub(super) fn start_child(&mut self, id: ItemId, templates: &[Template]) -> bool {
+    pub(super) fn start_child(&mut self, id: ItemId) -> bool {
         let is_abandoning = self.runs[&id.run].is_abandoning();
         let effect = self.item_mut(id).effect;
-        match self.create_child(id, templates) {
+        match self.create_child(id) {
             Ok(()) if is_abandoning => self.end_item(id, Effect::Unknown, None),
             Ok(()) => self.unblock_item(id),
             Err(code) if code == RejectionCode::LimitReached.as_str() => return false,
@@ -80,16 +80,16 @@ impl Model {
         true
     }
 
-    fn create_child(&mut self, item: ItemId, templates: &[Template]) -> Result<(), &'static str> {
+    fn create_child(&mut self, item: ItemId) -> Result<(), &'static str> {
         let run = &self.runs[&item.run];
         if run.depth == MAX_DEPTH {
             return Err("too_deep");
         }
-        let input = self.input(item, templates).ok_or(error_code::INPUT_INVALID)?;
-        let key = Key { machine: run.current.invoke().work.name(), id: child_id(input) };
+        let input = self.input(item).ok_or(error_code::INPUT_INVALID)?;
+        let key = Key { machine: run.origin.invoke().work.name(), id: child_id(input) };
         let status = if run.is_abandoning() { Status::Abandoned } else { Status::Awaited };
         let link = ParentLink { parent: run.parent.key, item, depth: run.depth + 1, status };
-        let context = run.child_context(templates).text();
+        let context = self.child_context(item.run).text();
         self.create(key, Some(&context), Origin::Parent(link)).map_err(|code| {
             if code == RejectionCode::PayloadInvalid {
                 error_code::INPUT_INVALID
@@ -233,7 +233,7 @@ impl Model {
         self.fire_timers(key);
         match self.child_of(id).filter(|child| child.awaited_by().is_some()) {
             None => {}
-            Some(_) if self.runs[&id.run].abandons => {
+            Some(_) if self.runs[&id.run].origin.invoke().abandon => {
                 self.abandon(key).expect("it is a child");
             }
             Some(child) => match self.select(child, CANCEL, None) {
@@ -254,10 +254,10 @@ impl Model {
     }
 
     /// Takes the present result of a child. Only `rerun` replaces a child that was deleted.
-    pub(super) fn retry_child(&mut self, id: ItemId, templates: &[Template], rerun: bool) {
+    pub(super) fn retry_child(&mut self, id: ItemId, rerun: bool) {
         let Some(child) = self.child_of(id) else {
             let may_create = rerun || self.item_mut(id).child.is_none();
-            if may_create && self.claim_place(id) && !self.start_child(id, templates) {
+            if may_create && self.claim_place(id) && !self.start_child(id) {
                 self.block_item(id, Cause::Waiting(WaitReason::Limit));
             } else if !may_create && self.item_mut(id).effect == Effect::Completed {
                 // The output that the child has left still does not fit.

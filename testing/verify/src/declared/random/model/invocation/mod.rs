@@ -17,7 +17,6 @@ use std::sync::Arc;
 use quorate_api::incident::WorkKind;
 use quorate_api::task::{TaskId, error_code};
 
-pub(super) use self::arguments::Expressions;
 pub(super) use self::child::{ParentLink, Report};
 use super::blocked::Work;
 use super::{Address, Instance, Model};
@@ -33,8 +32,6 @@ pub(super) struct Invocations {
     open: Vec<u64>,
     /// During a migration, the invocations of the new version that continue them.
     successors: BTreeMap<u64, Declaration>,
-    /// During a migration, the fields that `migrate.assign` has changed.
-    pub(super) assigned: Vec<Field>,
     /// The latest of each name. `None` if there may have been one whose outcomes are lost.
     latest: BTreeMap<&'static str, Option<u64>>,
     /// Those that the next `invoke.stopped` reports.
@@ -61,15 +58,9 @@ pub(super) struct Run {
     name: &'static str,
     /// The declaration in the parent's version, until the run is closed.
     current: Declaration,
-    /// One from its opening, unless all items started then, and one from each migration that has
-    /// changed an argument.
-    templates: Vec<Template>,
-    /// The fields that migrations have changed, each with the version to which that has led.
-    assigned: Vec<(Field, u64)>,
-    /// The `forEach` from which its items come.
-    for_each: Option<ForEach>,
-    /// A migration changes this only until the run is cancelled.
-    abandons: bool,
+    /// The declaration and the context with which it was opened. Its items come from these.
+    origin: Declaration,
+    context: Context,
     /// What [`Invocations::latest`] had for the invocation whose outcomes it reads.
     source: EarlierRun,
     is_imported: bool,
@@ -82,22 +73,6 @@ pub(super) struct Run {
     is_closed: bool,
     has_ended: bool,
     error: Option<ChosenError>,
-}
-
-/// What the expressions of items read.
-#[derive(Clone, Debug)]
-struct Template {
-    declaration: Declaration,
-    context: Context,
-}
-
-/// What the retry of a closed run reads in the present version of its parent.
-enum Correction {
-    None,
-    /// The expressions have changed, but the context or the items of the run do not fit them.
-    Refused,
-    /// With what that migration adds to [`Run::assigned`].
-    Migrated(Box<Template>, Vec<(Field, u64)>),
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -133,10 +108,6 @@ struct Item {
     is_cancelled: bool,
     /// Whether its child has yet to take its cancellation.
     must_ask_child: bool,
-    /// Whether its task has yet to follow a migration.
-    must_migrate: bool,
-    /// Whether more than its version changes then, so that it must not wait for a poll.
-    is_outdated: bool,
     has_ended: bool,
 }
 
@@ -215,11 +186,11 @@ impl Run {
 
     /// Whether it was cancelled, but must still create all its children.
     fn is_abandoning(&self) -> bool {
-        self.is_cancelled && self.error.is_none() && self.abandons
+        self.is_cancelled && self.error.is_none() && self.origin.invoke().abandon
     }
 
     fn subject(&self) -> Subject {
-        let kind = match self.current.invoke().work {
+        let kind = match self.origin.invoke().work {
             _ if self.is_complete() => WorkKind::Transition,
             Invoked::Task(_) => WorkKind::Task,
             Invoked::Machine(_) => WorkKind::Child,
@@ -268,16 +239,15 @@ impl Model {
     pub(super) fn runs_with_children(&self, parent: &Instance, machine: &'static str) -> Vec<u64> {
         let Invocations { open, latest, .. } = &parent.invocations;
         let all = open.iter().chain(latest.values().flatten()).copied();
-        all.filter(|number| self.runs[number].current.invoke().work == Invoked::Machine(machine))
+        all.filter(|number| self.runs[number].origin.invoke().work == Invoked::Machine(machine))
             .collect()
     }
 
     pub(super) fn ready_runs(&self) -> impl Iterator<Item = (&'static str, Work)> {
         let live = self.runs.iter().filter(|(_, run)| !run.has_ended);
         let ready = live.filter(|(number, run)| {
-            let has_lagging_item = self.open_items(**number).any(|(_, item)| {
-                if run.is_cancelled { !item.is_cancelled } else { item.is_outdated }
-            });
+            let has_lagging_item =
+                run.is_cancelled && self.open_items(**number).any(|(_, item)| !item.is_cancelled);
             has_lagging_item || run.is_complete() || self.may_start_item(**number)
         });
         ready.map(|(number, run)| (run.parent.key.machine, Work::Run(*number)))

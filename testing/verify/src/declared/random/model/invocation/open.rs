@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Declaration, EarlierRun, Invocations, Run, Template};
+use super::{Declaration, EarlierRun, Invocations, Run};
 use crate::declared::random::chart::{Chart, Invoke, Invoked, ROOT};
 use crate::declared::random::model::blocked::Work;
 use crate::declared::random::model::{Instance, Model};
@@ -163,11 +163,9 @@ impl Model {
             parent: parent.address(),
             depth: parent.parent.map_or(0, |link| link.depth),
             name: invoke.name,
-            abandons: invoke.abandon,
-            assigned: Vec::new(),
-            for_each: invoke.for_each,
             current: declaration.clone(),
-            templates: vec![Template { declaration, context: parent.context }],
+            origin: declaration,
+            context: parent.context,
             source,
             is_imported: parent.is_imported,
             values: None,
@@ -179,8 +177,5 @@ impl Model {
         };
         self.runs.insert(number, run);
         self.start_first_task(number);
-        if !self.has_unstarted_items(number) {
-            self.run_mut(number).templates.clear();
-        }
     }
 }

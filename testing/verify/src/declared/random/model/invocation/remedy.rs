@@ -4,7 +4,7 @@ use quorate_api::incident::WaitReason;
 use quorate_api::task::error_code;
 use quorate_machine::Remedy;
 
-use super::{Correction, EarlierRun, ItemId, Template};
+use super::{EarlierRun, ItemId};
 use crate::declared::random::chart::ForEach;
 use crate::declared::random::data::Effect;
 use crate::declared::random::model::Model;
@@ -13,37 +13,9 @@ use crate::declared::random::model::task::value_of;
 use crate::declared::random::observe::Cause;
 
 impl Model {
-    /// A retry reads the parent as it is now, unless that has left the state.
-    fn present_templates(&self, number: u64) -> Vec<Template> {
-        let run = &self.runs[&number];
-        if run.is_closed {
-            return run.templates.clone();
-        }
-        vec![Template {
-            declaration: run.current.clone(),
-            context: self.instances[&run.parent.key].context,
-        }]
-    }
-
-    /// Whether a retry would run the task of an item with another input than its attempts have had.
-    pub(in crate::declared::random::model) fn gets_new_input(
-        &self,
-        id: ItemId,
-        rerun: bool,
-    ) -> bool {
-        let item = self.open_item(id).filter(|item| rerun || item.effect != Effect::Completed);
-        let Some(task) = item.and_then(|item| item.task) else { return false };
-        if self.is_cancelled(id) || !self.tasks.was_attempted(task.number) {
-            return false;
-        }
-        let input = self.arguments(id, &self.present_templates(id.run)).input;
-        input.is_some() && input != self.tasks.arguments(task.number).input
-    }
-
     pub(in crate::declared::random::model) fn remedy_item(&mut self, id: ItemId, remedy: &Remedy) {
         let item = self.item_mut(id).clone();
         let run = &self.runs[&id.run];
-        let templates = &mut self.present_templates(id.run);
         let is_wanted = !run.is_cancelled
             || (run.is_abandoning() && item.child.is_none() && !self.is_purged(run.parent));
         match (remedy, item.task) {
@@ -63,13 +35,8 @@ impl Model {
                 }
             }
             (Remedy::Retry { .. }, Some(task)) => {
-                // Only the operator changes what has been attempted, and not the end of a wait for a place.
-                if self.is_incident(&Work::Item(id)) || !self.tasks.was_attempted(task.number) {
-                    let arguments = self.arguments(id, templates);
-                    if arguments.input.is_none() {
-                        return self.raise_on_item(id, item.effect, error_code::INPUT_INVALID);
-                    }
-                    self.tasks.set_arguments(task.number, arguments);
+                if self.input(id).is_none() {
+                    return self.raise_on_item(id, item.effect, error_code::INPUT_INVALID);
                 }
                 if self.tasks.holds_up_key(task.number) || self.claim_place(id) {
                     self.retry_task(task.number);
@@ -77,19 +44,8 @@ impl Model {
                     self.unblock_item(id);
                 }
             }
-            (Remedy::Retry { rerun }, None) => match self.correction(id.run) {
-                Correction::None => self.retry_child(id, templates, *rerun),
-                Correction::Refused => {
-                    self.raise_on_item(id, item.effect, error_code::INPUT_INVALID)
-                }
-                Correction::Migrated(template, assigned) => {
-                    let own = run.assigned.len();
-                    self.run_mut(id.run).assigned.extend(assigned);
-                    templates.push(*template);
-                    self.retry_child(id, templates, *rerun);
-                    self.run_mut(id.run).assigned.truncate(own);
-                }
-            },
+            (Remedy::Retry { rerun }, None) => self.retry_child(id, *rerun),
+            (Remedy::RetryWith(_), _) => unreachable!("only the swarm draws it"),
         }
         self.conclude(id.run);
     }
@@ -113,29 +69,8 @@ impl Model {
     }
 
     pub(in crate::declared::random::model) fn remedy_run(&mut self, number: u64, remedy: &Remedy) {
-        let mut templates = self.present_templates(number);
-        let run = &self.runs[&number];
-        let has_failed_list = run.values.is_none() && run.source == EarlierRun::None;
-        let correction = if has_failed_list { self.correction(number) } else { Correction::None };
         let run = self.run_mut(number);
         match remedy {
-            Remedy::Retry { .. } if run.values.is_none() => {
-                match correction {
-                    Correction::None => {}
-                    Correction::Refused => return,
-                    Correction::Migrated(template, _) => {
-                        if let Some(ForEach::Count(field)) = template.declaration.invoke().for_each
-                            && template.context[field].is_none()
-                        {
-                            return;
-                        }
-                        run.current = template.declaration.clone();
-                        templates = vec![*template];
-                    }
-                }
-                run.for_each = templates[0].declaration.invoke().for_each;
-                run.templates = templates;
-            }
             Remedy::Retry { .. } => {}
             Remedy::Resolve(output) => match (&mut run.items[..], value_of(output)) {
                 ([item], Some(value)) if item.output.is_some() => item.output = Some(value),
@@ -146,7 +81,7 @@ impl Model {
             {
                 run.values = Some(Vec::new())
             }
-            Remedy::Discard => return,
+            Remedy::Discard | Remedy::RetryWith(_) => return,
         }
         self.advance_run(number);
     }

@@ -9,9 +9,7 @@ use crate::declared::random::chart::{ForEach, Invoked};
 use crate::declared::random::data::{Effect, MAX_TRIES};
 use crate::declared::random::model::Model;
 use crate::declared::random::model::blocked::Work;
-use crate::declared::random::model::coverage::{
-    INPUT_INVALID, ITEM_NEVER_STARTED, MIGRATED_BY_JOB, OUTCOMES_READ,
-};
+use crate::declared::random::model::coverage::{INPUT_INVALID, ITEM_NEVER_STARTED, OUTCOMES_READ};
 use crate::declared::random::model::scheduler::ONLY_ACCEPTED_WORK;
 use crate::declared::random::observe::{Cause, Step};
 
@@ -30,7 +28,6 @@ impl Model {
             if !matches!(
                 choice,
                 RunChoice::CancelItem(_)
-                    | RunChoice::MigrateItem(_)
                     | RunChoice::CountItems
                     | RunChoice::StartItem
                     | RunChoice::SkipItems
@@ -64,11 +61,6 @@ impl Model {
                     self.cancel_item(id);
                 }
             }
-            RunChoice::MigrateItem(index) if !run.is_cancelled => {
-                let id = ItemId { run: number, index };
-                self.count(MIGRATED_BY_JOB, self.must_migrate(id));
-                self.migrate_item(id);
-            }
             RunChoice::CountItems => {
                 let values = match self.values_of(number) {
                     Err(Cause::Incident(_)) if !is_wanted => Vec::new(),
@@ -97,7 +89,6 @@ impl Model {
             RunChoice::Open
             | RunChoice::Advance
             | RunChoice::CancelItem(_)
-            | RunChoice::MigrateItem(_)
             | RunChoice::CancelChild(_)
             | RunChoice::RetryItem(_)
             | RunChoice::TakeReport(_)
@@ -110,7 +101,7 @@ impl Model {
     pub(super) fn has_place(&self, number: u64) -> bool {
         let run = &self.runs[&number];
         let running = self.open_items(number).filter(|(_, item)| !item.has_failed);
-        let has_room = run.current.invoke().max_concurrency.is_none_or(|max| running.count() < max);
+        let has_room = run.origin.invoke().max_concurrency.is_none_or(|max| running.count() < max);
         has_room || run.is_cancelled
     }
 
@@ -122,10 +113,10 @@ impl Model {
     pub(super) fn values_of(&self, number: u64) -> Result<Vec<u64>, Cause> {
         let run = &self.runs[&number];
         let invalid = Cause::incident(error_code::INPUT_INVALID);
-        match (run.templates[0].declaration.invoke().for_each, run.source) {
+        match (run.origin.invoke().for_each, run.source) {
             (None, _) => Ok(vec![0]),
             (Some(ForEach::Count(field)), _) => {
-                Ok((0..run.templates[0].context[field].ok_or(invalid)? % (MAX_TRIES + 1)).collect())
+                Ok((0..run.context[field].ok_or(invalid)? % (MAX_TRIES + 1)).collect())
             }
             (Some(ForEach::Outcomes(..)), EarlierRun::None) => Ok(Vec::new()),
             (Some(ForEach::Outcomes(..)), EarlierRun::Lost) => Err(invalid),
@@ -149,7 +140,7 @@ impl Model {
 
     /// The first task starts with its run, unless it takes a search through earlier outcomes.
     pub(super) fn start_first_task(&mut self, number: u64) {
-        if let Invoked::Task(_) = self.runs[&number].current.invoke().work
+        if let Invoked::Task(_) = self.runs[&number].origin.invoke().work
             && let Ok(values) = self.values_of(number)
         {
             let is_at_hand = values.first() == Some(&0);
@@ -169,8 +160,8 @@ impl Model {
         if run.is_cancelled && !run.is_abandoning() {
             self.count(ITEM_NEVER_STARTED, true);
             self.end_item(id, Effect::NotStarted, None);
-        } else if let Invoked::Task(name) = run.current.invoke().work {
-            let arguments = self.arguments(id, &run.templates);
+        } else if let Invoked::Task(name) = run.origin.invoke().work {
+            let arguments = self.arguments(id);
             let is_valid = arguments.input.is_some();
             self.item_mut(id).task =
                 Some(self.create_task(id, run.parent, name, &run.current.state, arguments));
@@ -178,7 +169,7 @@ impl Model {
                 self.count(INPUT_INVALID, true);
                 self.raise_on_item(id, Effect::NotStarted, error_code::INPUT_INVALID);
             }
-        } else if !self.start_child(id, &run.templates) {
+        } else if !self.start_child(id) {
             self.run_mut(number).items.pop();
             return Err(Cause::Waiting(WaitReason::Limit));
         }

@@ -35,11 +35,7 @@ impl Model {
     ) -> bool {
         let has_waited = |path: &str| {
             let Some(old) = old.filter(|_| !entered.contains(path)) else { return false };
-            let is_new_name = old.chart.version < new.chart.version
-                && (!old.chart.has_state(path) || self.renamed_path(&old.chart, path) != path);
-            let mut waiting = lineage(&old.leaf).filter(|it| old.waits_in(it));
-            waiting
-                .any(|it| it == path || (is_new_name && self.renamed_path(&old.chart, it) == path))
+            old.chart.version == new.chart.version || lineage(&old.leaf).any(|it| old.waits_in(it))
         };
         lineage(&new.leaf).any(|path| new.waits_in(path) && !has_waited(path))
     }
@@ -64,7 +60,7 @@ impl Model {
         let runs = instance.invocations.stopped.iter().map(|number| &self.runs[number]);
         // A version without children cannot read those of an earlier one.
         let readable = runs.filter(|run| {
-            matches!(run.current.invoke().work, Invoked::Task(_))
+            matches!(run.origin.invoke().work, Invoked::Task(_))
                 || instance.chart.invokes_children()
         });
         let items = readable.flat_map(|run| &run.items);

@@ -225,14 +225,8 @@ impl Model {
         let mut leases = Vec::new();
         // A timer can add tasks to a queue that the poll has already found empty.
         let mut has_fired = false;
-        let mut has_migrated = false;
         while let Some(step) = self.steps.pop_front() {
             let Step::Start(lease) = step else {
-                if let Step::Consider(number) = step
-                    && let Some(task) = self.tasks.open.get(&number)
-                {
-                    has_migrated |= self.must_migrate(task.item) && !task.was_attempted;
-                }
                 let changes = self.changes;
                 self.follow_background_step(&step);
                 has_fired |= matches!(step, Step::Consider(_)) && self.changes > changes;
@@ -258,9 +252,7 @@ impl Model {
             self.start(task, lease, request);
             leases.push(lease);
         }
-        // A small budget can be spent on migrating one task, which the next poll then starts.
-        let owed =
-            if self.has_small_steps() { usize::from(!has_migrated) } else { request.max as usize };
+        let owed = if self.has_small_steps() { 1 } else { request.max as usize };
         if leases.len() < owed && !has_fired {
             let rivals = self.rivals(request, queues).into_iter();
             let (yielded, left): (Vec<Task>, Vec<Task>) =
@@ -321,7 +313,6 @@ impl Model {
         }
         let TaskSettings { lease_ms, timeout_ms, .. } = queue.settings;
         task.attempt += 1;
-        task.was_attempted = true;
         task.worker.clone_from(&request.worker);
         task.phase = Phase::Leased(LeaseTerms {
             lease,

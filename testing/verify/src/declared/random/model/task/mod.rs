@@ -15,9 +15,8 @@ use quorate_machine::{RejectionCode, Reply};
 
 pub(super) use self::attempt::value_of;
 use self::flow::Queue;
-use super::coverage::MIGRATED_BY_POLL;
 use super::coverage::{REPORT_UNPROCESSED, RETRIED_NOW};
-use super::invocation::{Expressions, ItemId};
+use super::invocation::ItemId;
 use super::{Address, Model, Outcome, text};
 use crate::declared::random::Key;
 use crate::declared::random::data::Effect;
@@ -53,14 +52,11 @@ pub(super) struct Task {
     item: ItemId,
     state: String,
     version: u64,
-    expressions: Expressions,
     key: String,
     priority: u64,
     /// `None` if it could not be evaluated.
     input: Option<u64>,
     attempt: u32,
-    /// Whether a worker has ever had it. Neither a release nor a retry resets this.
-    was_attempted: bool,
     phase: Phase,
     is_cancelled: bool,
     is_suspect: bool,
@@ -94,7 +90,6 @@ struct LeaseTerms {
 /// What the expressions of a task have yielded.
 pub(super) struct Arguments {
     pub(super) version: u64,
-    pub(super) expressions: Expressions,
     pub(super) key: String,
     pub(super) priority: u64,
     /// `None` if it could not be evaluated.
@@ -146,25 +141,9 @@ impl Tasks {
         self.open.insert(task.id.number, task);
     }
 
-    pub(super) fn was_attempted(&self, number: u64) -> bool {
-        self.open[&number].was_attempted
-    }
-
-    pub(super) fn arguments(&self, number: u64) -> Arguments {
-        let Task { version, expressions, key, priority, input, .. } = self.open[&number].clone();
-        Arguments { version, expressions, key, priority, input }
-    }
-
-    pub(super) fn set_arguments(&mut self, number: u64, arguments: Arguments) {
-        let Arguments { version, expressions, key, priority, input } = arguments;
-        let mut task = self.open[&number].clone();
-        if task.key != key && task.status() == TaskStatus::Ready {
-            task.phase = self.ready();
-        }
-        if task.key != key || task.priority != priority {
-            task.passed_by.clear();
-        }
-        self.store(Task { version, expressions, key, priority, input, ..task });
+    /// Whether a task is running.
+    pub(super) fn is_running(&self, number: u64) -> bool {
+        self.open[&number].status() == TaskStatus::Running
     }
 
     pub(super) fn remove(&mut self, number: u64) {
@@ -178,10 +157,6 @@ impl Tasks {
         if !matches!(task.phase, Phase::Failed) {
             self.store(Task { phase: Phase::Failed, error: Some(code.to_owned()), ..task });
         }
-    }
-
-    pub(super) fn move_to_state(&mut self, number: u64, state: &str) {
-        self.store(Task { state: state.to_owned(), ..self.open[&number].clone() });
     }
 
     fn find_queue(&self, machine: &str, task: &str) -> Result<QueueName, RejectionCode> {
@@ -233,32 +208,6 @@ impl Model {
 
     pub(in crate::declared::random) fn queues(&self) -> impl Iterator<Item = QueueName> {
         self.tasks.queues.keys().copied()
-    }
-
-    /// Whether a task of a version up to `version` is an incident, or is a later item of its run and has
-    /// yet to start. A migration has more to do for those.
-    pub(in crate::declared::random) fn has_idle_tasks(&self, machine: &str, version: u64) -> bool {
-        let mut old = self.tasks.open.values().filter(|it| {
-            it.queue.machine == machine
-                && self.instance_at(it.instance).is_some_and(|it| it.chart.version <= version)
-        });
-        old.any(|it| {
-            if it.was_attempted { it.status() == TaskStatus::Failed } else { it.item.index > 0 }
-        })
-    }
-
-    /// Whether a task has yet to follow a migration.
-    pub(in crate::declared::random) fn has_unmigrated_tasks(&self, machine: &str) -> bool {
-        self.tasks.open.values().any(|it| it.queue.machine == machine && self.must_migrate(it.item))
-    }
-
-    /// Whether the retry of an incident would change the input of its task.
-    pub(in crate::declared::random) fn has_corrected_input(&self, machine: &str) -> bool {
-        self.tasks.open.values().any(|it| {
-            it.queue.machine == machine
-                && it.status() == TaskStatus::Failed
-                && self.gets_new_input(it.item, true)
-        })
     }
 
     /// When the next delay or lease ends.
@@ -373,7 +322,7 @@ impl Model {
         state: &str,
         arguments: Arguments,
     ) -> TaskId {
-        let Arguments { version, expressions, key, priority, input } = arguments;
+        let Arguments { version, key, priority, input } = arguments;
         self.tasks.created += 1;
         let id = TaskId { number: self.tasks.created, epoch: self.epoch };
         let task = Task {
@@ -383,12 +332,10 @@ impl Model {
             item,
             state: state.to_owned(),
             version,
-            expressions,
             key,
             priority,
             input,
             attempt: 0,
-            was_attempted: false,
             phase: self.tasks.ready(),
             is_cancelled: false,
             is_suspect: false,
@@ -430,16 +377,13 @@ impl Model {
         !numbers.is_empty()
     }
 
-    /// Fires the overdue timers of a task's instance, cancels or migrates the task with its run, and
+    /// Fires the overdue timers of a task's instance, cancels the task with its run, and
     /// returns the task as it is then.
     pub(super) fn current_task(&mut self, number: u64) -> Option<Task> {
         self.fire_timers(self.tasks.open.get(&number)?.instance.key);
         let item = self.tasks.open.get(&number)?.item;
         if self.is_cancelled(item) {
             self.cancel_item(item);
-        } else if self.must_migrate(item) && !self.tasks.was_attempted(number) {
-            self.count(MIGRATED_BY_POLL, true);
-            self.migrate_item(item);
         }
         self.tasks.open.get(&number).cloned()
     }

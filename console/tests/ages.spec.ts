@@ -32,8 +32,8 @@ test("one wait has one age in every view, whatever the browser's clock says", as
     context,
     states,
   });
-  // Neither the original time of an import nor a later event in the state is the origin.
-  await client.create(machine, { id: "slow", original_time_ms: Date.UTC(2020, 0, 1) });
+  // Neither the time of the creation nor a later event in the state is the origin.
+  await client.create(machine, { id: "slow", state: "Open", created_ms: Date.UTC(2020, 0, 1) });
   const since = (await client.get(machine, "slow")).since_ms ?? 0;
   await expect.poll(Date.now).toBeGreaterThan(since + 1000);
   await client.propose(machine, "slow", "note");

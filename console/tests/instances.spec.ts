@@ -70,16 +70,6 @@ test("proposals show their outcome, their steps and the timeline", async ({ page
   ]);
 });
 
-test("the timeline of an imported instance uses the original times", async ({ page, cluster }) => {
-  const machine = await orders(cluster);
-  const start = Date.UTC(2020, 0, 1);
-  const { client } = cluster;
-  await client.create(machine, { id: "old", context: { customer: "c" }, original_time_ms: start });
-  await client.propose(machine, "old", "cancel", { original_time_ms: start + 3 * 86_400_000 });
-  await page.goto(cluster.url(routes.instance(machine, "old")));
-  await expect(page.getByRole("list", { name: "Time in each state" })).toHaveText("New3 d");
-});
-
 /** Defines a machine in which `add` keeps the state and `flip` changes it, with the instance `1`. */
 async function toggle({ client }: Cluster, machine: string) {
   const states = { On: { on: { add: "On", flip: "Off" } }, Off: { on: { flip: "On" } } };

@@ -141,17 +141,17 @@ test("the steps of a saga are in a line, and its errors stand out", async ({ pag
   await expect(page.locator('[data-arrow="Charging>Crediting"]')).toHaveClass(/is-error/);
 });
 
-test("a dense map shows the figures of an imported log", async ({ page, cluster }, info) => {
+test("a dense map shows the figures of a replayed log", async ({ page, cluster }, info) => {
   const names = numbered("Accepted_Wait_", 14);
   await define(cluster, "dense", names, (i) => [i + 1, 1, i + 3, i % 2 ? i : i - 2]);
-  // Instance n waits n minutes in the second state. Every fifth then takes the shortcut.
-  const rows = numbered("i", 25).flatMap((id, n) => [
-    `${id},${names[1]},2020-01-01T00:00:00Z`,
-    `${id},${names[n % 5 === 2 ? 4 : 2]},2020-01-01T00:${String(n).padStart(2, "0")}:00Z`,
-  ]);
+  // Instance n has waited n minutes in the second state. Every fifth then takes the shortcut.
+  const ids = numbered("i", 25);
+  const entered = (n: number) => ({ state: names[1], entered_ms: Date.now() - n * 60_000 });
+  await Promise.all(ids.map((id, n) => cluster.client.create("dense", { id, ...entered(n) })));
+  const rows = ids.map((id, n) => `${id},${names[n % 5 === 2 ? 4 : 2]}`);
   const file = info.outputPath("log.csv");
-  await writeFile(file, ["id,to,time", ...rows].join("\n"));
-  await cluster.run("import", file, "--machine=dense");
+  await writeFile(file, ["id,to", ...rows].join("\n"));
+  await cluster.run("propose", "dense", "--file", file);
 
   await page.goto(cluster.url(routes.machine("dense")));
   const main = `${names[1]}>${names[2]}`;
@@ -225,7 +225,7 @@ test("one late exit does not make a long wait usual", async ({ page, cluster }) 
   const ids = numbered("i", 12);
   await client.proposeAll(ids.map((id) => ({ machine, id })));
   await client.proposeAll(ids.slice(1).map((id) => ({ machine, id, event: "to1" })));
-  await client.create(machine, { id: "late", original_time_ms: Date.UTC(2020, 0, 1) });
+  await client.create(machine, { id: "late", state: "A", entered_ms: Date.UTC(2020, 0, 1) });
   await client.propose(machine, "late", "to2");
   await skipHour(page);
   await page.goto(cluster.url(routes.machine(machine)));

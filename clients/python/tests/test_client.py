@@ -126,9 +126,7 @@ def test_certificates_are_verified_and_reloaded(tmp_path: Path) -> None:
             ann.create("lifecycle", "a")
             # Only an operator may import.
             with pytest.raises(quorate.ForbiddenError):
-                ann.create("lifecycle", imported=True)
-            with pytest.raises(quorate.ForbiddenError):
-                ann.propose("lifecycle", "a", "start", imported=True)
+                ann.create("lifecycle", state="Running")
 
 
 def test_cancelling_a_tls_handshake_closes_the_connection() -> None:

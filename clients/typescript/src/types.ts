@@ -183,10 +183,6 @@ export interface ProposalFields<T extends MachineTypes> {
   /** Creates the instance first, with `context`, if it does not exist. */
   create?: boolean | undefined;
   context?: T["input"] | undefined;
-  /** Operators only: this is imported from another system, so it sends no messages. */
-  imported?: boolean | undefined;
-  /** Operators only: when an imported event happened, in Unix milliseconds. */
-  original_time_ms?: number | undefined;
 }
 
 /** The fields of a creation. */
@@ -195,10 +191,12 @@ export type CreationFields<T extends MachineTypes> = Field<"context", T["input"]
   id?: string | undefined;
   /** Operators only: the state in which an imported instance starts. */
   state?: T["state"] | undefined;
-  /** Operators only: this is imported from another system, so it sends no messages. */
-  imported?: boolean | undefined;
-  /** Operators only: when an imported instance was created, in Unix milliseconds. */
-  original_time_ms?: number | undefined;
+  /** With `state`: when it was created, in Unix milliseconds. */
+  created_ms?: number | undefined;
+  /** With `state`: when it entered that state. Its timers count from then. */
+  entered_ms?: number | undefined;
+  /** With `state`: imports it even if a timer fires immediately. */
+  allow_overdue?: boolean | undefined;
 };
 
 /** Any one event of a machine, with its data. */

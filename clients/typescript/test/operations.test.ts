@@ -199,8 +199,7 @@ test("principals, tokens and signatures", async () => {
 
   // Only an operator may import.
   const forbidden = { code: "forbidden" };
-  await assert.rejects(ann.create("lifecycle", { imported: true }), forbidden);
-  await assert.rejects(ann.propose("lifecycle", id, "stop", { imported: true }), forbidden);
+  await assert.rejects(ann.create("lifecycle", { state: "Running" }), forbidden);
 
   const ended = ann
     .worker("jobs")

@@ -512,9 +512,7 @@ pub(crate) fn address(step: &Command) -> Option<(&str, &str)> {
         | Command::Append(AppendCommand { machine, id, .. })
         | Command::Import(ImportCommand::Records { machine, id, .. })
         | Command::Import(ImportCommand::Instance { machine, id, .. }) => Some((machine, id)),
-        Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
-            Some((&proposal.machine, &proposal.id))
-        }
+        Command::Propose(proposal) => Some((&proposal.machine, &proposal.id)),
         _ => None,
     }
 }

@@ -8,9 +8,8 @@ import { newKey, quote, randomId, toJson } from "../util.js";
 import { CallQueue, type Protocol } from "./queue.js";
 
 /** The fields that mean the same in a line as in a single request. */
-const COMMON_FIELDS = ["context", "imported", "original_time_ms"];
-const CREATION_FIELDS = new Set([...COMMON_FIELDS, "id", "state"]);
-const PROPOSAL_FIELDS = new Set([...COMMON_FIELDS, "data", "expect", "create"]);
+const CREATION_FIELDS = new Set(["context", "id", "state", "created_ms", "entered_ms", "allow_overdue"]);
+const PROPOSAL_FIELDS = new Set(["context", "data", "expect", "create"]);
 
 export class Writes {
   readonly #api: Api;

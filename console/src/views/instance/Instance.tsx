@@ -90,8 +90,7 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
                   </span>
                 </div>
                 <p className="hint">
-                  <Age since={waitingSince(instance)} /> in this state
-                  {records.at(-1)?.original_time_ms != null && " since its import"} · created{" "}
+                  <Age since={waitingSince(instance)} /> in this state · created{" "}
                   <Time ms={instance.created_ms} /> · revision {instance.revision} · version{" "}
                   {instance.version}
                 </p>

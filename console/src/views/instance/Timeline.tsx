@@ -20,9 +20,6 @@ export const pathOf = (records: HistoryRecord[]) =>
     .filter(({ outcome }) => outcome !== "migrated")
     .map((record) => ({ from: "from" in record ? record.from : undefined, to: record.to }));
 
-/** When a record happened, which for an imported one is before it was written. */
-const timeOf = (record: HistoryRecord) => record.original_time_ms ?? record.time_ms;
-
 /** The time from one transition to the next. */
 interface Stay {
   move: Move;
@@ -41,7 +38,7 @@ function staysOf(records: HistoryRecord[], instance: Current, now: number): Stay
   });
   return moves.slice(0, instance.final ? -1 : undefined).map((move, index) => {
     const next = moves[index + 1];
-    const [start, end] = next ? [timeOf(move), timeOf(next)] : [since, now];
+    const [start, end] = next ? [move.time_ms, next.time_ms] : [since, now];
     return { move, start, ms: Math.max(0, end - start), isOpen: !next };
   });
 }
@@ -139,7 +136,7 @@ export function Timeline(props: { instance: Current; records: HistoryRecord[]; n
             <Change record={record} />
           </span>
           <span className="hint">
-            <Time ms={timeOf(record)} />
+            <Time ms={record.time_ms} />
           </span>
         </div>
         <p className="hint">
@@ -147,7 +144,7 @@ export function Timeline(props: { instance: Current; records: HistoryRecord[]; n
             record.actor && `by ${record.actor}`,
             record.signed && "signed",
             record.deferred_ms != null && "deferred",
-            record.original_time_ms != null && "imported",
+            record.created_ms != null && "imported",
             record.outcome === "incident" && `incident ${record.incident}`,
             isMove(record) && `revision ${record.revision}`,
           ]
@@ -157,7 +154,7 @@ export function Timeline(props: { instance: Current; records: HistoryRecord[]; n
             <>
               {" · "}
               <Length stay={stay} /> in {stay.move.to}
-              {stay.isOpen && (record.original_time_ms == null ? " so far" : " since its import")}
+              {stay.isOpen && " so far"}
             </>
           )}
         </p>

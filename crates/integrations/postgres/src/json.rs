@@ -3,11 +3,9 @@
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
+use quorate_api::history::MAX_TIME_MS;
 use serde::Serialize;
 use serde_json::ser::{CharEscape, CompactFormatter, Formatter};
-
-/// The end of the year 9999, after which RFC 3339 has no times.
-const MAX_TIME_MS: u64 = quorate_api::history::MAX_ORIGINAL_TIME_MS;
 
 /// Serializes a value. Neither `text` nor `jsonb` can hold U+0000, so that becomes U+FFFD.
 pub(crate) fn encode(value: &impl Serialize) -> serde_json::Result<String> {

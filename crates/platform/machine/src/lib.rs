@@ -93,7 +93,7 @@ pub use error::{
 };
 pub use events::{COMPACTION_DELAY_MS, FeedEvent, FeedPage, Purge};
 pub use instance::{
-    Committed, Created, Deferred, Deleted, Filter, Ignored, ImportCommand, MAX_LIST_SCAN,
+    Committed, Created, Deferred, Deleted, Filter, Ignored, Import, ImportCommand, MAX_LIST_SCAN,
     ProposeCommand, StateUsage, Tally,
 };
 pub use invocation::Remedy;

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use quorate_api::history::MAX_ORIGINAL_TIME_MS;
+use quorate_api::history::MAX_TIME_MS;
 use serde::{Deserialize, Serialize};
 
 use crate::error::CheckError;
@@ -35,7 +35,7 @@ impl ClockCommand {
     pub(crate) fn check(self) -> Result<(), CheckError> {
         let (ClockCommand::Start { time_ms } | ClockCommand::Step { until_ms: time_ms, .. }) = self;
         // In the index of deadlines, 0 is not a time.
-        if (1..=MAX_ORIGINAL_TIME_MS).contains(&time_ms) {
+        if (1..=MAX_TIME_MS).contains(&time_ms) {
             return Ok(());
         }
         let detail = "the test clock must be after the start of 1970, and before the year 10000";

@@ -1,7 +1,7 @@
 //! Draws the commands about machines and instances.
 
 use quorate_machine::{
-    BulkAction, BulkCommand, Command, Etag, Expect, Field, ImportCommand, MAX_TRANSACTION_STEPS,
+    BulkAction, BulkCommand, Command, Etag, Expect, Field, Import, MAX_TRANSACTION_STEPS,
     MigrateCommand, ProposeCommand, Trigger,
 };
 use serde_json::json;
@@ -171,26 +171,26 @@ impl Draft<'_> {
         }
     }
 
-    pub(super) fn original_time_ms(&mut self) -> u64 {
-        self.one_of(&[0, self.now_ms / 2, self.now_ms, self.now_ms * 2, u64::MAX])
+    pub(super) fn imported_time_ms(&mut self) -> u64 {
+        self.one_of(&[0, self.now_ms.saturating_sub(1_000), self.now_ms, self.now_ms * 2, u64::MAX])
     }
 
     pub(super) fn import_instance(&mut self) -> Command {
-        Command::Import(ImportCommand::Instance {
-            machine: self.subject.machine.to_owned(),
-            id: self.subject.id.clone(),
-            context: self.maybe(700, Self::data),
-            state: self.maybe(700, Self::state),
+        let entered_ms = self.maybe(500, Self::imported_time_ms);
+        let import = Import {
+            state: self.state(),
+            created_ms: None,
+            entered_ms,
+            allow_overdue: self.rng.chance(500),
             streams: self.maybe(400, Self::extents).unwrap_or_default(),
-            original_time_ms: self.maybe(500, Self::original_time_ms),
-        })
-    }
-
-    pub(super) fn import_event(&mut self) -> Command {
-        Command::Import(ImportCommand::Event {
-            proposal: self.proposal(Self::any_trigger),
-            original_time_ms: self.maybe(500, Self::original_time_ms),
-        })
+        };
+        let context = self.maybe(700, Self::data);
+        Command::creation(
+            self.subject.machine.to_owned(),
+            self.subject.id.clone(),
+            context,
+            Some(import),
+        )
     }
 
     pub(super) fn transaction(&mut self) -> Command {
@@ -222,7 +222,6 @@ impl Draft<'_> {
             Kind::ProposeState,
             Kind::Force,
             Kind::ImportInstance,
-            Kind::ImportEvent,
             Kind::ImportRecords,
             Kind::Append,
             Kind::Append,

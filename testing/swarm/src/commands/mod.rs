@@ -279,7 +279,6 @@ impl Draft<'_> {
             Kind::Force => Command::Propose(self.proposal(|it| Trigger::Force(it.state()))),
             Kind::Signed => self.signed(),
             Kind::ImportInstance => self.import_instance(),
-            Kind::ImportEvent => self.import_event(),
             Kind::ImportRecords => self.import_records(),
             Kind::Append => self.append(|_| None),
             Kind::AppendWithLease => self.append(|it| Some(it.lease())),

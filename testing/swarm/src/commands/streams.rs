@@ -47,7 +47,7 @@ impl Draft<'_> {
     /// The records may repeat earlier ones, leave a gap, or exceed what is reserved.
     pub(super) fn import_records(&mut self) -> Command {
         let offset = FIRST_IMPORTED_OFFSET + self.one_of(&[0, 0, 0, 1, 2]);
-        let time_ms = self.original_time_ms();
+        let time_ms = self.imported_time_ms();
         let record = |offset| StoredRecord {
             time_ms,
             attempt: None,

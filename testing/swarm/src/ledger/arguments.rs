@@ -1,12 +1,8 @@
 //! Checks the input, the key and the priority that a worker gets, above all after a migration.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use quorate_api::incident::{Incident, WorkKind};
-use quorate_api::task::{Task, TaskId, TaskStatus};
+use quorate_api::task::{Task, TaskStatus};
 use quorate_definition::invocation::Invocation;
-use quorate_machine::{Command, Registry, Remedy, RepairCommand, Reply, View};
-use quorate_replica::state_machine::{Context, StateMachine};
+use quorate_machine::View;
 use serde_json::{Map, Value};
 
 use super::feed::Record;

@@ -15,7 +15,6 @@ use quorate_machine::{
 };
 
 use super::{Account, Address, Check, Counter, Ledger, address};
-use crate::checked;
 use crate::definitions::streams::NOTES;
 
 pub(super) type Record = HistoryRecord<String>;
@@ -47,9 +46,7 @@ pub(super) fn steps_of(command: &Command) -> &[Command] {
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other command can force a state")]
 fn forced_state(step: &Command) -> Option<&str> {
     let trigger = match step {
-        Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
-            &proposal.trigger
-        }
+        Command::Propose(proposal) => &proposal.trigger,
         Command::Bulk(BulkCommand { action: BulkAction::Propose { trigger, .. }, .. }) => trigger,
         _ => return None,
     };
@@ -81,7 +78,7 @@ impl Ledger {
                             if let Command::Import(ImportCommand::Instance {
                                 machine,
                                 id,
-                                streams,
+                                import: quorate_machine::Import { streams, .. },
                                 ..
                             }) = step
                                 && machine == address.0
@@ -114,11 +111,7 @@ impl Ledger {
                 } else {
                     None
                 };
-                let is_imported = steps.iter().any(|step| {
-                    matches!(step, Command::Import(_))
-                        && checked::address(step) == Some((address.0, &address.1))
-                });
-                self.follow_revision(view, address, record, target, is_imported)?;
+                self.follow_revision(view, address, record, target)?;
                 if matches!(record.kind, HistoryKind::Migrated { .. })
                     && matches!(command, Some(Command::Migrate(it)) if it.allow_data_loss)
                 {
@@ -150,7 +143,6 @@ impl Ledger {
             definition,
             revision: 0,
             journal: Default::default(),
-            is_imported: false,
             parent: if is_child { self.check_new_child(view, address)? } else { None },
             active: Vec::new(),
             closed: Vec::new(),
@@ -211,7 +203,6 @@ impl Ledger {
         address: &Address,
         record: &Record,
         forced: Option<&str>,
-        is_imported: bool,
     ) -> Check {
         let (HistoryKind::Created { to }
         | HistoryKind::Committed { to, .. }
@@ -256,9 +247,6 @@ impl Ledger {
             old_leaf: std::mem::replace(&mut account.leaf, leaf),
             entered,
         };
-        let continues_import = change.is_migration()
-            || matches!(&record.kind, HistoryKind::Committed { event, .. } if event == STOPPED_EVENT);
-        account.is_imported = is_imported || (account.is_imported && continues_import);
         account.update_timers(&change);
         self.follow_runs(view, address, &change)?;
         if is_final {

@@ -83,8 +83,7 @@ impl Messages {
             sender: sender.created,
             revision: sender.revision,
             tag: sent.tag,
-            is_excused: sender.is_imported
-                || accounts.get(&to).is_some_and(|it| it.may(&Handler::Ignore, sent.event)),
+            is_excused: accounts.get(&to).is_some_and(|it| it.may(&Handler::Ignore, sent.event)),
             is_retried: false,
             overtaken: Overtaken::No,
         };

@@ -15,7 +15,6 @@ use super::feed::Change;
 use super::items::outcome_of;
 use super::runs::{Run, path_of};
 use super::{Address, Case, Check, Ledger, RunId, describe};
-use crate::definitions::value_of;
 use crate::dry_run::EXACT;
 
 const KEEPS_WORK: &str = "a migration repeats or drops no work unless told to";

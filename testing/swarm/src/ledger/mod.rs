@@ -116,8 +116,6 @@ struct Account {
     leaf: StateId,
     revision: u64,
     journal: journal::Cursor,
-    /// Whether its last transition may have been imported, and has then sent nothing.
-    is_imported: bool,
     /// The run that has created it, and its index there.
     parent: Option<(RunId, u32)>,
     /// The runs of its active states.

@@ -51,8 +51,6 @@ pub(super) struct Run {
     /// Whether it has been seen to stop.
     pub(super) is_stopping: bool,
     pub(super) is_migrated: bool,
-    /// Whether an import may have opened it.
-    is_imported: bool,
     pub(super) is_repaired: bool,
     /// Whether an operator may have replaced the input of an item.
     pub(super) has_new_input: bool,
@@ -161,7 +159,6 @@ impl Ledger {
                 is_closed_by_operator: false,
                 is_stopping: false,
                 is_migrated: false,
-                is_imported: account.is_imported,
                 is_repaired: false,
                 may_be_resolved: false,
                 may_lack_items: false,
@@ -339,12 +336,6 @@ impl Ledger {
             return;
         };
         let Run { values: Some(values), items, .. } = &self.runs[source] else { return };
-        // The work may have been done in another system, so the outcomes are unknown.
-        if self.runs[source].is_imported
-            && items.values().all(|it| it.status == Some(ItemStatus::NotStarted))
-        {
-            return;
-        }
         let mut selected = Vec::new();
         for (index, value) in (0..).zip(values) {
             let Some(outcome) = items.get(&index).and_then(|it| outcome_of(it.status?)) else {

@@ -68,8 +68,9 @@ class AsyncOperations(AsyncGenerated):
         *,
         key: str | None = None,
         state: str | None = None,
-        imported: bool = False,
-        original_time_ms: int | None = None,
+        created_ms: int | None = None,
+        entered_ms: int | None = None,
+        allow_overdue: bool = False,
     ) -> types.OutcomeCreated:
         """Creates an instance.
 
@@ -79,8 +80,9 @@ class AsyncOperations(AsyncGenerated):
             context: Its data.
             key: An idempotency key, if your application may repeat this call.
             state: For imports by an operator: the state in which it starts.
-            imported: Whether an operator imports this from another system. It sends no messages.
-            original_time_ms: For imports by an operator: when it was first created.
+            created_ms: With `state`: when it was created, in Unix milliseconds.
+            entered_ms: With `state`: when it entered that state. Its timers count from then.
+            allow_overdue: With `state`: whether to import it even if a timer fires immediately.
 
         Raises:
             AlreadyExistsError: The id is in use.
@@ -93,8 +95,9 @@ class AsyncOperations(AsyncGenerated):
             id=id,
             context=context,
             state=state,
-            imported=imported or None,
-            original_time_ms=original_time_ms,
+            created_ms=created_ms,
+            entered_ms=entered_ms,
+            allow_overdue=allow_overdue or None,
         )
         write = Write(name_of(machine), None, body, key_or_random(key), self._headers)
         return cast(types.OutcomeCreated, await self._sharing.send(write, self._timeout))
@@ -114,8 +117,6 @@ class AsyncOperations(AsyncGenerated):
         context: NoInfer[InputT] | None = None,
         key: str | None = None,
         force: str | None = None,
-        imported: bool = False,
-        original_time_ms: int | None = None,
         explain: bool = False,
     ) -> Proposed:
         """Proposes an event to an instance, and returns once a quorum has it on disk.
@@ -133,8 +134,6 @@ class AsyncOperations(AsyncGenerated):
             context: The context for `create`.
             key: An idempotency key, if your application may repeat this call.
             force: An operator's reason for setting `to` although no transition leads there.
-            imported: Whether an operator imports this from another system. It sends no messages.
-            original_time_ms: For imports by an operator: when the event happened.
             explain: Whether to trace the proposal through the cluster.
 
         Raises:
@@ -149,8 +148,6 @@ class AsyncOperations(AsyncGenerated):
             create=create or None,
             context=context,
             force=force,
-            imported=imported or None,
-            original_time_ms=original_time_ms,
         )
         # A line cannot force or explain, and one without an event or a target is a creation.
         if force is not None or explain or (event is None and to is None):
@@ -172,8 +169,9 @@ class AsyncOperations(AsyncGenerated):
         ignore_incidents: bool = False,
         key: str | None = None,
         state: str | None = None,
-        imported: bool = False,
-        original_time_ms: int | None = None,
+        created_ms: int | None = None,
+        entered_ms: int | None = None,
+        allow_overdue: bool = False,
     ) -> WriteAndWaitOutcome[StateT, ContextT, types.OutcomeCreated]:
         """Creates an instance, and waits until it is in one of `states`, or in a final state.
 
@@ -195,8 +193,6 @@ class AsyncOperations(AsyncGenerated):
             context,
             key=key,
             state=state,
-            imported=imported,
-            original_time_ms=original_time_ms,
         )
         result = await self._wait_after(write, machine, write["id"], goal, wait)
         return cast("WriteAndWaitOutcome[StateT, ContextT, types.OutcomeCreated]", result)
@@ -219,8 +215,6 @@ class AsyncOperations(AsyncGenerated):
         context: NoInfer[InputT] | None = None,
         key: str | None = None,
         force: str | None = None,
-        imported: bool = False,
-        original_time_ms: int | None = None,
         explain: bool = False,
     ) -> WriteAndWaitOutcome[StateT, ContextT, Proposed]:
         """Proposes an event, and waits until the instance is in one of `states`, or a final state.
@@ -250,8 +244,6 @@ class AsyncOperations(AsyncGenerated):
             context=context,
             key=key,
             force=force,
-            imported=imported,
-            original_time_ms=original_time_ms,
             explain=explain,
         )
         result = await self._wait_after(write, machine, id, goal, wait)

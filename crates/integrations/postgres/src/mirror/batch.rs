@@ -112,7 +112,7 @@ impl Batch {
                 revision: record.revision,
                 version: record.version,
                 created_ms: is_creation
-                    .then(|| record.original_time_ms.unwrap_or(record.time_ms))
+                    .then(|| record.created_ms.unwrap_or(record.time_ms))
                     .or(earlier),
                 changed_ms: record.time_ms,
                 context: record.context.clone().unwrap_or_default(),
@@ -155,7 +155,7 @@ impl Batch {
             actor: record.actor.as_deref(),
             data: &record.data,
             context: &record.context,
-            occurred_at: json::timestamp(record.original_time_ms.unwrap_or(record.time_ms)),
+            occurred_at: json::timestamp(record.time_ms),
             log_index: record.index,
         })?;
         self.bytes += row.len();

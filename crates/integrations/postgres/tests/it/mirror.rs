@@ -31,7 +31,13 @@ fn sql_counts_the_incident_log_as_the_cluster_does() {
     let _loading = std::thread::scope(|scope| {
         // The log has transitions that the machine rejects, so the import reports a failure.
         scope.spawn(|| {
-            setup.cluster.cli(&["import", &copy.to_string_lossy(), "--machine", "incident"])
+            setup.cluster.cli(&[
+                "propose",
+                "incident",
+                "--create",
+                "--file",
+                &copy.to_string_lossy(),
+            ])
         });
         setup.wait_for("SELECT count(*) > 0 FROM quorate.incident_instances", "t");
         setup.connector(&["--schema", "late"]).ready()

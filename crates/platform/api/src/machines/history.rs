@@ -10,8 +10,8 @@ use crate::relations::EventCause;
 use crate::signed::Proof;
 use crate::task::EndedTask;
 
-/// The latest `original_time_ms`: the end of the year 9999, after which RFC 3339 has no times.
-pub const MAX_ORIGINAL_TIME_MS: u64 = 253_402_300_799_999;
+/// The latest Unix time in milliseconds: the end of the year 9999, after which RFC 3339 has no times.
+pub const MAX_TIME_MS: u64 = 253_402_300_799_999;
 
 /// The response to `GET /v1/machines/{machine}/histories`: the histories of some instances.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -75,9 +75,9 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     pub term: u64,
     /// The timestamp of the entry, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// If the record was imported, when it happened in the system that it came from.
+    /// For an import, the creation time that it has given the instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub original_time_ms: Option<u64>,
+    pub created_ms: Option<u64>,
     /// The caller, if the request named one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub actor: Option<String>,
@@ -226,7 +226,7 @@ impl<D> HistoryRecord<D> {
             index,
             term,
             time_ms,
-            original_time_ms,
+            created_ms,
             actor,
             request_id,
             data,
@@ -244,7 +244,7 @@ impl<D> HistoryRecord<D> {
             index,
             term,
             time_ms,
-            original_time_ms,
+            created_ms,
             actor,
             request_id,
             data,

@@ -27,14 +27,17 @@ pub struct CreateInstance {
     /// Operators only: imports the instance in this state, without running any assignment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// Operators only: this repeats what has happened in another system, so it sends no messages.
-    /// `state` and `original_time_ms` imply it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub imported: bool,
-    /// Operators only: when this happened in the system from which it is imported, in milliseconds
-    /// since the Unix epoch. The history records it beside the log time.
+    /// With `state`: when the instance was created, in milliseconds since the Unix epoch. Its top-level
+    /// timers count from then. By default, `entered_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub original_time_ms: Option<u64>,
+    pub created_ms: Option<u64>,
+    /// With `state`: when the instance entered that state. Its age and the timers of its states count
+    /// from then. By default, now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entered_ms: Option<u64>,
+    /// With `state`: imports the instance even if a timer is overdue, and so fires immediately.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_overdue: bool,
 }
 
 /// An instance of a machine, with its current state and context.

@@ -56,7 +56,7 @@ pub struct StateStatistics {
 /// The transitions from one leaf state to another, or to the same one.
 ///
 /// The duration of a transition is the time since the previous transition of its instance, or
-/// since its creation. Imported changes count with their original time.
+/// since its creation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]

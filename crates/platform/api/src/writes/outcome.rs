@@ -345,8 +345,8 @@ pub enum RejectionCode {
     TaskNotFound,
     /// The machine is suspended after a panic, or the whole cluster is paused after a restore.
     MachineSuspended,
-    /// The state defers the event, but a step of a transaction, a proposal with `expect` and an
-    /// import cannot wait.
+    /// The state defers the event, but a step of a transaction and a proposal with `expect` cannot
+    /// wait.
     WouldDefer,
     /// The instance must first work off its overdue timers and deferred events.
     InstanceBusy,

@@ -34,14 +34,6 @@ pub struct Propose {
     /// With `create`: the context values of the new instance. An existing one keeps its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<Map<String, Value>>,
-    /// Operators only: this repeats what has happened in another system, so it sends no messages.
-    /// `original_time_ms` implies it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub imported: bool,
-    /// Operators only: when this happened in the system from which it is imported, in milliseconds
-    /// since the Unix epoch. The history records it beside the log time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub original_time_ms: Option<u64>,
 }
 
 /// A precondition of a proposal. If it does not hold, the proposal is rejected as `conflict`.

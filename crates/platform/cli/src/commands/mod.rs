@@ -148,8 +148,8 @@ pub(crate) enum Command {
 
     /// Create an instance
     Create(instance::create::CreateArgs),
-    /// Propose an event or a target state to an instance
-    Propose(instance::propose::ProposeArgs),
+    /// Propose an event or a target state to an instance, or the events in a file
+    Propose(Box<instance::propose::ProposeArgs>),
     /// Apply several creations and proposals atomically
     Transact(instance::transact::TransactArgs),
     /// Delete a finished instance, or a machine that has no instances
@@ -159,7 +159,7 @@ pub(crate) enum Command {
     /// Propose an event to, or delete, all instances that match a filter (resumable)
     #[command(subcommand, arg_required_else_help = true)]
     Bulk(instance::bulk::BulkCommand),
-    /// Import instances or an event log from a CSV or JSON Lines file (resumable)
+    /// Import instances from a CSV or JSON Lines file (resumable)
     Import(import::ImportArgs),
 
     /// Show an instance
@@ -260,7 +260,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Codegen(args) => codegen::run(output, global, args).await,
         Command::Migrate(args) => machine::migrate::run(&mut context()?, args).await,
         Command::Create(args) => instance::create::run(&mut context()?, args).await,
-        Command::Propose(args) => instance::propose::run(&mut context()?, args).await,
+        Command::Propose(args) => instance::propose::run(&mut context()?, global, *args).await,
         Command::Transact(args) => instance::transact::run(&mut context()?, args).await,
         Command::Delete(args) => instance::delete::run(&mut context()?, args).await,
         Command::Bulk(command) => instance::bulk::run(&mut context()?, command).await,

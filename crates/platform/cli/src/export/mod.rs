@@ -31,21 +31,9 @@ const MAX_NAMED_INSTANCES: u64 = 10;
 /// How often an export tries to copy the streams of an instance before their records expire.
 const MAX_COPY_ATTEMPTS: u32 = 40;
 const INSTANCE_COLUMNS: &[&str] =
-    &["id", "state", "created_at", "updated_at", "revision", "version"];
+    &["id", "state", "created_at", "entered_at", "updated_at", "revision", "version"];
 const HISTORY_COLUMNS: &[&str] = &[
-    "id",
-    "revision",
-    "time",
-    "outcome",
-    "event",
-    "from",
-    "to",
-    "code",
-    "actor",
-    "log_time",
-    "original_time",
-    "version",
-    "data",
+    "id", "revision", "time", "outcome", "event", "from", "to", "code", "actor", "version", "data",
     "tasks",
 ];
 
@@ -326,6 +314,7 @@ impl Exporter<'_> {
             row.id.into(),
             row.state.into(),
             time(row.created_ms),
+            time(row.since_ms),
             time(row.changed_ms),
             row.revision.into(),
             row.version.into(),
@@ -349,11 +338,10 @@ impl Exporter<'_> {
             let list = histories.page(cursor).await;
             let list = list.map_err(|error| self.failure(error))?;
             for mut page in list.histories {
-                let mut latest_ms = 0;
                 let mut is_complete = page.oldest_revision == 1;
                 loop {
                     for record in page.records {
-                        self.record(&page.id, record, &mut latest_ms)?;
+                        self.record(&page.id, record)?;
                     }
                     let Some(next) = page.next else { break };
                     self.flush()?;
@@ -383,13 +371,7 @@ impl Exporter<'_> {
         Ok(())
     }
 
-    /// Adds a record of an instance whose earlier rows reach to `latest_ms`.
-    fn record(
-        &mut self,
-        id: &str,
-        record: HistoryRecord,
-        latest_ms: &mut u64,
-    ) -> Result<(), CliError> {
+    fn record(&mut self, id: &str, record: HistoryRecord) -> Result<(), CliError> {
         // Every row has an event, because pm4py 2.7 drops those without an activity.
         let label = |event: &str| Some(event.to_owned());
         let (outcome, event, from, to, code) = match record.kind {
@@ -420,25 +402,21 @@ impl Exporter<'_> {
                 return Ok(());
             }
         };
-        // Process-mining tools sort by time, so an earlier one would reorder the transitions.
-        *latest_ms = record.original_time_ms.unwrap_or(record.time_ms).max(*latest_ms);
         let cells = [
             id.into(),
             record.revision.into(),
-            time(*latest_ms),
+            time(record.time_ms),
             outcome.into(),
             event.into(),
             from.into(),
             to.into(),
             code.into(),
             record.actor.into(),
-            time(record.time_ms),
-            record.original_time_ms.map(time).into(),
             record.version.into(),
             record.data.into(),
             (!record.tasks.is_empty()).then(|| json!(record.tasks)).into(),
         ];
-        self.row(*latest_ms, &cells, record.version, record.context, &Value::Null)
+        self.row(record.time_ms, &cells, record.version, record.context, &Value::Null)
     }
 
     fn row(

@@ -42,11 +42,11 @@ impl EarlierInstances {
         }
         let Some(id) = missing.first() else { return Ok(()) };
         let what = format!(
-            "this file was imported before, and instances such as {machine}/{id} no longer exist; \
+            "this file was sent before, and instances such as {machine}/{id} no longer exist; \
              they were not created again"
         );
         let hint = format!(
-            "to import all rows anew, pass --attempt {}; the events of a log are then also \
+            "to send all rows anew, pass --attempt {}; the events of a log are then also \
              proposed again to the instances that still exist",
             u64::from(attempt) + 1
         );

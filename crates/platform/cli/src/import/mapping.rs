@@ -9,23 +9,21 @@ use serde_json::Value;
 
 use crate::time::{TimeFormat, now_ms};
 
-/// The columns that can hold the original time, in order of preference.
-pub(crate) const TIME_COLUMNS: [&str; 3] = ["time", "created_at", "updated_at"];
 /// Columns that `quorate export` writes, and that an import has no use for.
-const EXPORT_COLUMNS: [&str; 2] = ["revision", "version"];
+const EXPORT_COLUMNS: [&str; 3] = ["updated_at", "revision", "version"];
 /// Columns that tell the output of `quorate export --history` from a log.
-pub(crate) const HISTORY_COLUMNS: [&str; 3] = ["revision", "outcome", "log_time"];
+pub(crate) const HISTORY_COLUMNS: [&str; 3] = ["revision", "outcome", "time"];
 pub(crate) const HISTORY_ERROR: &str = "this is a history export, which cannot be imported; \
     copy instances with `quorate export` without --history, or restore a backup to keep their \
     histories";
-/// How far an original time may be ahead of this host's clock.
+/// How far an imported time may be ahead of this host's clock.
 const MAX_FUTURE_MS: u64 = 24 * 3_600_000;
 
 /// The flags that say how to read a file.
 #[derive(clap::Args, Clone, Default, Debug)]
 #[command(next_help_heading = "Reading the file")]
 pub(crate) struct Options {
-    /// Rename a CSV column, e.g. order_id=id, changed=time or cust=ctx.customer
+    /// Rename a CSV column, e.g. order_id=id, changed=entered_at or cust=ctx.customer
     #[arg(long, value_name = "OLD=NEW", value_parser = pair, value_delimiter = ',')]
     pub(crate) rename: Vec<(String, String)>,
     /// Leave out a CSV column
@@ -53,7 +51,7 @@ impl Options {
         Some(mapped.map_or(cell, |(_, name)| name).to_owned()).filter(|name| !name.is_empty())
     }
 
-    pub(crate) fn original_time_ms(&self, cell: &str) -> Result<u64, String> {
+    pub(crate) fn time_ms(&self, cell: &str) -> Result<u64, String> {
         let time_ms = self.times.parse_ms(cell)?;
         if time_ms > now_ms() + MAX_FUTURE_MS {
             return Err(format!("`{cell}` is in the future"));
@@ -92,8 +90,6 @@ enum Role {
     To,
     State,
     Ignored,
-    /// A time in a table that counts only in rows without a preferred one.
-    SpareTime,
     /// `ctx.NAME`
     Context(String),
     /// `data.NAME`, or a bare name that only the event data can have.
@@ -108,8 +104,8 @@ pub(crate) struct Mapping {
     options: Options,
     /// The name in the header, and the meaning, of each column.
     columns: Vec<(String, Role)>,
-    /// The positions of the columns that can hold the original time, in order of preference.
-    times: Vec<usize>,
+    /// The positions of `created_at` and `entered_at` in a table. They may be context fields too.
+    times: [Option<usize>; 2],
     is_table: bool,
     /// `None` while the file is checked without the cluster. All values are strings then.
     definition: Option<Arc<Definition>>,
@@ -160,8 +156,7 @@ impl Mapping {
             }
         }
         let context = definition.map_or(&[][..], |definition| definition.context());
-        let times: Vec<usize> = TIME_COLUMNS.into_iter().filter_map(position).collect();
-        let is_export = EXPORT_COLUMNS.into_iter().all(has);
+        let times = ["created_at", "entered_at"].map(|name| position(name).filter(|_| is_table));
         let mut columns = Vec::new();
         for (number, (name, shown)) in names.iter().zip(header).enumerate() {
             let role = match name.as_deref() {
@@ -186,15 +181,8 @@ impl Mapping {
                     _ if find(context, name).is_some() && !has(&format!("ctx.{name}")) => {
                         Role::Shared(name.to_owned())
                     }
-                    _ if times.first() == Some(&number) => Role::Ignored,
+                    _ if times.contains(&Some(number)) => Role::Ignored,
                     _ if is_table && EXPORT_COLUMNS.contains(&name) => Role::Ignored,
-                    _ if is_table && times.contains(&number) => {
-                        if is_export {
-                            Role::Ignored
-                        } else {
-                            Role::SpareTime
-                        }
-                    }
                     _ => Role::Data(name.to_owned()),
                 },
             };
@@ -211,12 +199,6 @@ impl Mapping {
         unused.filter(|_| self.is_table).map(|(name, _)| name.as_str())
     }
 
-    /// The time columns of a table that are dropped in rows with a preferred one.
-    pub(crate) fn spare_times(&self) -> impl Iterator<Item = &str> {
-        let spare = self.columns.iter().filter(|(_, role)| *role == Role::SpareTime);
-        spare.map(|(name, _)| name.as_str())
-    }
-
     /// Converts a row, in which NULL is `None`. The error is a message for the user.
     pub(crate) fn fields(&self, cells: &[Option<&str>]) -> Result<Mutation, String> {
         let mut fields = Mutation::default();
@@ -227,20 +209,18 @@ impl Mapping {
                 Role::Event => fields.event = self.options.name(cell),
                 Role::To => fields.to = self.options.name(cell),
                 Role::State => fields.state = self.options.name(cell),
-                Role::Ignored
-                | Role::SpareTime
-                | Role::Context(_)
-                | Role::Data(_)
-                | Role::Shared(_) => {}
+                Role::Ignored | Role::Context(_) | Role::Data(_) | Role::Shared(_) => {}
             }
         }
-        let time = self.times.iter().find(|at| cells[**at].is_some_and(|cell| !cell.is_empty()));
         for (number, ((column, role), cell)) in self.columns.iter().zip(cells).enumerate() {
             let Some(cell) = cell else { continue };
             let in_column = |reason| format!("column `{column}`: {reason}");
-            if time == Some(&number) {
-                fields.original_time_ms =
-                    Some(self.options.original_time_ms(cell).map_err(in_column)?);
+            for (at, time) in
+                self.times.iter().zip([&mut fields.created_ms, &mut fields.entered_ms])
+            {
+                if *at == Some(number) && !cell.is_empty() {
+                    *time = Some(self.options.time_ms(cell).map_err(in_column)?);
+                }
             }
             if let Role::Context(name) | Role::Shared(name) = role
                 && let Some(value) = self.context_value(name, cell).map_err(in_column)?

@@ -1,4 +1,5 @@
-//! `quorate import`: proposes the rows of a file. Running it again on the same file resumes it.
+//! `quorate import` and `quorate propose --file`: send the rows of a file. Running either again on the
+//! same file resumes it.
 //!
 //! The first pass (`scan`) validates every `row` of the `source` and hashes the file; if a row is
 //! invalid, nothing is proposed. A `mapping` gives `csv` cells their meaning and their types. The
@@ -22,14 +23,14 @@ mod streams;
 mod tasks;
 mod window;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::header::format_session;
 use quorate_api::outcome::{Rejection, RejectionCode};
 use quorate_api::status_codes::Exit;
-use quorate_client::RetryPolicy;
+use quorate_client::{ClientError, RetryPolicy};
 use quorate_machine::{Definition, did_you_mean};
 
 use crate::context::{Context, monitored_client, parse_definition, pinned_client};
@@ -47,28 +48,45 @@ use crate::output::{number, pluralize};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ImportArgs {
-    /// A .csv or .jsonl file with the column `id`, and `event` or `to` for a log, or `state` or
-    /// `status` for a table
+    /// A .csv or .jsonl file with the columns `id`, and `state` or `status`
     file: PathBuf,
     /// The machine to import into
     #[arg(long)]
     machine: String,
-    /// Try the rows on an empty copy of the machine in memory, and change nothing
-    #[arg(long)]
-    dry_run: bool,
     /// What happens to the tasks that the import starts; required if the machine has any
     #[arg(long, value_name = "CHOICE")]
     tasks: Option<tasks::TaskChoice>,
     /// Let imported instances create the children of their states anew; required if they could
     #[arg(long)]
     start_children: bool,
+    /// Import instances even if a timer is overdue, and so fires immediately
+    #[arg(long)]
+    allow_overdue: bool,
+    #[command(flatten)]
+    rows: FileArgs,
+}
+
+/// What the rows of a file are.
+#[derive(Copy, Clone, Debug)]
+pub(crate) enum FileKind {
+    Instances { tasks: Option<tasks::TaskChoice>, start_children: bool, allow_overdue: bool },
+    Events { create: bool, allow_effects: bool },
+}
+
+/// The flags of both commands.
+#[derive(clap::Args, Debug)]
+#[command(next_help_heading = "Files")]
+pub(crate) struct FileArgs {
+    /// Try the rows on an empty copy of the machine in memory, and change nothing
+    #[arg(long, requires = "file")]
+    dry_run: bool,
     /// Maximum number of instances with a proposal in flight
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..=4096), value_name = "N")]
     inflight: u64,
     /// Where to write rejected rows [default: FILE.rejected.csv]
     #[arg(long, value_name = "FILE")]
     rejected: Option<PathBuf>,
-    /// Raise this number to import a file anew rather than resume, e.g. after deleting its
+    /// Raise this number to send a file anew rather than resume, e.g. after deleting its
     /// instances
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     attempt: u32,
@@ -88,15 +106,26 @@ pub(crate) async fn run(
     global: &GlobalArgs,
     args: ImportArgs,
 ) -> Result<Exit, CliError> {
-    let machine = &args.machine;
+    let ImportArgs { file, machine, tasks, start_children, allow_overdue, rows } = args;
+    let kind = FileKind::Instances { tasks, start_children, allow_overdue };
+    send_file(context, global, &file, &machine, kind, rows).await
+}
+
+pub(crate) async fn send_file(
+    context: &mut Context,
+    global: &GlobalArgs,
+    file: &Path,
+    machine: &str,
+    kind: FileKind,
+    args: FileArgs,
+) -> Result<Exit, CliError> {
     quorate_machine::check_name(machine)
         .map_err(|reason| CliError::usage(format!("`{machine}`: {reason}")))?;
-    refuse_overwrite(&args.file, args.rejected.as_deref())?;
-    let mut source = Source::open(&args.file, args.options.clone())?;
+    refuse_overwrite(file, args.rejected.as_deref())?;
+    let mut source = Source::open(file, kind, args.options.clone())?;
     let mut progress = Progress::check(source.bytes);
     let mut found = scan(&source, machine, &mut progress)?;
     found.session = found.session.wrapping_add(u128::from(args.attempt - 1));
-    found.spare_time.into_iter().for_each(warn_spare_time);
     if found.rows == 0 {
         warn(&format!("{} has no rows", source.path.display()));
     }
@@ -104,7 +133,7 @@ pub(crate) async fn run(
     let config = global.client()?.with_retry(RETRY_FOREVER);
     let session = Session {
         client: monitored_client(config.clone(), timeout)?,
-        machine: machine.clone(),
+        machine: machine.to_owned(),
         id: found.session,
         watchdog: Watchdog::new(timeout),
     };
@@ -123,7 +152,7 @@ pub(crate) async fn run(
         let counts = dry_run::run(&source, &definition, args.rejected, &mut progress)?;
         progress.finish();
         let Scan { rows, ids, ids_exact, events, targets, .. } = found;
-        let machine = args.machine;
+        let machine = machine.to_owned();
         let report = DryRunReport {
             file,
             machine,
@@ -145,16 +174,28 @@ pub(crate) async fn run(
         return Err(CliError::usage(what)
             .hint("check --machine, or translate the file's values with --map VALUE=NAME"));
     }
-    if !args.start_children {
-        tasks::refuse_children(&definition, &found)?;
-    }
     let client = pinned_client(config, timeout).await?;
     // The checks of a large file take time, which must not count as silence of the cluster.
     let session = Arc::new(Session { client, watchdog: Watchdog::new(timeout), ..session });
-    tasks::prepare(&session, args.tasks).await?;
+    match kind {
+        FileKind::Instances { tasks, start_children, .. } => {
+            if !start_children {
+                tasks::refuse_children(&definition, &found)?;
+            }
+            tasks::prepare(&session, tasks).await?;
+        }
+        FileKind::Events { create, allow_effects } => {
+            if !allow_effects {
+                tasks::refuse_effects(&session).await?;
+            }
+            if !create {
+                require_first_instance(&session, &source).await?;
+            }
+        }
+    }
     let mut report = Report {
         file,
-        machine: machine.clone(),
+        machine: machine.to_owned(),
         session: format_session(found.session),
         rows: found.rows,
         counts: Counts::default(),
@@ -180,6 +221,22 @@ pub(crate) async fn run(
     Err(CliError::new(Exit::Rejected, what).hint(hint))
 }
 
+/// Catches a forgotten `--create`, whose rejections a second run would only replay.
+async fn require_first_instance(session: &Session, source: &Source) -> Result<(), CliError> {
+    let Some(row) = source.rows()?.next_row()? else { return Ok(()) };
+    match session.client.get(&session.machine, &row.fields.id).await {
+        Err(ClientError::Refused { status: 404, .. }) => {
+            let what = format!(
+                "{}/{} does not exist; nothing was proposed",
+                session.machine, row.fields.id
+            );
+            Err(CliError::new(Exit::NotFound, what)
+                .hint("add --create to create missing instances"))
+        }
+        other => Ok(other.map(drop)?),
+    }
+}
+
 /// Converts every cell and item once, so that none fails after the first row has been proposed.
 fn check_types(
     source: &Source,
@@ -194,7 +251,6 @@ fn check_types(
             suggest(column, fields)
         ));
     }
-    rows.spare_time_columns().for_each(warn_spare_time);
     while (!source.is_jsonl || !definition.streams().is_empty())
         && let Some(row) = rows.next_row()?
     {
@@ -205,13 +261,6 @@ fn check_types(
     Ok(())
 }
 
-fn warn_spare_time(column: &str) {
-    warn(&format!(
-        "`{column}` is dropped in rows that have another time: the original time is the first of \
-         `time`, `created_at` and `updated_at` that is not empty"
-    ));
-}
-
 fn suggest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
     did_you_mean(name, known).map(|name| format!("; did you mean `{name}`?")).unwrap_or_default()
 }
@@ -219,7 +268,7 @@ fn suggest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
 /// The last pass over the file: proposes all rows. It fills in `report` even if it fails. Returns
 /// the temporary rejection that has stopped the import, if any.
 async fn propose_all(
-    args: &ImportArgs,
+    args: &FileArgs,
     source: &Source,
     session: Arc<Session>,
     mut progress: Progress,

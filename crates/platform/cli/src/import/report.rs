@@ -20,6 +20,7 @@ pub(crate) struct Counts {
     /// Rows that made a transition, created their instance in its present state, or stored records.
     pub(crate) committed: u64,
     pub(crate) ignored: u64,
+    pub(crate) deferred: u64,
     pub(crate) rejected: u64,
     /// The number of rejected rows for each rejection code.
     pub(crate) rejected_by_code: BTreeMap<String, u64>,
@@ -83,14 +84,7 @@ impl Counts {
             }
             Some(Outcome::Appended(appended)) => (&mut self.committed, Some(appended.index), None),
             Some(Outcome::Ignored(ignored)) => (&mut self.ignored, Some(ignored.index), None),
-            // The cluster rejects such a row with `would_defer`. Should it not, the row has still
-            // made no transition, and the user must hear of it.
-            Some(Outcome::Deferred(deferred)) => {
-                let code = "deferred";
-                *self.rejected_by_code.entry(code.to_owned()).or_default() += 1;
-                let detail = "the instance keeps the event for a later state".to_owned();
-                (&mut self.rejected, Some(deferred.index), Some((code, detail)))
-            }
+            Some(Outcome::Deferred(deferred)) => (&mut self.deferred, Some(deferred.index), None),
             Some(Outcome::Rejected(rejection)) => {
                 let code = rejection.code.as_str();
                 *self.rejected_by_code.entry(code.to_owned()).or_default() += 1;
@@ -107,6 +101,7 @@ impl Counts {
         [
             row("committed", self.committed),
             row("ignored", self.ignored),
+            row("deferred", self.deferred),
             row("rejected", self.rejected),
         ]
         .into_iter()
@@ -115,7 +110,7 @@ impl Counts {
 
     /// The number of completed rows.
     pub(crate) fn rows(&self) -> u64 {
-        self.committed + self.ignored + self.rejected + self.reply_expired
+        self.committed + self.ignored + self.deferred + self.rejected + self.reply_expired
     }
 }
 
@@ -140,10 +135,10 @@ impl Report {
             rows.push(row("remaining", self.remaining));
         }
         if counts.reply_expired > 0 {
-            rows.push(row("imported earlier (reply expired)", counts.reply_expired));
+            rows.push(row("sent earlier (reply expired)", counts.reply_expired));
         }
         if counts.replayed > 0 {
-            rows.push(row("imported earlier (reply replayed)", counts.replayed));
+            rows.push(row("sent earlier (reply replayed)", counts.replayed));
         }
         let seconds = format!("{}.{:01} s", self.elapsed_ms / 1000, self.elapsed_ms % 1000 / 100);
         rows.push(vec!["elapsed".to_owned(), seconds]);
@@ -151,7 +146,7 @@ impl Report {
         if let Some(file) = &self.rejected_file {
             rows.push(vec!["rejected rows file".to_owned(), file.clone()]);
         }
-        output.table(&["IMPORT", &self.machine], rows)
+        output.table(&["MACHINE", &self.machine], rows)
     }
 }
 

@@ -7,6 +7,8 @@ use quorate_api::stream::Append;
 use quorate_machine::{Command, MAX_DATA_BYTES, check_event, check_id, check_path};
 use serde_json::Value;
 
+use super::FileKind;
+
 /// A valid row of the imported file.
 #[derive(Clone, Debug)]
 pub(crate) struct Row {
@@ -18,20 +20,37 @@ pub(crate) struct Row {
     /// Whether the row's instance must be created before the row is proposed. Set by `Runner`.
     pub(crate) creates: bool,
     /// All that the row says: an id, one of `event`, `to` and `state`, and optionally data, a
-    /// context and a time. Or else an id, a stream and some of its records.
+    /// context and times. Or else an id, a stream and some of its records.
     pub(crate) fields: Mutation,
     /// The original cells, for the file of rejected rows.
     pub(crate) cells: Vec<String>,
 }
 
 /// Validates the fields of a row, without the definition. The error is a message for the user.
-pub(crate) fn check(fields: &Mutation) -> Result<(), String> {
+pub(crate) fn check(fields: &Mutation, kind: FileKind) -> Result<(), String> {
     check_id(&fields.id).map_err(|reason| format!("`id`: {reason}"))?;
-    if fields.stream.is_some() || !fields.records.is_empty() {
+    let is_event = fields.event.is_some() || fields.to.is_some();
+    let has_records = fields.stream.is_some() || !fields.records.is_empty();
+    match kind {
+        FileKind::Instances { .. } if is_event => {
+            return Err("an import has no events; use `quorate propose --file`".to_owned());
+        }
+        FileKind::Events { .. } if fields.state.is_some() || has_records => {
+            return Err(
+                "a row with `state` or `records` is no event; use `quorate import`".to_owned()
+            );
+        }
+        FileKind::Instances { .. } | FileKind::Events { .. } => {}
+    }
+    if has_records {
         return check_records(fields);
     }
-    if !fields.streams.is_empty() && fields.state.is_none() {
-        return Err("`streams` requires `state`".to_owned());
+    if is_event && (!fields.streams.is_empty() || fields.created_ms.or(fields.entered_ms).is_some())
+    {
+        return Err("`streams`, `created_at` and `entered_at` require `state`".to_owned());
+    }
+    if fields.entered_ms.is_some_and(|entered_ms| Some(entered_ms) < fields.created_ms) {
+        return Err("`entered_at` is before `created_at`".to_owned());
     }
     let (column, checked) = match (&fields.event, &fields.to, &fields.state) {
         (Some(event), None, None) => ("event", check_event(event)),
@@ -89,7 +108,9 @@ impl Row {
     pub(crate) fn take_creation(&mut self) -> Mutation {
         let context = self.fields.context.take();
         let state = self.fields.state.clone();
-        Mutation { context, state, streams: take(&mut self.fields.streams), ..self.common() }
+        let Mutation { created_ms, entered_ms, allow_overdue, .. } = self.fields;
+        let streams = take(&mut self.fields.streams);
+        Mutation { context, state, created_ms, entered_ms, allow_overdue, streams, ..self.common() }
     }
 
     /// Like [`Row::take_creation`], for the proposal or the records.
@@ -103,9 +124,7 @@ impl Row {
     }
 
     fn common(&self) -> Mutation {
-        let id = self.fields.id.clone();
-        let original_time_ms = self.fields.original_time_ms;
-        Mutation { id, imported: true, original_time_ms, ..Mutation::default() }
+        Mutation { id: self.fields.id.clone(), ..Mutation::default() }
     }
 
     /// The approximate memory of the row in bytes: the cells, a second copy of them in the
@@ -118,15 +137,7 @@ impl Row {
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_DATA_BYTES, Mutation, Row, check};
-
-    #[test]
-    fn a_row_without_a_time_is_sent_as_an_import() {
-        let fields = Mutation { event: Some("pay".to_owned()), ..Mutation::default() };
-        let mut row = Row { number: 1, line: 2, creates: true, fields, cells: Vec::new() };
-        assert!(row.take_creation().imported);
-        assert!(row.take_proposal().imported);
-    }
+    use super::{FileKind, MAX_DATA_BYTES, Mutation, check};
 
     #[test]
     fn data_is_measured_as_json() {
@@ -135,7 +146,11 @@ mod tests {
             let id = "a".to_owned();
             let event = Some("go".to_owned());
             let data = Some(data.into_iter().collect());
-            check(&Mutation { id, event, data, ..Mutation::default() }).is_ok()
+            check(
+                &Mutation { id, event, data, ..Mutation::default() },
+                FileKind::Events { create: true, allow_effects: false },
+            )
+            .is_ok()
         };
         assert!(fits("x") && !fits("\u{1}"));
     }

@@ -17,6 +17,7 @@ use quorate_client::MAX_BATCH_LEN;
 use tokio::task::JoinSet;
 
 use crate::error::CliError;
+use crate::import::FileKind;
 use crate::import::earlier::EarlierInstances;
 use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
@@ -108,7 +109,7 @@ impl<'a> Runner<'a> {
                 && self.queues.len() < self.max_inflight
                 && let Some(row) = rows.next_row()?
             {
-                self.admit(row);
+                self.admit(row, source.kind);
             }
             if self.stopped_by.is_none() {
                 self.start();
@@ -137,10 +138,11 @@ impl<'a> Runner<'a> {
 
     /// Queues a row that was read from the file: for the next batch, or behind the earlier rows
     /// with the same id.
-    fn admit(&mut self, mut row: Row) {
+    fn admit(&mut self, mut row: Row, kind: FileKind) {
         self.window.admit(row.weight());
-        row.creates =
-            row.is_instance() || (!row.has_records() && self.known.insert(&row.fields.id));
+        row.creates = row.is_instance()
+            || (matches!(kind, FileKind::Events { create: true, .. })
+                && self.known.insert(&row.fields.id));
         match self.queues.get_mut(&row.fields.id) {
             Some(queue) => queue.push_back(row),
             None => {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::error::CliError;
+use crate::import::FileKind;
 use crate::import::known_ids::KnownIds;
 use crate::import::progress::Progress;
 use crate::import::source::Source;
@@ -26,13 +27,11 @@ pub(crate) struct Scan {
     pub(crate) events: BTreeMap<String, u64>,
     /// Rows by target state or present state.
     pub(crate) targets: BTreeMap<String, u64>,
-    /// Whether the file is a table, and `targets` has all its states.
+    /// Whether `targets` has all states of the file.
     pub(crate) has_all_states: bool,
     /// The session id of the import: a hash of the file's content and the machine name, and for a
     /// table also of the options.
     pub(crate) session: u128,
-    /// A time that a line of JSON has besides a preferred one.
-    pub(crate) spare_time: Option<&'static str>,
 }
 
 /// Reads the whole file to be imported. Checks and counts its rows, and computes the session id.
@@ -52,13 +51,10 @@ pub(crate) fn scan(
         targets: BTreeMap::new(),
         has_all_states: false,
         session: 0,
-        spare_time: None,
     };
-    let mut is_table = true;
     while let Some(row) = rows.next_row()? {
         found.rows = row.number;
         found.record_rows += u64::from(row.has_records());
-        is_table &= row.is_instance() || row.has_records();
         found.ids += u64::from(known.insert(&row.fields.id));
         count(&mut found.events, row.fields.event);
         count(&mut found.targets, row.fields.to.or(row.fields.state));
@@ -68,8 +64,7 @@ pub(crate) fn scan(
         found.ids = known.len();
         found.ids_exact = false;
     }
-    found.has_all_states = is_table && found.targets.len() < MAX_NAMES;
-    found.spare_time = rows.spare_time;
+    found.has_all_states = found.targets.len() < MAX_NAMES;
     let mut hash = rows.into_hash();
     // The zero byte separates the file from the machine name in the hash. This is unambiguous,
     // because a name has no zero byte.
@@ -77,8 +72,8 @@ pub(crate) fn scan(
     hash.update(machine.as_bytes());
     // Creating an instance again does no harm, so a table can be retried with other options. The
     // events of a log would be applied twice.
-    if is_table {
-        hash.update(&[0]);
+    if let FileKind::Instances { allow_overdue, .. } = source.kind {
+        hash.update(&[u8::from(allow_overdue)]);
         hash.update(source.options.fingerprint().as_bytes());
     }
     found.session =
@@ -97,7 +92,7 @@ fn count(names: &mut BTreeMap<String, u64>, name: Option<String>) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Progress, Source, scan};
+    use super::{FileKind, Progress, Source, scan};
 
     /// A user may continue an import with a newer version of Quorate. With another session id, that
     /// version would apply the first rows again.
@@ -107,7 +102,12 @@ mod tests {
         let path = directory.path().join("rows.csv");
         std::fs::write(&path, "id,event\n1,open\n").unwrap();
         let found = scan(
-            &Source::open(&path, Default::default()).unwrap(),
+            &Source::open(
+                &path,
+                FileKind::Events { create: true, allow_effects: false },
+                Default::default(),
+            )
+            .unwrap(),
             "door",
             &mut Progress::check(0),
         )

@@ -265,7 +265,7 @@ impl Session {
                 let is_forbidden = matches!(&error, ClientError::Refused { problem, .. } if problem.code == ProblemCode::Forbidden);
                 let mut failure = CliError::from(error);
                 if is_forbidden {
-                    failure = failure.hint("an import needs the role operator for its machine");
+                    failure = failure.hint("an import needs the role operator for its machine, and events need the role proposer");
                 }
                 Err(match line {
                     Some(line) => failure.context(format_args!("line {line}")),

@@ -19,8 +19,9 @@ use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
 use crate::error::CliError;
+use crate::import::FileKind;
 use crate::import::csv::Parser;
-use crate::import::mapping::{HISTORY_COLUMNS, HISTORY_ERROR, Mapping, Options, TIME_COLUMNS};
+use crate::import::mapping::{HISTORY_COLUMNS, HISTORY_ERROR, Mapping, Options};
 use crate::import::row::{self, Row};
 use crate::import::streams::AnnouncedRecords;
 
@@ -37,6 +38,7 @@ const JSON_COLUMNS: [&str; 2] = ["id", "json"];
 pub(crate) struct Source {
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
+    pub(crate) kind: FileKind,
     pub(crate) options: Options,
     /// Gives cells their types, once it has been read from the cluster.
     pub(crate) definition: Option<Arc<Definition>>,
@@ -55,8 +57,6 @@ pub(crate) struct Rows<'a> {
     /// The number and the first line of the last row.
     number: u64,
     line: u64,
-    /// A time that a line of JSON has had besides a preferred one.
-    pub(crate) spare_time: Option<&'static str>,
     announced: AnnouncedRecords,
 }
 
@@ -78,15 +78,17 @@ struct JsonRow {
     state: Option<String>,
     data: Option<Map<String, Value>>,
     context: Option<Map<String, Value>>,
-    time: Option<Value>,
     created_at: Option<Value>,
-    updated_at: Option<Value>,
+    entered_at: Option<Value>,
     #[serde(default)]
     streams: BTreeMap<String, StreamExtent>,
     stream: Option<String>,
     #[serde(default)]
     records: Vec<StreamRecord>,
-    revision: Option<IgnoredAny>,
+    #[serde(rename = "updated_at")]
+    _updated_at: Option<IgnoredAny>,
+    #[serde(rename = "revision")]
+    _revision: Option<IgnoredAny>,
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
 }
@@ -97,7 +99,7 @@ type Found = Option<(Mutation, Vec<String>)>;
 impl Source {
     /// Checks that `path` is a regular file, and determines its format from the extension. Does not
     /// read the file.
-    pub(crate) fn open(path: &Path, options: Options) -> Result<Source, CliError> {
+    pub(crate) fn open(path: &Path, kind: FileKind, options: Options) -> Result<Source, CliError> {
         let metadata =
             std::fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?;
         if !metadata.is_file() {
@@ -125,7 +127,7 @@ impl Source {
         let path = path.to_owned();
         let bytes = metadata.len();
         let modified = metadata.modified().ok();
-        Ok(Source { path, bytes, options, definition: None, modified, is_jsonl })
+        Ok(Source { path, bytes, kind, options, definition: None, modified, is_jsonl })
     }
 
     /// Opens the file to import, and returns a reader that starts at the first row.
@@ -160,7 +162,6 @@ impl Source {
             columns,
             number: 0,
             line: 0,
-            spare_time: None,
             announced: AnnouncedRecords::default(),
         })
     }
@@ -189,11 +190,15 @@ impl Rows<'_> {
         let found = if self.source.is_jsonl { self.next_jsonl() } else { self.next_csv() };
         let found = found.map_err(|error| self.source.failure(self.line, &error))?;
         let checked = match &found {
-            Some((fields, _)) => row::check(fields).and_then(|()| self.announced.check(fields)),
+            Some((fields, _)) => {
+                row::check(fields, self.source.kind).and_then(|()| self.announced.check(fields))
+            }
             None => self.announced.check_complete(),
         };
         checked.map_err(|reason| self.source.invalid(self.line, &reason))?;
-        let Some((fields, cells)) = found else { return Ok(None) };
+        let Some((mut fields, cells)) = found else { return Ok(None) };
+        fields.allow_overdue = fields.state.is_some()
+            && matches!(self.source.kind, FileKind::Instances { allow_overdue: true, .. });
         self.number += 1;
         Ok(Some(Row { number: self.number, line: self.line, creates: false, fields, cells }))
     }
@@ -201,11 +206,6 @@ impl Rows<'_> {
     /// The columns whose cells are not imported, although the user has not said so.
     pub(crate) fn unused_columns(&self) -> impl Iterator<Item = &str> {
         self.csv.iter().flat_map(|(_, mapping)| mapping.unused())
-    }
-
-    /// The time columns of a CSV table that are dropped in rows with a preferred one.
-    pub(crate) fn spare_time_columns(&self) -> impl Iterator<Item = &str> {
-        self.csv.iter().flat_map(|(_, mapping)| mapping.spare_times())
     }
 
     /// The number of bytes read so far.
@@ -267,19 +267,16 @@ impl Rows<'_> {
         check_json(text).map_err(|error| invalid(error.to_string()))?;
 
         let options = &self.source.options;
-        let times = [row.time, row.created_at, row.updated_at].into_iter().zip(TIME_COLUMNS);
-        let mut times = times.filter_map(|(time, name)| Some((time.filter(|it| *it != "")?, name)));
-        let time = times.next().map(|(time, _)| time);
-        if let Some((_, name)) = times.next().filter(|_| row.revision.is_none()) {
-            self.spare_time = Some(name);
-        }
-        let time = time.map(|time| time.as_str().map_or_else(|| time.to_string(), str::to_owned));
-        let original_time_ms = time.as_ref().map(|time| options.original_time_ms(time)).transpose();
+        let time_ms = |time: Option<Value>| {
+            let time = time.filter(|time| *time != "");
+            let text =
+                time.map(|time| time.as_str().map_or_else(|| time.to_string(), str::to_owned));
+            text.map(|text| options.time_ms(&text)).transpose().map_err(invalid)
+        };
         let names = [row.event, row.to, row.state];
         let [event, to, state] = names.each_ref().map(|name| options.name(name.as_ref()?));
         let [data, context] = [row.data, row.context].map(|it| it.filter(|it| !it.is_empty()));
         let cells = vec![row.id.clone(), text.to_owned()];
-        let original_time_ms = original_time_ms.map_err(invalid)?;
         let fields = Mutation {
             id: row.id,
             event,
@@ -287,7 +284,8 @@ impl Rows<'_> {
             state,
             data,
             context,
-            original_time_ms,
+            created_ms: time_ms(row.created_at)?,
+            entered_ms: time_ms(row.entered_at)?,
             streams: row.streams,
             stream: row.stream,
             records: row.records,

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use quorate_machine::Definition;
 
+use crate::context::all_definitions;
+
 use super::parse_definition;
 use crate::error::CliError;
 use crate::import::scan::Scan;
@@ -13,11 +15,28 @@ use crate::output::stderr::note;
 
 /// The values of `--tasks`.
 #[derive(Copy, Clone, Debug, clap::ValueEnum)]
-pub(super) enum TaskChoice {
+pub(crate) enum TaskChoice {
     /// Let workers run the tasks of the imported instances
     Start,
     /// First pause all tasks of the machine and its children, until `quorate task resume`
     Pause,
+}
+
+/// Fails if a proposal to any version of the machine could start work or send a message.
+pub(super) async fn refuse_effects(session: &Session) -> Result<(), CliError> {
+    let machine = &session.machine;
+    let definitions = all_definitions(&session.client, machine).await?;
+    if definitions
+        .values()
+        .all(|it| it.invocations().is_empty() && it.reached_machines().into_iter().next().is_none())
+    {
+        return Ok(());
+    }
+    let what = format!(
+        "{machine} invokes work or sends messages, which the events would really do; nothing was proposed"
+    );
+    Err(CliError::usage(what)
+        .hint("add --allow-effects, or import the present states with `quorate import`"))
 }
 
 /// Fails if the rows could start children. A pause would not stop their timers and messages, and they

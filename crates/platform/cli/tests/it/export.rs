@@ -115,18 +115,21 @@ fn a_table_from_psql_is_imported_and_survives_an_export() {
 }
 
 #[test]
-fn a_log_fills_the_context_and_its_export_never_goes_back_in_time() {
+fn a_log_fills_the_context_and_is_exported_as_a_history() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     define(&dev, dir.path(), "account");
     let import = |name: &str, text: &str| {
         let file = write(dir.path(), name, text);
-        dev.run(&["import", &file, "--machine", "account", "--time-unit", "s", "--null", "NULL"])
+        dev.run(&[
+            "propose", "account", "--create", "--file", &file, "--ignore", "time", "--null", "NULL",
+        ])
     };
     let head = "id,event,time,email,note,seats\n";
     import("bad.csv", &format!("{head}a,buy,1,x,,1\na,buy,2,x,,many\n"))
         .check(1, &["err:line 3: column `seats`"]);
-    import("typo.csv", "id,event,ctx.emial\na,fail,x\n").check(1, &["err:did you mean `email`?"]);
+    import("typo.csv", "id,event,time,ctx.emial\na,fail,1,x\n")
+        .check(1, &["err:did you mean `email`?"]);
     let rows = "a,buy,60,x,,2\na,buy,30,NULL,NULL,3\na,reopen,900,NULL,NULL,NULL\na,close,120,y,NULL,NULL\n";
     import("log.csv", &format!("{head}{rows}")).check(0, &[]);
     let context = &dev.run(&["get", "account/a", "-o", "json"]).json()["context"];
@@ -136,24 +139,20 @@ fn a_log_fills_the_context_and_its_export_never_goes_back_in_time() {
         [&json!("x"), &json!(""), &json!(6)]
     );
 
-    let at = |time: &str| format!("1970-01-01T00:{time}.000Z");
-    let members = ["revision", "event", "time", "original_time", "data"];
+    let members = ["revision", "event", "data"];
     let expected = json!([
-        [1, "(create)", at("01:00"), at("01:00"), null],
-        [2, "buy", at("01:00"), at("01:00"), {"seats": 2}],
-        [3, "buy", at("01:00"), at("00:30"), {"seats": 3}],
-        [4, "close", at("02:00"), at("02:00"), {"email": "y"}],
+        [1, "(create)", null],
+        [2, "buy", {"seats": 2}],
+        [3, "buy", {"seats": 3}],
+        [4, "close", {"email": "y"}],
     ]);
     assert_eq!(export(&dev, &["account", "--history"], &members), expected);
     let all = export(&dev, &["account", "--history", "--rejections"], &["code"]);
     assert_eq!(all, json!([[null], [null], [null], ["unknown_event"], [null]]));
-    for (flag, expected) in [("--since", json!([[4]])), ("--until", json!([[1], [2], [3]]))] {
-        assert_eq!(
-            export(&dev, &["account", "--history", flag, &at("02:00")], &["revision"]),
-            expected
-        );
+    for (flag, rows) in [("--since", 4), ("--until", 0)] {
+        let found = export(&dev, &["account", "--history", flag, "2020-01-01"], &["revision"]);
+        assert_eq!(found.as_array().expect("rows").len(), rows);
     }
-    dev.run(&["history", "account/a"]).check(0, &["out:1970-01-01T00:00:30.000Z (imported 2"]);
 }
 
 #[test]
@@ -193,7 +192,7 @@ fn apply(dev: &Dev, dir: &Path, machine: &str, version: u64, lines: &str) -> Run
 }
 
 #[test]
-fn times_survive_an_import_or_cause_a_warning() {
+fn times_survive_an_export_and_an_import() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let dir = dir.path();
@@ -203,10 +202,10 @@ fn times_survive_an_import_or_cause_a_warning() {
     let day = "9999-12-31T00:00:00Z";
     let end = "9999-12-31T23:59:59Z";
     let csv =
-        format!("id,state,created_at,updated_at,t\na,Q,,{new},{day}\nb,Q,{old},{new},{end}\n");
-    let line = |id, created, t| json!({"id": id, "state": "Q", "created_at": created, "updated_at": new, "context": {"t": t}});
+        format!("id,state,created_at,entered_at,t\na,Q,,{new},{day}\nb,Q,{old},{new},{end}\n");
+    let line = |id, created, t| json!({"id": id, "state": "Q", "created_at": created, "entered_at": new, "context": {"t": t}});
     let jsonl = format!("{}\n{}\n", line("a", "", day), line("b", old, end));
-    let expected = json!([[new, {"t": day}], [old, {"t": end}]]);
+    let expected = json!([[new, new, {"t": day}], [old, new, {"t": end}]]);
     for (format, text) in [("csv", csv), ("jsonl", jsonl)] {
         let import = |machine: &str, text: &str| {
             let file = write(dir, &format!("rows.{format}"), text);
@@ -216,9 +215,9 @@ fn times_survive_an_import_or_cause_a_warning() {
         for machine in [format, &copy] {
             apply(&dev, dir, machine, 1, "context.t.type = 'timestamp'");
         }
-        import(format, &text).check(0, &["err:`updated_at` is dropped"]);
+        import(format, &text).check(0, &[]);
         import(&copy, &dev.run(&["export", format, "--format", format]).stdout).check(0, &[]);
-        assert_eq!(export(&dev, &[&copy], &["created_at", "context"]), expected);
+        assert_eq!(export(&dev, &[&copy], &["created_at", "entered_at", "context"]), expected);
 
         let history = dev.run(&["export", format, "--history", "--format", format]);
         import(&copy, &history.stdout).check(1, &["err:history export", "err:without --history"]);

@@ -1,4 +1,4 @@
-//! Imports: repeated and interrupted ones, all file formats, and invalid files.
+//! `import` and `propose --file`: repeated and interrupted ones, all file formats, and invalid files.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -31,9 +31,8 @@ fn with_incident(dir: &Path) -> Dev {
     dev
 }
 
-/// Runs `quorate import` for `file` and `machine`, and checks that it succeeds. Returns the JSON
-/// report of the import.
-fn import(dev: &Dev, file: &str, machine: &str) -> Value {
+/// Proposes the events in `file`, checks that this succeeds, and returns the report.
+fn replay(dev: &Dev, file: &str, machine: &str) -> Value {
     let begin = Instant::now();
     let run = dev.run(&["import", file, "--machine", machine, "-o", "json"]);
     // Regression test: a successful import wrongly printed a "no response" message. Such messages
@@ -66,13 +65,14 @@ fn states(dev: &Dev, machine: &str) -> Value {
 }
 
 #[test]
-fn importing_the_sample_twice_is_idempotent() {
+fn replaying_the_sample_twice_is_idempotent() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = with_incident(dir.path());
     let file = write(dir.path(), "sample.csv", sample_text("incidents-sample.csv"));
     let expected = expected();
-    let dry = dev.run(&["import", &file, "--machine", "incident", "--dry-run", "-o", "json"]);
-    let first = import(&dev, &file, "incident");
+    let dry =
+        dev.run(&["propose", "incident", "--create", "--file", &file, "--dry-run", "-o", "json"]);
+    let first = replay(&dev, &file, "incident");
     assert_eq!(counts(&dry.json()), counts(&first), "a dry run predicts the outcomes");
     assert_eq!(
         [&first["rows"], &first["created"], &first["committed"], &first["rejected"]],
@@ -102,7 +102,7 @@ fn importing_the_sample_twice_is_idempotent() {
         .map(|line| line.split(',').next().and_then(|row| row.parse::<u64>().ok()));
     assert!(rows.clone().all(|row| row.is_some()) && rows.is_sorted(), "{rejected}");
 
-    let second = import(&dev, &file, "incident");
+    let second = replay(&dev, &file, "incident");
     assert_eq!(counts(&second), counts(&first));
     // Regression test: a repeated import counted instances as created, although the first import
     // had created them.
@@ -115,18 +115,18 @@ fn importing_the_sample_twice_is_idempotent() {
     );
     assert_eq!(states(&dev, "incident"), expected["final_states"]);
     assert_eq!(std::fs::read_to_string(format!("{file}.rejected.csv")).ok(), Some(rejected));
-    dev.run(&["import", &file, "--machine", "incident"])
+    dev.run(&["propose", "incident", "--create", "--file", &file])
         .check(0, &["out:committed", "out:2,661", "out:no_transition", "out:reply replayed"]);
 }
 
 #[test]
-fn an_interrupted_import_resumes() {
+fn an_interrupted_replay_resumes() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
     let dev = with_incident(&data);
     let file = write(dir.path(), "sample.csv", sample_text("incidents-sample.csv"));
     let mut import_child = dev
-        .command(&["import", &file, "--machine", "incident", "--timeout", "1ms"])
+        .command(&["propose", "incident", "--create", "--file", &file, "--timeout", "1ms"])
         .stderr(std::process::Stdio::piped())
         .spawn()
         .expect("the binary runs");
@@ -144,7 +144,7 @@ fn an_interrupted_import_resumes() {
     assert!(matches!(code, Some(0 | 6 | 7)), "{code:?}");
     let dev = Dev::start(1, &data);
     let expected = expected();
-    let report = import(&dev, &file, "incident");
+    let report = replay(&dev, &file, "incident");
     let ids =
         report["created"].as_u64().zip(report["existed"].as_u64()).map(|(new, old)| new + old);
     assert_eq!(
@@ -197,7 +197,7 @@ fn all_input_formats_give_the_same_counts() {
     ];
     for (name, text) in forms {
         let file = write(dir.path(), name, text.replace("F/", &format!("{name}/")));
-        let report = import(&dev, &file, "lifecycle");
+        let report = replay(&dev, &file, "lifecycle");
         let expected = json!({"rows": 4, "committed": 3, "ignored": 0, "rejected": 1,
             "rejected_by_code": {"no_transition": 1}});
         assert_eq!(counts(&report), expected, "{name}");
@@ -228,11 +228,12 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
         ),
         (
             "zone.csv",
-            b"id,event,time\na,start,2024-01-02 03:04:05\n",
+            b"id,state,entered_at\na,Init,2024-01-02 03:04:05\n",
             "give its zone with --time-zone",
         ),
-        ("old.csv", b"id,event,time\na,start,1969-12-31T00:00:00Z\n", "is before 1970"),
-        ("late.csv", b"id,event,time\na,start,2999-01-01T00:00:00Z\n", "is in the future"),
+        ("old.csv", b"id,state,entered_at\na,Init,1969-12-31T00:00:00Z\n", "is before 1970"),
+        ("late.csv", b"id,state,entered_at\na,Init,2999-01-01T00:00:00Z\n", "is in the future"),
+        ("table.csv", b"id,state\na,Init\n", "line 2: a row with `state` or `records` is no event"),
         ("twice.csv", b"id,event,id\na,start,b\n", "line 1: duplicate column `id`"),
         (
             "short.csv",
@@ -280,16 +281,23 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
         let file = write(dir.path(), name, text);
         // The endpoint is unreachable on purpose. An error about the file proves that the import
         // checks the file before it connects.
-        let run =
-            quorate(&["import", &file, "--machine", "lifecycle", "--endpoint", "127.0.0.1:1"]);
+        let run = quorate(&[
+            "propose",
+            "lifecycle",
+            "--create",
+            "--file",
+            &file,
+            "--endpoint",
+            "127.0.0.1:1",
+        ]);
         run.check(1, &[&format!("err:{doctor}"), &format!("err:{name}")]);
     }
-    quorate(&["import", "/does/not/exist.csv", "--machine", "m"])
+    quorate(&["propose", "m", "--create", "--file", "/does/not/exist.csv"])
         .check(1, &["err:cannot read /does/not/exist.csv"]);
     quorate(&["import", &dir.path().to_string_lossy(), "--machine", "m"])
         .check(2, &["err:not a regular file"]);
     let file = write(dir.path(), "rows.txt", "id,event\n");
-    quorate(&["import", &file, "--machine", "m"]).check(2, &["err:.csv or .jsonl"]);
+    quorate(&["propose", "m", "--create", "--file", &file]).check(2, &["err:.csv or .jsonl"]);
 }
 
 /// Regression test: 02:30 on the day when daylight saving time begins was imported as 03:30.
@@ -303,9 +311,9 @@ fn a_local_time_that_does_not_exist_is_refused_before_anything_is_proposed() {
     let valid = "2024-03-31 01:30:00";
     let skipped = "2024-03-31 02:30:00";
     let table = |column| format!("id,state,{column}\na,Q,{valid}\nb,Q,{skipped}\n");
-    let line = |id, time| json!({"id": id, "event": "go", "time": time});
+    let line = |id, time| json!({"id": id, "state": "Q", "entered_at": time});
     for (name, rows, place) in [
-        ("time.csv", table("time"), "line 3: column `time`"),
+        ("time.csv", table("entered_at"), "line 3: column `entered_at`"),
         ("field.csv", table("due"), "line 3: column `due`"),
         ("log.jsonl", format!("{}\n{}\n", line("a", valid), line("b", skipped)), "line 2"),
     ] {
@@ -322,7 +330,8 @@ fn a_dry_run_counts_and_proposes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event\na,start\na,stop\nb,strat\n");
-    let run = dev.run(&["import", &file, "--machine", "lifecycle", "--dry-run", "-o", "json"]);
+    let run =
+        dev.run(&["propose", "lifecycle", "--create", "--file", &file, "--dry-run", "-o", "json"]);
     let report =
         run.check(0, &["err:lifecycle has no event `strat`: 1 row will be rejected"]).json();
     assert_eq!([&report["rows"], &report["ids"]], [&json!(3), &json!(2)], "{run:#?}");
@@ -331,7 +340,7 @@ fn a_dry_run_counts_and_proposes_nothing() {
     run.check(0, &["err:line 4: unknown_event", "err:did you mean `start`?"]);
     assert!(!Path::new(&format!("{file}.rejected.csv")).exists());
     assert_eq!(dev.run(&["list", "lifecycle", "--count", "-o", "json"]).json()["total"], 0);
-    dev.run(&["import", &file, "--machine", "lifecicle", "--dry-run"])
+    dev.run(&["propose", "lifecicle", "--create", "--file", &file, "--dry-run"])
         .check(5, &["err:did you mean"]);
 }
 
@@ -342,7 +351,7 @@ fn rejections_with_expired_replies_stay_in_the_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event\na,stop\na,start\nb,stop\n");
-    let report = import(&dev, &file, "lifecycle");
+    let report = replay(&dev, &file, "lifecycle");
     let rejected =
         || std::fs::read_to_string(format!("{file}.rejected.csv")).expect("it was written");
     let first = rejected();
@@ -361,7 +370,7 @@ fn rejections_with_expired_replies_stay_in_the_file() {
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("it responds");
     assert!(response.starts_with("HTTP/1.1 201"), "{response}");
-    let again = import(&dev, &file, "lifecycle");
+    let again = replay(&dev, &file, "lifecycle");
     assert_eq!([&again["reply_expired"], &again["rejected"]], [&json!(2), &json!(1)], "{again:#}");
     assert_eq!(rejected(), first);
 }
@@ -373,9 +382,31 @@ fn importing_into_the_wrong_machine_proposes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event,to\na,open,\nb,,Closed\n");
-    let run = dev.run(&["import", &file, "--machine", "lifecycle"]);
+    let run = dev.run(&["propose", "lifecycle", "--create", "--file", &file]);
     run.check(2, &["err:lifecycle has no event `open`", "err:nothing was proposed"]);
     assert_eq!(dev.run(&["list", "lifecycle", "--count", "-o", "json"]).json()["total"], 0);
+}
+
+#[test]
+fn effects_missing_instances_and_overdue_timers_each_need_a_flag() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\n\
+        states.A = { on.go = 'B', timeout = '1d', onTimeout = 'C' }\n\
+        states.B.invoke.task = 't'\nstates.C.type = 'final'";
+    dev.run(&["apply", &write(dir.path(), "m.toml", text)]).check(0, &[]);
+    let log = write(dir.path(), "log.csv", "id,event\na,go\n");
+    let propose = |flags: &[&str]| dev.run(&[&["propose", "m", "--file", &log], flags].concat());
+    propose(&["--create"]).check(2, &["err:--allow-effects"]);
+    propose(&["--allow-effects"]).check(5, &["err:--create"]);
+    propose(&["--create", "--allow-effects"]).check(0, &[]);
+    dev.run(&["import", &log, "--machine", "m"]).check(1, &["err:propose --file"]);
+
+    let table = write(dir.path(), "table.csv", "id,state,entered_at\nb,A,2020-01-01T00:00:00Z\n");
+    let import = ["import", &table, "--machine", "m", "--tasks", "start", "-o", "json"];
+    assert_eq!(dev.run(&import).json()["rejected_by_code"], json!({"conflict": 1}));
+    dev.run(&[&import[..], &["--allow-overdue"]].concat()).check(0, &[]);
+    dev.run(&["wait", "m/b", "--state", "C"]).check(0, &[]);
 }
 
 #[test]
@@ -384,11 +415,11 @@ fn the_rejected_file_must_be_writable() {
     let dev = Dev::start(1, &dir.path().join("data"));
     let file = write(dir.path(), "rows.csv", "id,event\na,stop\n");
     let bad = dir.path().join("no/such/directory.csv").to_string_lossy().into_owned();
-    dev.run(&["import", &file, "--machine", "lifecycle", "--rejected", &bad])
+    dev.run(&["propose", "lifecycle", "--create", "--file", &file, "--rejected", &bad])
         .check(1, &["err:cannot write", "err:directory.csv"]);
     assert_eq!(dev.run(&["list", "lifecycle", "--count", "-o", "json"]).json()["total"], 0);
     let good = dir.path().join("rejected.csv").to_string_lossy().into_owned();
-    dev.run(&["import", &file, "--machine", "lifecycle", "--rejected", &good])
+    dev.run(&["propose", "lifecycle", "--create", "--file", &file, "--rejected", &good])
         .check(0, &["out:rejected.csv"]);
     let text = std::fs::read_to_string(&good).expect("it was written");
     let mut lines = text.lines();
@@ -410,8 +441,12 @@ fn importing_deleted_instances_again_needs_a_new_attempt() {
         );
         let definition = write(dir.path(), "machine.toml", text);
         let file = write(dir.path(), "rows.csv", rows);
-        let run =
-            |more: &[&str]| dev.run(&[&["import", &file, "--machine", machine], more].concat());
+        let command: &[&str] = if machine == "log" {
+            &["propose", machine, "--create", "--file", &file]
+        } else {
+            &["import", &file, "--machine", machine]
+        };
+        let run = |more: &[&str]| dev.run(&[command, more].concat());
         let delete = |id: &str| {
             let target = format!("{machine}/{id}");
             dev.run(&["delete", &target, "--force", "--reason", "test"]).check(0, &[]);
@@ -451,7 +486,7 @@ fn an_import_stops_at_the_quota_and_resumes_without_applying_a_row_twice() {
     let row = |row| format!("{},go,{},{padding}\n", row / EVENTS, row % EVENTS);
     let rows: String = (0..IDS * EVENTS).map(row).collect();
     let file = write(dir.path(), "rows.csv", format!("id,event,data.n,text\n{rows}"));
-    let run = ["import", &file, "--machine", "m", "--inflight", "8", "-o", "json"];
+    let run = ["propose", "m", "--create", "--file", &file, "--inflight", "8", "-o", "json"];
     let set_quota = |size: &str| {
         dev.run(&["storage", "set", "--quota", size]).check(0, &[]);
     };
@@ -483,7 +518,9 @@ fn hints_name_only_events_that_can_be_proposed() {
     dev.run(&["apply", &write(dir.path(), "m.toml", text)]).check(0, &[]);
     dev.run(&["create", "m/a"]).check(0, &[]);
     let file = write(dir.path(), "rows.csv", "id,event\na,scam.a\n");
-    for arguments in [&["propose", "m/a", "scam.a"][..], &["import", &file, "--machine", "m"]] {
+    for arguments in
+        [&["propose", "m/a", "scam.a"][..], &["propose", "m", "--create", "--file", &file]]
+    {
         let run = dev.run(arguments);
         let text = format!("{}{}", run.stdout, run.stderr);
         assert!(run.code != 0 && text.contains("scam.a"), "{run:#?}");

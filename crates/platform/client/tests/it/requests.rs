@@ -12,7 +12,7 @@ use quorate_client::{
 use serde_json::json;
 
 use crate::fake::FakeServer;
-use crate::support::{client, cluster, problem, reply};
+use crate::support::{client, cluster};
 
 const ORDER: &str = r#"
 format = 1
@@ -73,19 +73,6 @@ async fn rejections_are_errors_with_a_kind() {
     let stale = client.delete("order", "1").etag(ignored.etag).await;
     assert_eq!(kind(stale), ErrorKind::Conflict);
     assert_eq!(client.delete("order", "1").await.unwrap().state, "Done");
-}
-
-#[tokio::test]
-async fn an_import_is_marked_alone_and_in_a_transaction() {
-    let fake = FakeServer::start(vec![reply(403, &problem("forbidden", "no")); 3]).await;
-    let client = client(&[&fake]);
-    let create = || client.create("order", ()).imported();
-    let propose = || client.propose("order", "1", "pay").imported();
-    create().await.unwrap_err();
-    propose().await.unwrap_err();
-    client.transact([Write::from(create()), Write::from(propose())]).await.unwrap_err();
-    let marks = |request: &String| request.matches(r#""imported":true"#).count();
-    assert_eq!(fake.seen().iter().map(marks).collect::<Vec<_>>(), [1, 1, 2]);
 }
 
 #[tokio::test]
@@ -187,15 +174,16 @@ async fn a_proposal_can_be_explained() {
 async fn imported_states_and_times_apply_alone_and_in_a_batch() {
     let cluster = start().await;
     let client = cluster.client();
-    let create = |id| client.create("order", ()).id(id).state("Paid").original_time_ms(1_000);
-    let ship = |id| client.propose("order", id, "ship").original_time_ms(2_000);
+    let create =
+        |id| client.create("order", ()).id(id).state("Paid").created_ms(1_000).entered_ms(2_000);
+    let ship = |id| client.propose("order", id, "ship");
     create("alone").await.unwrap();
     ship("alone").await.unwrap();
     client.propose_all([Write::from(create("line")), Write::from(ship("line"))]).await.unwrap();
     for id in ["alone", "line"] {
         let records = client.history("order", id).all().await.unwrap();
-        let times: Vec<_> = records.iter().map(|record| record.original_time_ms).collect();
-        assert_eq!(times, [Some(1_000), Some(2_000)], "{id}");
+        let times: Vec<_> = records.iter().map(|record| record.created_ms).collect();
+        assert_eq!(times, [Some(1_000), None], "{id}");
     }
 }
 

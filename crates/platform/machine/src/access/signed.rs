@@ -100,9 +100,6 @@ struct RawProposal<'a> {
     create: bool,
     #[serde(borrow)]
     context: Option<&'a RawValue>,
-    #[serde(default)]
-    imported: bool,
-    original_time_ms: Option<u64>,
 }
 
 impl SignedProposal {
@@ -120,11 +117,6 @@ impl SignedProposal {
             return Err(malformed(WHAT)(format!("`purpose` must be {PURPOSE:?}")));
         }
         check_key(&key).map_err(malformed("signed text: invalid `key`"))?;
-        if proposal.imported || proposal.original_time_ms.is_some() {
-            return Err(malformed(WHAT)(
-                "a signed proposal cannot have `imported` or `original_time_ms`",
-            ));
-        }
         let trigger = match (proposal.event, proposal.to, proposal.force) {
             (_, _, Some(_)) => return Err(malformed(WHAT)("a signed proposal cannot use `force`")),
             (Some(event), None, None) => Trigger::Event(event),

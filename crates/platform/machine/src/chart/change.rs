@@ -31,8 +31,6 @@ pub struct StateChange {
     pub(crate) appends: Vec<Appended>,
     /// The messages that its transitions send, in order.
     pub(crate) messages: Vec<Outgoing>,
-    /// Whether it repeats what has happened in another system, where its messages were sent too.
-    pub(crate) is_imported: bool,
 }
 
 /// An item of an `append`, with its expression evaluated.

@@ -94,7 +94,6 @@ impl<'a> Macrostep<'a> {
             event_name: None,
             appends: Vec::new(),
             messages: Vec::new(),
-            is_imported: false,
         };
         let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
         Macrostep {

@@ -267,6 +267,31 @@ pub(crate) fn migrate(
     Ok(migrated)
 }
 
+/// Returns the timers of an instance that is imported into `eval.state`. Those of the top level count
+/// from its creation, and those of its states from `entered_ms`. A repeating timer starts now.
+pub(crate) fn import(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
+    entered_ms: u64,
+    allow_overdue: bool,
+) -> Result<Timers, Reason> {
+    let mut timers = Timers::default();
+    for id in definition.timers(eval.state) {
+        let timer = definition.timer(id);
+        let running = if let Schedule::Repeat(repeat) = &timer.schedule {
+            Recurrence::of(definition, eval, repeat)?.start(id, eval.now_ms, eval.meter)
+        } else {
+            let now_ms = if timer.state.is_some() { entered_ms } else { eval.created_ms };
+            start(definition, &EvalContext { now_ms, ..*eval }, id)?
+        };
+        if running.at_ms < eval.now_ms && !allow_overdue {
+            return Err(Reason::TimerOverdue { timer: timer.name.to_string() });
+        }
+        timers.extend([running.not_before(eval.now_ms)]);
+    }
+    Ok(timers)
+}
+
 fn repeats(timer: &Timer) -> bool {
     matches!(timer.schedule, Schedule::Repeat(_))
 }

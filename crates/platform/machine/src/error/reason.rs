@@ -325,6 +325,11 @@ pub enum Reason {
     AppendOverBudget,
     /// The lease of an append is for a task of another instance.
     LeaseOfOtherInstance,
+    /// A timer of an imported instance would be due already.
+    TimerOverdue {
+        /// The name of the timer.
+        timer: String,
+    },
     /// Imported records come from another session than the one that has created their instance.
     ReservedByOtherImport,
     /// Imported records are not the next of those that the import of their instance has reserved.
@@ -506,6 +511,7 @@ impl Reason {
             | Reason::NoRoute { .. }
             | Reason::NeedsInput
             | Reason::HasNoInput
+            | Reason::TimerOverdue { .. }
             | Reason::ReservedByOtherImport
             | Reason::OffsetsNotReserved { .. }
             | Reason::StreamTypeChanged { .. }
@@ -609,7 +615,7 @@ impl std::fmt::Display for Reason {
             }
             Reason::CancelIgnored => f.write_str("its state ignores or defers the event"),
             Reason::WouldDefer => f.write_str(
-                "the state defers this event, but a transaction, a proposal with `expect` and an import cannot wait; \
+                "the state defers this event, but a transaction and a proposal with `expect` cannot wait; \
                  try again in a state that handles it",
             ),
             Reason::CatchingUp => f.write_str(
@@ -751,6 +757,11 @@ impl std::fmt::Display for Reason {
             }
             Reason::AppendOverBudget => f.write_str("the items exceed the cost limit; append fewer at a time"),
             Reason::LeaseOfOtherInstance => f.write_str("the lease is for a task of another instance"),
+            Reason::TimerOverdue { timer } => write!(
+                f,
+                "the timer {timer:?} is overdue, and would fire immediately; import the instance in the \
+                 state that follows, or allow overdue timers"
+            ),
             Reason::ReservedByOtherImport => f.write_str(
                 "the stream is incomplete, and awaits the records of another import; resume that one with the \
                  same file and options, or delete the instance",

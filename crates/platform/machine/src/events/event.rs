@@ -110,7 +110,7 @@ pub(crate) struct Details<'a> {
     #[serde(borrow)]
     pub(crate) request_id: Option<Cow<'a, str>>,
     pub(crate) data: Option<&'a str>,
-    pub(crate) original_time_ms: Option<u64>,
+    pub(crate) created_ms: Option<u64>,
     /// If this is set, the fields above are not, because the signed text contains their values.
     #[serde(borrow)]
     pub(crate) signed: Option<Signature<'a>>,
@@ -225,16 +225,8 @@ impl<'a> Event<'a> {
     /// Converts the event for a client. `base` is the result of [`read_base`](Self::read_base).
     pub(crate) fn to_record(&self, base: Option<&[u8]>) -> HistoryRecord<String> {
         let Event { index, term, time_ms, version, revision, .. } = *self;
-        let Details {
-            actor,
-            request_id,
-            data,
-            original_time_ms,
-            signed,
-            tasks,
-            origin,
-            deferred_ms,
-        } = &self.details;
+        let Details { actor, request_id, data, created_ms, signed, tasks, origin, deferred_ms } =
+            &self.details;
         let context = self.context.to_json(base);
         let signed = signed.map(|signed| Proof {
             text: signed.text.to_owned(),
@@ -248,7 +240,7 @@ impl<'a> Event<'a> {
             index,
             term,
             time_ms,
-            original_time_ms: *original_time_ms,
+            created_ms: *created_ms,
             actor: actor.map(str::to_owned),
             request_id: request_id.as_deref().map(str::to_owned),
             data: data.map(str::to_owned),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::history::MAX_ORIGINAL_TIME_MS;
+use quorate_api::batch::Mutation;
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::stream::StreamExtent;
 use quorate_api::token::Etag;
@@ -49,21 +49,9 @@ struct ExpectDef {
 impl ProposeCommand {
     /// Builds a proposal from the body of a request. `None` if the body names both an event and a
     /// target state, or neither, if it combines `force` with an event or with data, or if it has a
-    /// `context` without `create`. The original time is for
-    /// [`Command::proposal`](crate::Command::proposal), and `imported` is for
-    /// [`Command::imported_if`](crate::Command::imported_if).
+    /// `context` without `create`.
     pub fn from_request(machine: String, id: String, propose: Propose) -> Option<ProposeCommand> {
-        let Propose {
-            event,
-            to,
-            force,
-            data,
-            expect,
-            create,
-            context,
-            imported: _,
-            original_time_ms: _,
-        } = propose;
+        let Propose { event, to, force, data, expect, create, context } = propose;
         if context.is_some() && !create {
             return None;
         }
@@ -102,29 +90,71 @@ impl ProposeCommand {
     }
 }
 
-/// A creation or a proposal that repeats what happened in another system. It sends no messages,
-/// and can bypass the definition and backdate the history, so the server accepts it only from
+/// What an import sets besides the id and the context of an instance. Times are in milliseconds since
+/// the Unix epoch, and one in the future counts as now.
+///
+/// ```
+/// use quorate_machine::{Command, Import};
+///
+/// let import = Import { entered_ms: Some(1_704_164_645_000), ..Import::in_state("Stopped") };
+/// assert!(Command::creation("lifecycle".into(), "7".into(), None, Some(import)).check().is_ok());
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Import {
+    /// The present state. The instance rests there with exactly the given context: no assignment or
+    /// eventless transition runs. Limits apply, and timers and invocations start.
+    pub state: String,
+    /// When the instance was created. By default, `entered_ms`.
+    pub created_ms: Option<u64>,
+    /// When it entered `state`. By default, now.
+    pub entered_ms: Option<u64>,
+    /// Whether to accept [`Reason::TimerOverdue`](crate::Reason::TimerOverdue).
+    pub allow_overdue: bool,
+    /// The records that its streams have. Their offsets are reserved for [`ImportCommand::Records`].
+    pub streams: BTreeMap<String, StreamExtent>,
+}
+
+impl Import {
+    /// Imports an instance that enters `state` now.
+    pub fn in_state(state: impl Into<String>) -> Import {
+        Import { state: state.into(), ..Import::default() }
+    }
+
+    /// Takes the import out of a request. Returns `None` if that has no `state`.
+    ///
+    /// # Errors
+    /// If the request has other fields of an import, but no `state`.
+    pub fn take_from(request: &mut Mutation) -> Result<Option<Import>, CheckError> {
+        let import = Import {
+            state: String::new(),
+            created_ms: request.created_ms,
+            entered_ms: request.entered_ms,
+            allow_overdue: request.allow_overdue,
+            streams: std::mem::take(&mut request.streams),
+        };
+        match request.state.take() {
+            Some(state) => Ok(Some(Import { state, ..import })),
+            None if import == Import::default() => Ok(None),
+            None => Err(malformed("state")(
+                "`created_ms`, `entered_ms`, `allow_overdue` and `streams` need it",
+            )),
+        }
+    }
+
+    fn check(&self) -> Result<(), CheckError> {
+        check_path(&self.state).map_err(malformed("state"))?;
+        if self.entered_ms.is_some_and(|entered_ms| Some(entered_ms) < self.created_ms) {
+            return Err(malformed("entered_ms")("must not be before `created_ms`"));
+        }
+        check_extents(&self.streams)
+    }
+}
+
+/// Brings data from another system. It bypasses the definition, so the server accepts it only from
 /// operators.
-///
-/// An original time is in milliseconds since the Unix epoch, up to the end of the year 9999. It is
-/// recorded beside the log time. `now` and timers always use the log time.
-///
-/// ```
-/// use quorate_machine::{Command, ImportCommand};
-///
-/// let import = ImportCommand::Instance {
-///     machine: "lifecycle".into(),
-///     id: "7".into(),
-///     context: None,
-///     state: Some("Stopped".into()),
-///     original_time_ms: Some(1_704_164_645_000),
-///     streams: Default::default(),
-/// };
-/// assert!(Command::Import(import).check().is_ok());
-/// ```
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ImportCommand {
-    /// Like [`Command::Create`](crate::Command::Create).
+    /// Creates an instance in a given state. From then on, it is an ordinary instance.
     Instance {
         /// The machine's name.
         machine: String,
@@ -132,21 +162,8 @@ pub enum ImportCommand {
         id: String,
         /// The context values that differ from the defaults, as a JSON object.
         context: Option<String>,
-        /// The present state. The instance rests there with exactly the given context: no
-        /// assignment or eventless transition runs. Limits apply, and timers start.
-        state: Option<String>,
-        /// When the instance was created.
-        original_time_ms: Option<u64>,
-        /// Only with `state`: the records that its streams have. Their offsets are reserved for
-        /// [`ImportCommand::Records`].
-        streams: BTreeMap<String, StreamExtent>,
-    },
-    /// Like [`Command::Propose`](crate::Command::Propose).
-    Event {
-        /// The proposal. An instance that it creates has the same original time.
-        proposal: ProposeCommand,
-        /// When the event happened, if that is known.
-        original_time_ms: Option<u64>,
+        /// Its state and its times.
+        import: Import,
     },
     /// Fills the next reserved offsets of a stream, in the session that has reserved them. The
     /// items must fit the stream's type, if the version of the instance declares the stream.
@@ -167,38 +184,22 @@ pub enum ImportCommand {
 impl ImportCommand {
     /// The machine's name.
     pub fn machine(&self) -> &str {
-        match self {
-            ImportCommand::Instance { machine, .. } | ImportCommand::Records { machine, .. } => {
-                machine
-            }
-            ImportCommand::Event { proposal, .. } => &proposal.machine,
-        }
+        let (ImportCommand::Instance { machine, .. } | ImportCommand::Records { machine, .. }) =
+            self;
+        machine
     }
 
     pub(crate) fn check(&self) -> Result<(), CheckError> {
-        let time_ms = match self {
-            ImportCommand::Instance { machine, id, context, state, original_time_ms, streams } => {
+        match self {
+            ImportCommand::Instance { machine, id, context, import } => {
                 check_instance(machine, id)?;
                 context.as_ref().map_or(Ok(()), |context| check_json("context", context))?;
-                state.as_deref().map_or(Ok(()), check_path).map_err(malformed("state"))?;
-                if state.is_none() && !streams.is_empty() {
-                    return Err(malformed("streams")("only a creation with `state` can have them"));
-                }
-                check_extents(streams)?;
-                original_time_ms.unwrap_or_default()
-            }
-            ImportCommand::Event { proposal, original_time_ms } => {
-                proposal.check()?;
-                original_time_ms.unwrap_or_default()
+                import.check()
             }
             ImportCommand::Records { machine, id, stream, offset, records } => {
                 check_instance(machine, id)?;
-                return check_records(stream, *offset, records);
+                check_records(stream, *offset, records)
             }
-        };
-        if time_ms > MAX_ORIGINAL_TIME_MS {
-            return Err(malformed("original_time_ms")("must be before the year 10000"));
         }
-        Ok(())
     }
 }

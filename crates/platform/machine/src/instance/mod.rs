@@ -45,7 +45,7 @@ use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::apply::Apply;
-pub use self::command::{ImportCommand, ProposeCommand};
+pub use self::command::{Import, ImportCommand, ProposeCommand};
 pub(crate) use self::condition::Condition;
 pub(crate) use self::deferred::{Offer, audit_deferred, recount_deferred_work};
 use self::index::{DeadlineCache, IndexWork};

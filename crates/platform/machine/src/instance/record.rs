@@ -58,8 +58,7 @@ pub(crate) struct InstanceRecord {
     pub(crate) changed_ms: u64,
     pub(super) position: LogPosition,
     /// When the instance was created or took its last transition, if that differs from
-    /// `changed_ms`: because it was imported with its original time, or because a migration has
-    /// followed.
+    /// `changed_ms`: because it was imported, or because a migration has followed.
     pub(super) traversed_ms: Option<u64>,
     /// The last bulk operation that has changed the instance, as the log index of its first step.
     pub(crate) bulk_operation: Option<u64>,
@@ -77,9 +76,6 @@ pub(crate) struct InstanceRecord {
     pub(crate) context: Box<[Data]>,
     /// `None` stands for the default, which keeps the records of most instances small.
     pub(super) relations: Option<Box<Relations>>,
-    /// Whether its last step was imported. The `invoke.stopped` that follows then belongs to the import
-    /// too, unless some of the cancelled work has really run in this cluster.
-    pub(crate) is_imported: bool,
 }
 
 /// What the record of an instance holds about the runs of its invocations. Items never change it.

@@ -18,7 +18,7 @@ use crate::task::Task;
 impl NewInstance<'_> {
     /// The lengths with which the streams of `definition` start. Only an import has any but 0.
     pub(crate) fn stream_lengths(&self, definition: &Definition) -> Vec<u64> {
-        let length = |name: &str| Some(self.streams?.get(name)?.length);
+        let length = |name: &str| Some(self.import?.streams.get(name)?.length);
         definition.streams().iter().map(|stream| length(&stream.name).unwrap_or(0)).collect()
     }
 }
@@ -139,7 +139,7 @@ impl Apply<'_> {
 
     /// Reserves the offsets of the records that will be imported into a new instance.
     pub(super) fn reserve_streams(&mut self, instance: &mut Instance<'_>, new: NewInstance<'_>) {
-        for (name, extent) in new.streams.into_iter().flatten() {
+        for (name, extent) in new.import.into_iter().flat_map(|import| &import.streams) {
             if extent.next_offset > 0 {
                 self.streams_mut().reserve(
                     instance.stream_key(name),

@@ -1,17 +1,16 @@
 //! The only functions that write the record of an instance. They keep its history, the indexes, the
 //! counts, the statistics and the quota consistent with the record.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
 use quorate_api::outcome::RejectionCode;
-use quorate_api::stream::StreamExtent;
 use quorate_definition::StateId;
 use quorate_definition::expr::Data;
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 
 use super::apply::Apply;
+use super::command::Import;
 use super::record::{Instance, InstanceRecord, Runs, instance_key};
 use super::relations::ParentLink;
 use super::stalled::Stalled;
@@ -29,17 +28,19 @@ pub(crate) struct NewInstance<'a> {
     pub(crate) id: &'a str,
     /// The context values that differ from the defaults, as a JSON object.
     pub(crate) context: Option<&'a str>,
-    /// Whether it was first created in another system.
-    pub(crate) is_imported: bool,
-    /// For an import: the present state, in which the instance rests without any assignment.
-    pub(crate) state: Option<&'a str>,
-    /// For an import: when the instance was created.
-    pub(crate) original_time_ms: Option<u64>,
-    /// For an import: the records that its streams have, and that later commands will bring.
-    pub(crate) streams: Option<&'a BTreeMap<String, StreamExtent>>,
+    pub(crate) import: Option<&'a Import>,
     /// The other instance that creates this one.
     pub(crate) origin: Option<&'a Origin>,
     pub(crate) parent: Option<&'a ParentLink>,
+}
+
+impl NewInstance<'_> {
+    /// When the instance is created, and when it enters its state.
+    pub(crate) fn times_ms(&self, now_ms: u64) -> (u64, u64) {
+        let entered_ms = self.import.and_then(|it| it.entered_ms).unwrap_or(now_ms).min(now_ms);
+        let created_ms = self.import.and_then(|it| it.created_ms).unwrap_or(entered_ms);
+        (created_ms.min(entered_ms), entered_ms)
+    }
 }
 
 /// The parts of an instance that a migration changes.
@@ -66,23 +67,24 @@ impl Apply<'_> {
         new: NewInstance<'a>,
         change: StateChange,
     ) -> Instance<'a> {
-        let NewInstance { machine, id, original_time_ms, .. } = new;
+        let NewInstance { machine, id, .. } = new;
         let machine = self.db.catalog.known(machine);
         let version = machine.latest_version();
         let event = self.db.events.next_id();
         let now_ms = self.entry.timestamp_ms;
+        let (created_ms, since_ms) = new.times_ms(now_ms);
         let record = InstanceRecord {
             history: History::starting_at(event),
             version: version.definition.version(),
             state: change.to,
             revision: 0,
-            created_ms: original_time_ms.unwrap_or(now_ms),
-            since_ms: now_ms,
+            created_ms,
+            since_ms,
             entered: event,
-            ended_ms: if version.definition.is_final(change.to) { now_ms } else { 0 },
+            ended_ms: if version.definition.is_final(change.to) { since_ms } else { 0 },
             changed_ms: now_ms,
             position: LogPosition::default(),
-            traversed_ms: original_time_ms,
+            traversed_ms: (since_ms != now_ms).then_some(since_ms),
             bulk_operation: None,
             bytes: 0,
             revisions_over_quota: 0,
@@ -91,7 +93,6 @@ impl Apply<'_> {
             runs: Runs::default(),
             context: change.context.unwrap_or_default().into(),
             relations: None,
-            is_imported: new.is_imported,
         };
         let definition = Arc::clone(&version.definition);
         let mut instance = Instance {
@@ -129,7 +130,6 @@ impl Apply<'_> {
         instance: &mut Instance<'_>,
         cause: Cause,
         change: &mut StateChange,
-        original_time_ms: Option<u64>,
     ) {
         self.meter.charge(instance.index_cost());
         if let Some(values) = change.context.take() {
@@ -140,15 +140,14 @@ impl Apply<'_> {
         let now_ms = self.entry.timestamp_ms;
         let record = &mut instance.record;
 
-        // An import can claim any time. If that is before the previous one, the duration is
-        // unknown.
+        // The duration is unknown if a restore has set the time back.
         let previous_ms = record.traversed_ms.unwrap_or(record.changed_ms);
         let traversal = Traversal {
             definition: &definition,
             from: Some(record.state),
             to: change.to,
             trigger: &label,
-            duration_ms: original_time_ms.unwrap_or(now_ms).checked_sub(previous_ms),
+            duration_ms: now_ms.checked_sub(previous_ms),
             now_ms,
         };
         self.count_traversal(instance.machine_id, &traversal);
@@ -157,7 +156,7 @@ impl Apply<'_> {
             record.paced_ms = (!self.db.has_room()).then_some(now_ms);
         }
         record.state = change.to;
-        record.traversed_ms = original_time_ms;
+        record.traversed_ms = None;
         if let Cause::Timer(id) = cause {
             record.timers.stop(id);
         }
@@ -181,7 +180,6 @@ impl Apply<'_> {
 
         let record = &mut instance.record;
         record.state = to.state;
-        record.is_imported = false;
         record.ended_ms = to.ended_ms;
         record.timers = to.timers;
         // A migration is no transition, so the statistics go on counting from the previous one.

@@ -35,7 +35,7 @@ impl RunChanges {
         changes.opened.retain(|id| {
             let continues = |run: &ActiveRun| match revision {
                 RevisionKind::Migration { successors, .. } => successors.of(run) == Some(*id),
-                RevisionKind::Creation | RevisionKind::Transition { .. } => run.id == *id,
+                RevisionKind::Creation { .. } | RevisionKind::Transition { .. } => run.id == *id,
             };
             let state = definition.invocation(*id).state;
             let stays = state.is_none_or(|state| revision.stays_in(definition, state));

@@ -39,7 +39,6 @@ impl Run {
 impl Instance<'_> {
     /// Notes what has become of a cancelled run, once all its items have ended.
     pub(super) fn note_closed_run(&mut self, run: &Run) {
-        self.record.is_imported &= run.ended_as(OutcomeKind::NotStarted) == run.ended();
         self.record.runs.has_left_effects |= run.needs_undo() && self.is_final();
     }
 

@@ -62,7 +62,9 @@ use crate::chart::{Cause, is_above};
 /// left, even if it has entered it again.
 #[derive(Copy, Clone, Debug)]
 pub(crate) enum RevisionKind<'a> {
-    Creation,
+    Creation {
+        is_import: bool,
+    },
     Transition {
         cause: Cause,
         exited: Option<StateId>,
@@ -79,7 +81,7 @@ impl RevisionKind<'_> {
     /// Whether a state that was active before, or is now, has been active throughout.
     pub(crate) fn stays_in(self, definition: &Definition, state: StateId) -> bool {
         match self {
-            RevisionKind::Creation => false,
+            RevisionKind::Creation { .. } => false,
             RevisionKind::Transition { exited, .. } | RevisionKind::Migration { exited, .. } => {
                 is_above(definition, state, exited)
             }
@@ -96,7 +98,9 @@ impl RevisionKind<'_> {
         match self {
             RevisionKind::Migration { .. }
             | RevisionKind::Transition { cause: Cause::Timer(_) | Cause::Stopped, .. } => None,
-            RevisionKind::Creation | RevisionKind::Transition { .. } => entry.actor.as_deref(),
+            RevisionKind::Creation { .. } | RevisionKind::Transition { .. } => {
+                entry.actor.as_deref()
+            }
         }
     }
 }

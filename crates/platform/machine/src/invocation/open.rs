@@ -60,13 +60,12 @@ impl Apply<'_> {
             RevisionKind::Migration { old, successors, .. } => {
                 self.migrate_runs(instance, old, successors)
             }
-            RevisionKind::Creation
-                if leaf != definition.initial_leaf(definition.initial())
-                    && instance.record.is_imported =>
+            RevisionKind::Creation { is_import: true }
+                if leaf != definition.initial_leaf(definition.initial()) =>
             {
                 mark_lost(instance, |_| true)
             }
-            RevisionKind::Creation | RevisionKind::Transition { .. } => {}
+            RevisionKind::Creation { .. } | RevisionKind::Transition { .. } => {}
         }
         let max_spent = self.meter.spent().saturating_add(MACROSTEP_BUDGET);
         let mut capture = None;
@@ -141,7 +140,6 @@ impl Apply<'_> {
             fail_fast: declared.fail_fast,
             slowed_ms: (instance.loop_pause_ms() > 0).then_some(self.entry.timestamp_ms),
             source: self.refer_to_source(instance, declared),
-            is_imported: instance.record.is_imported,
             phase: Phase::Running,
             is_closed: false,
             error: None,

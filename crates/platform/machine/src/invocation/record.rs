@@ -65,8 +65,6 @@ pub(crate) struct Run {
     /// If the parent was in a loop above the quota, the log time at which the run was opened.
     pub(super) slowed_ms: Option<u64>,
     pub(super) source: Source,
-    /// Whether an import has opened it. Its work may then have been done in another system.
-    pub(super) is_imported: bool,
 
     /// Whether the parent has left the state.
     pub(super) is_closed: bool,
@@ -301,13 +299,6 @@ impl Run {
     pub(super) fn needs_undo(&self) -> bool {
         self.phase == Phase::Stopping
             && self.ended_as(OutcomeKind::Completed) + self.ended_as(OutcomeKind::Unknown) > 0
-    }
-
-    /// Whether it was imported, and then cancelled before any of its items began here.
-    pub(super) fn may_have_run_elsewhere(&self) -> bool {
-        self.is_imported
-            && self.started > 0
-            && self.total == Some(self.ended_as(OutcomeKind::NotStarted))
     }
 
     pub(super) fn can_start(&self) -> bool {

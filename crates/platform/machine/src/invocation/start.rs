@@ -191,9 +191,6 @@ impl Apply<'_> {
                 if !source.have_all_items_ended() {
                     return Err(source.awaited().into());
                 }
-                if source.may_have_run_elsewhere() {
-                    return Err(lost());
-                }
                 run.total = Some(outcomes.iter().map(|kind| source.ended_as(*kind)).sum());
                 Ok(Supply::Outcomes(source.into(), outcomes))
             }
@@ -354,10 +351,7 @@ impl Apply<'_> {
             machine: &child.machine,
             id: &id,
             context: Some(&context),
-            state: None,
-            is_imported: false,
-            original_time_ms: None,
-            streams: None,
+            import: None,
             origin: Some(&run.parent),
             parent: Some(&parent),
         };

@@ -19,7 +19,7 @@ impl RevisionKind<'_> {
     pub(super) fn begins_to_await_stopped(self, definition: &Definition, leaf: StateId) -> bool {
         let was_waiting = match self {
             RevisionKind::Migration { successors, .. } => successors.has_handled_stopped,
-            RevisionKind::Creation | RevisionKind::Transition { .. } => true,
+            RevisionKind::Creation { .. } | RevisionKind::Transition { .. } => true,
         };
         definition.ancestors(leaf).any(|state| {
             declares_stopped(definition, state)

@@ -8,6 +8,7 @@ mod worker;
 
 use std::collections::BTreeMap;
 
+use crate::instance::Import;
 use quorate_api::batch::Mutation;
 use quorate_api::instance::Instance;
 use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
@@ -146,11 +147,11 @@ impl Simulation {
     /// Builds and checks the command for a mutation.
     fn command(
         &self,
-        mutation: Mutation,
+        mut mutation: Mutation,
         roles: Option<Vec<String>>,
     ) -> Result<Command, CheckError> {
-        let Mutation { id, event, to, context, data, state, imported, original_time_ms, .. } =
-            mutation;
+        let import = Import::take_from(&mut mutation)?;
+        let Mutation { id, event, to, context, data, .. } = mutation;
         let [context, data] = [context, data].map(|it| it.map(|it| Value::Object(it).to_string()));
         let machine = self.machine.clone();
         let command = if let Some(stream) = mutation.stream {
@@ -165,10 +166,9 @@ impl Simulation {
             let expect = Default::default();
             let proposal =
                 ProposeCommand { machine, id, trigger, data, expect, roles, create: None };
-            Command::proposal(proposal, original_time_ms).imported_if(imported)
+            Command::Propose(proposal)
         } else {
-            let creation = Command::creation(machine, id, context, state, original_time_ms);
-            creation.imported_if(imported).with_streams(mutation.streams)?
+            Command::creation(machine, id, context, import)
         };
         command.check()?;
         Ok(command)

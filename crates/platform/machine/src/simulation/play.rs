@@ -1,7 +1,7 @@
 //! Plays one step. The callers differ only in what they observe meanwhile.
 
 use quorate_api::batch::Mutation;
-use quorate_api::history::MAX_ORIGINAL_TIME_MS;
+use quorate_api::history::MAX_TIME_MS;
 use quorate_api::incident::{Incident, IncidentFilter, Repaired};
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_definition::quoted;
@@ -141,7 +141,7 @@ impl Simulation {
     }
 
     fn wait(&mut self, until_ms: u64, observe: &mut Observer<'_>) -> Result<(), SimulationError> {
-        if !(self.now_ms..=MAX_ORIGINAL_TIME_MS).contains(&until_ms) {
+        if !(self.now_ms..=MAX_TIME_MS).contains(&until_ms) {
             return Err(SimulationError::InvalidTime);
         }
         for _ in 0..=MAX_TIMERS_PER_STEP {

@@ -77,8 +77,12 @@ impl TryFrom<SimulationStep> for Step {
             return Err(format!("`actor` has more than {MAX_ID_BYTES} bytes"));
         }
         let action = if step.create.is_some() {
-            let creation =
-                Mutation { context: step.create, state: step.start_in, ..Mutation::default() };
+            let creation = Mutation {
+                context: step.create,
+                allow_overdue: step.start_in.is_some(),
+                state: step.start_in,
+                ..Mutation::default()
+            };
             Action::Create(Box::new(creation))
         } else if step.event.is_some() || step.to.is_some() {
             let proposal =

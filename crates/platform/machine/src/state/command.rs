@@ -1,11 +1,10 @@
 //! The commands of the registry, and the checks that need no state.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::definition::HOUSEKEEPING;
 use quorate_api::storage::StorageChange;
-use quorate_api::stream::{Append, StreamExtent};
+use quorate_api::stream::Append;
 use quorate_api::token::Etag;
 use quorate_definition::{BUILT_IN, Definition};
 use quorate_replica::state_machine::Codec;
@@ -16,7 +15,7 @@ use crate::bulk::BulkCommand;
 use crate::catalog::MAX_DEFINITION_BYTES;
 use crate::deployment::DefineCommand;
 use crate::error::{CheckError, at_most, check_instance, check_json, check_machine, malformed};
-use crate::instance::{ImportCommand, NewInstance, ProposeCommand};
+use crate::instance::{Import, ImportCommand, NewInstance, ProposeCommand};
 use crate::migration::MigrateCommand;
 use crate::repair::RepairCommand;
 use crate::stream::{AppendCommand, StoredRecord};
@@ -48,7 +47,7 @@ pub enum Command {
     Propose(ProposeCommand),
     /// Proposes a transition that a principal has signed.
     Signed(SignedProposal),
-    /// Creates an instance in its present state, or records a change with its original time.
+    /// Creates an instance in its present state, or fills its streams.
     Import(ImportCommand),
     /// Starts, ends or manages tasks.
     Task(TaskCommand),
@@ -161,42 +160,19 @@ impl Command {
         Command::Define(DefineCommand::new([definition], true))
     }
 
-    /// Builds a creation, which is an import if it has a `state` or an original time.
+    /// Builds a creation or an import.
     pub fn creation(
         machine: String,
         id: String,
         context: Option<String>,
-        state: Option<String>,
-        original_time_ms: Option<u64>,
+        import: Option<Import>,
     ) -> Command {
-        if state.is_none() && original_time_ms.is_none() {
-            return Command::Create { machine, id, context };
+        match import {
+            Some(import) => {
+                Command::Import(ImportCommand::Instance { machine, id, context, import })
+            }
+            None => Command::Create { machine, id, context },
         }
-        Command::Import(ImportCommand::Instance {
-            machine,
-            id,
-            context,
-            state,
-            original_time_ms,
-            streams: BTreeMap::new(),
-        })
-    }
-
-    /// Lets the import of an instance reserve the offsets of its streams' records.
-    ///
-    /// # Errors
-    /// If there are `extents`, and the command is not a creation with a state.
-    pub fn with_streams(
-        mut self,
-        extents: BTreeMap<String, StreamExtent>,
-    ) -> Result<Command, CheckError> {
-        if let Command::Import(ImportCommand::Instance { state: Some(_), streams, .. }) = &mut self
-        {
-            *streams = extents;
-        } else if !extents.is_empty() {
-            return Err(malformed("streams")("only a creation with `state` can have them"));
-        }
-        Ok(self)
     }
 
     /// Builds an append by a caller with every role, which is an import if `body` has records.
@@ -220,38 +196,6 @@ impl Command {
         }
         let records = StoredRecord::from_export(records)?;
         Ok(Command::Import(ImportCommand::Records { machine, id, stream, offset, records }))
-    }
-
-    /// Builds a proposal, which is an import if it has an original time.
-    pub fn proposal(proposal: ProposeCommand, original_time_ms: Option<u64>) -> Command {
-        if original_time_ms.is_none() {
-            return Command::Propose(proposal);
-        }
-        Command::Import(ImportCommand::Event { proposal, original_time_ms })
-    }
-
-    /// If `is_imported`, turns a creation or a proposal into an import without an original time.
-    /// Any other command is returned as it is.
-    #[must_use]
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no other command can be imported")]
-    pub fn imported_if(self, is_imported: bool) -> Command {
-        if !is_imported {
-            return self;
-        }
-        match self {
-            Command::Create { machine, id, context } => Command::Import(ImportCommand::Instance {
-                machine,
-                id,
-                context,
-                state: None,
-                original_time_ms: None,
-                streams: BTreeMap::new(),
-            }),
-            Command::Propose(proposal) => {
-                Command::Import(ImportCommand::Event { proposal, original_time_ms: None })
-            }
-            other => other,
-        }
     }
 
     /// Validates names, ids, sizes and JSON, without looking at any state. Call this before
@@ -306,9 +250,7 @@ impl Command {
             | Command::Append(AppendCommand { machine, .. })
             | Command::Migrate(MigrateCommand { machine, .. })
             | Command::Abandon { machine, .. } => Some(machine),
-            Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
-                Some(&proposal.machine)
-            }
+            Command::Propose(proposal) => Some(&proposal.machine),
             Command::Bulk(bulk) => Some(&bulk.machine),
             Command::Repair(repair) => Some(&repair.machine),
             // Workers keep their leases, so that they can report once the machine is resumed.
@@ -344,39 +286,21 @@ impl Command {
 
     /// The instance that the command creates, if that is all it does.
     pub(super) fn new_instance(&self) -> Option<NewInstance<'_>> {
-        if let Command::Create { machine, id, context } = self {
-            let context = context.as_deref();
-            return Some(NewInstance {
-                machine,
-                id,
-                context,
-                is_imported: false,
-                state: None,
-                original_time_ms: None,
-                streams: None,
-                origin: None,
-                parent: None,
-            });
-        }
-        let Command::Import(ImportCommand::Instance {
-            machine,
-            id,
-            context,
-            state,
-            original_time_ms,
-            streams,
-        }) = self
-        else {
+        let (machine, id, context, import) = if let Command::Create { machine, id, context } = self
+        {
+            (machine, id, context, None)
+        } else if let Command::Import(ImportCommand::Instance { machine, id, context, import }) =
+            self
+        {
+            (machine, id, context, Some(import))
+        } else {
             return None;
         };
         Some(NewInstance {
             machine,
             id,
             context: context.as_deref(),
-            is_imported: true,
-            state: state.as_deref(),
-            original_time_ms: *original_time_ms,
-            streams: Some(streams),
+            import,
             origin: None,
             parent: None,
         })

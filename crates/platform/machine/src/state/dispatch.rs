@@ -17,7 +17,7 @@ use crate::catalog::DefineOutcome;
 use crate::deployment::Defined;
 use crate::error::{Applied, CheckError, Reason, Rejected, TableOutcome};
 use crate::events::Signature;
-use crate::instance::{Accepted, ImportCommand};
+use crate::instance::Accepted;
 use crate::transition::Source;
 
 impl Registry {
@@ -39,19 +39,13 @@ impl Registry {
                     apply.propose_or_create(&proposal, Source::Caller)
                 })
                 .into(),
-            Command::Import(ImportCommand::Event { proposal, original_time_ms }) => self
-                .with_apply(entry, meter, |apply| {
-                    apply.propose_or_create(&proposal, Source::Import(original_time_ms))
-                })
-                .into(),
             Command::Signed(signed) => self.propose_signed(entry, &signed, meter).into(),
             Command::Task(step) if step.is_step() => self.with_apply(entry, meter, |apply| {
                 apply.atomically(|apply| apply.apply_task_command(step)).into()
             }),
-            Command::Create { .. }
-            | Command::Import(ImportCommand::Instance { .. } | ImportCommand::Records { .. })
-            | Command::Append(_)
-            | Command::Task(_) => self.with_apply(entry, meter, |apply| apply.apply_step(command)),
+            Command::Create { .. } | Command::Import(_) | Command::Append(_) | Command::Task(_) => {
+                self.with_apply(entry, meter, |apply| apply.apply_step(command))
+            }
             Command::Transact(steps) => {
                 Reply::Transacted(self.with_apply(entry, meter, |apply| apply.transact(steps)))
             }

@@ -45,11 +45,8 @@ impl Apply<'_> {
     /// must roll back.
     #[expect(clippy::wildcard_enum_match_arm, reason = "`Command::check` refuses other steps")]
     pub(super) fn apply_step(&mut self, step: Command) -> Reply {
-        let (proposal, source) = match step {
-            Command::Propose(proposal) => (proposal, Source::Transaction),
-            Command::Import(ImportCommand::Event { proposal, original_time_ms }) => {
-                (proposal, Source::Import(original_time_ms))
-            }
+        let proposal = match step {
+            Command::Propose(proposal) => proposal,
             Command::Task(command) => {
                 return self.apply_task_command(command).into();
             }
@@ -65,8 +62,8 @@ impl Apply<'_> {
             }
         };
         if self.must_create(&proposal) {
-            return self.create_and_propose(&proposal, source).into();
+            return self.create_and_propose(&proposal, Source::Transaction).into();
         }
-        self.propose(&proposal, source).into()
+        self.propose(&proposal, Source::Transaction).into()
     }
 }

@@ -6,6 +6,7 @@ use quorate_definition::Definition;
 
 use crate::chart::{
     Cause, Decision, EvalContext, Payload, StateChange, fields, fire, start_instance, started_by,
+    timers,
 };
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::{Details, Origin, Signature};
@@ -24,8 +25,6 @@ pub(crate) enum Source<'a> {
     /// A step of a transaction.
     Transaction,
     Signed(Signature<'a>),
-    /// Another system, in which it happened at this time, if that is known.
-    Import(Option<u64>),
     /// Another instance.
     Instance(&'a Origin),
     /// A caller whose deferred event has become an incident, which an operator retries.
@@ -41,24 +40,16 @@ impl<'a> Source<'a> {
         self.origin().is_some_and(|origin| origin.kind == EventCauseKind::Parent)
     }
 
-    /// Whether the event may wait for a later state. The other steps of a transaction, a precondition
-    /// and the next line of an import all rely on its taking effect now.
+    /// Whether the event may wait for a later state. The other steps of a transaction and a
+    /// precondition rely on its taking effect now.
     fn may_defer(self, expect: &Expect) -> bool {
-        !matches!(self, Source::Transaction | Source::Import(_)) && *expect == Expect::default()
+        !matches!(self, Source::Transaction) && *expect == Expect::default()
     }
 
     /// Whether the cluster will repeat the event. Recording each try would flood the history.
     fn tries_again_after(self, reason: &Reason) -> bool {
         self.is_parent()
             || (matches!(self, Source::Instance(_) | Source::Retry(_)) && reason.passes())
-    }
-
-    fn is_import(self) -> bool {
-        matches!(self, Source::Import(_))
-    }
-
-    fn original_time_ms(self) -> Option<u64> {
-        if let Source::Import(time_ms) = self { time_ms } else { None }
     }
 }
 
@@ -96,13 +87,14 @@ impl Apply<'_> {
         let find = |name: &str| {
             definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })
         };
-        let state = new.state.map(find).transpose()?;
+        let state = new.import.map(|import| find(&import.state)).transpose()?;
         // The run of a child has admitted it already.
         if new.parent.is_none() {
             self.db.admit(if new.origin.is_some() { Demand::Receiver } else { Demand::NewData })?;
         }
         self.meter.start_instance();
         let streams = new.stream_lengths(definition);
+        let (created_ms, entered_ms) = new.times_ms(self.entry.timestamp_ms);
         let mut eval = EvalContext {
             id: new.id,
             state: state.unwrap_or(definition.initial()),
@@ -112,7 +104,7 @@ impl Apply<'_> {
             actor: self.entry.actor.as_deref(),
             roles: None,
             now_ms: self.entry.timestamp_ms,
-            created_ms: new.original_time_ms.unwrap_or(self.entry.timestamp_ms),
+            created_ms,
             meter: self.meter,
             zones: &self.db.zones,
             occupancy: Some(self.db),
@@ -120,6 +112,10 @@ impl Apply<'_> {
         let values = fields::initial_context(definition, new.context, &eval)?;
         eval.context = &values;
         let mut change = start_instance(definition, &eval, state)?;
+        if let Some(import) = new.import {
+            let eval = EvalContext { state: change.to, ..eval };
+            change.started = timers::import(definition, &eval, entered_ms, import.allow_overdue)?;
+        }
         change.context.get_or_insert(values);
         Ok(change)
     }
@@ -152,10 +148,7 @@ impl Apply<'_> {
             machine: &proposal.machine,
             id: &proposal.id,
             context: proposal.create.as_deref(),
-            is_imported: source.is_import(),
-            state: None,
-            original_time_ms: source.original_time_ms(),
-            streams: None,
+            import: None,
             origin: source.origin(),
             parent: None,
         })?;
@@ -209,7 +202,6 @@ impl Apply<'_> {
             details.signed = Some(signed);
         } else {
             details = Details::of(entry, data);
-            details.original_time_ms = source.original_time_ms();
             details.origin = source.origin().cloned().map(Box::new);
         }
 
@@ -222,8 +214,7 @@ impl Apply<'_> {
             fire(&instance.definition, &eval, trigger, &payload, expect)
         };
         let reason = match decision {
-            Decision::Transition { event, mut change } => {
-                change.is_imported = source.is_import();
+            Decision::Transition { event, change } => {
                 let committed = self.take_transition(instance, event, change, details);
                 return committed.map(Accepted::Committed).map_err(|it| instance.reject(entry, it));
             }

@@ -27,13 +27,13 @@ impl Apply<'_> {
         let definition = Arc::clone(&instance.definition);
         let kind = EventKind::Created { to: definition.state_name(instance.record.state) };
         let details = Details {
-            original_time_ms: new.original_time_ms,
+            created_ms: new.import.map(|_| instance.record.created_ms),
             origin: new.origin.cloned().map(Box::new),
             ..Details::of(self.entry, None)
         };
         self.write_revision(
             &mut instance,
-            RevisionKind::Creation,
+            RevisionKind::Creation { is_import: new.import.is_some() },
             messages,
             appends,
             kind,
@@ -50,14 +50,10 @@ impl Apply<'_> {
         mut change: StateChange,
         details: Details<'_>,
     ) {
-        if cause != Cause::Stopped {
-            instance.record.is_imported = change.is_imported;
-        }
-
         let definition = Arc::clone(&instance.definition);
         let from = definition.state_name(instance.record.state);
         let to = definition.state_name(change.to);
-        self.change_state(instance, cause, &mut change, details.original_time_ms);
+        self.change_state(instance, cause, &mut change);
 
         let messages = std::mem::take(&mut change.messages);
         let appends = std::mem::take(&mut change.appends);
@@ -136,14 +132,10 @@ impl Apply<'_> {
         if revision.may_change_state() || is_releasing {
             instance.offer_deferred_at(self.entry.timestamp_ms);
         }
-        // Cancelling work that has run here clears the mark, but only for `invoke.stopped`.
-        let is_imported = instance.record.is_imported;
         // Jobs are done in order: children are created before they get messages, and a parent gets the messages
         // of its child before the outcome.
         details.tasks.append(&mut self.update_runs(instance, revision));
-        if !is_imported {
-            messages.into_iter().for_each(|event| self.send(instance, event));
-        }
+        messages.into_iter().for_each(|event| self.send(instance, event));
         // The items come after the ends of the attempts that this revision has cancelled.
         self.write_appends(instance, appends);
         self.update_parent(instance, revision);

@@ -11,11 +11,11 @@ use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use quorate_machine::{
     AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, Committed, Created,
     DefineCommand, DefineOutcome, Defined, Definition, Deleted, Etag, EvalError, EvalErrorKind,
-    FieldError, FieldErrorKind, FieldSource, Hash, Ignored, InstanceState, Kind, LogPosition,
-    MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, MigrateCommand, Migrated,
-    MigratedGroup, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, Remedy,
-    RepairCommand, Repaired, Reply, Requester, SignatureError, SignedProposal, TableChanged,
-    TableOutcome, TimeZones, Transacted, Trigger, task,
+    FieldError, FieldErrorKind, FieldSource, Hash, Ignored, Import, InstanceState, Kind,
+    LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, MigrateCommand,
+    Migrated, MigratedGroup, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected,
+    Remedy, RepairCommand, Repaired, Reply, Requester, SignatureError, SignedProposal,
+    TableChanged, TableOutcome, TimeZones, Transacted, Trigger, task,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -140,8 +140,7 @@ fn commands() -> Vec<Command> {
                 has_static_operator: true,
             },
         },
-        Command::creation("job".into(), "1".into(), Some("{}".into()), Some("A".into()), Some(0)),
-        Command::proposal(proposal(Trigger::Event("start".into())), Some(7)),
+        Command::creation("job".into(), "1".into(), Some("{}".into()), Some(Import { created_ms: Some(0), entered_ms: Some(7), ..Import::in_state("A") })),
         Command::Delete {
             machine: "job".into(),
             id: "1".into(),

@@ -64,8 +64,6 @@ async fn only_a_proposal_signed_by_the_caller_is_accepted_and_retries_get_the_fi
         ("p0", "a", &changed("{", "{\"data\":{},"), 400, "unknown field"),
         ("p1", "a", &signed, 403, "signed by p0 but sent by p1"),
         ("p1", "a", &with(&|text| text.by = "p1".to_owned(), 1), 403, "no key"),
-        ("p0", "a", &with(&|text| text.proposal.imported = true, 1), 400, "cannot have"),
-        ("p0", "a", &with(&|text| text.proposal.original_time_ms = Some(1), 1), 400, "cannot have"),
         ("p0", "a", &with(&|_| {}, 2), 403, "invalid signature"),
         ("p0", "a", &with(&|text| text.cluster = "c".to_owned(), 1), 403, "another cluster"),
         ("p0", "a", &with(&|text| text.purpose = "p".to_owned(), 1), 400, "purpose"),

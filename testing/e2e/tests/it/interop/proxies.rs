@@ -139,8 +139,17 @@ impl Proxy {
 
         let output = self.cluster.cli(&["apply", &definition]).unwrap();
         assert!(output.status.success(), "{output:?}");
-        let args =
-            ["-o", "json", "import", &rows, "--machine", "incident", "--rejected", &rejected];
+        let args = [
+            "-o",
+            "json",
+            "propose",
+            "incident",
+            "--create",
+            "--file",
+            &rows,
+            "--rejected",
+            &rejected,
+        ];
         let output = cli(&endpoint, &args).unwrap();
         assert!(output.status.success(), "{output:?}");
         let report: Value = serde_json::from_slice(&output.stdout).unwrap();

@@ -9,7 +9,7 @@ use quorate_machine::task::{
     Action, HandlerError, LeaseRequest, Operation, Output, Renewal, Report, TaskCommand, TaskReply,
 };
 use quorate_machine::{
-    AppendCommand, BulkAction, BulkCommand, Command, DefineCommand, Expect, MigrateCommand,
+    AppendCommand, BulkAction, BulkCommand, Command, DefineCommand, Expect, Import, MigrateCommand,
     ProposeCommand, Remedy, RepairCommand, Reply, Trigger,
 };
 use quorate_sim::rng::Rng;
@@ -181,13 +181,18 @@ impl Client {
     fn step(&mut self, model: &Model) -> Command {
         let machine = self.machine();
         let key = self.key(machine, model);
-        // Long before the log time, so that a timer that counted from it would be overdue.
-        let original_time_ms = self.rng.chance(100).then_some(1);
         if self.rng.chance(if model.leaf(key).is_some() { 30 } else { 750 }) {
             let context = Some(self.context(model));
-            let state = self.rng.chance(200).then(|| self.state(key, model));
+            let import = self.rng.chance(200).then(|| Import {
+                entered_ms: self
+                    .rng
+                    .chance(400)
+                    .then(|| model.now_ms().saturating_sub(self.rng.between(0, 300))),
+                allow_overdue: self.rng.chance(500),
+                ..Import::in_state(self.state(key, model))
+            });
             let id = key.id.to_owned();
-            return Command::creation(machine.to_owned(), id, context, state, original_time_ms);
+            return Command::creation(machine.to_owned(), id, context, import);
         }
         if self.rng.chance(80) {
             // Such a lease has mostly ended, or is that of another instance.
@@ -212,7 +217,7 @@ impl Client {
             create: self.rng.chance(200).then(|| self.context(model)),
             ..plain_proposal(key, trigger)
         };
-        Command::proposal(proposal, original_time_ms)
+        Command::Propose(proposal)
     }
 
     fn append(&mut self, key: Key, lease: Option<Lease>) -> Command {

@@ -170,7 +170,6 @@ fn signer(
         && (text.machine.as_str(), text.id.as_str()) == (machine, id)
         && same_trigger
         && proposal.data == record.data
-        && record.original_time_ms.is_none()
         && record.actor.as_ref() == Some(&text.by);
     if !same {
         return Err("the signed proposal does not match the history record");
@@ -218,7 +217,7 @@ mod tests {
             index: 4,
             term: 1,
             time_ms: 100,
-            original_time_ms: None,
+            created_ms: None,
             actor: Some("ann".to_owned()),
             request_id: Some("k".to_owned()),
             data: None,
@@ -241,7 +240,6 @@ mod tests {
             (HistoryRecord { kind: committed("stop"), ..good.clone() }, "7"),
             (HistoryRecord { data: Some(serde_json::Map::new()), ..good.clone() }, "7"),
             (HistoryRecord { actor: Some("bob".to_owned()), ..good.clone() }, "7"),
-            (HistoryRecord { original_time_ms: Some(1), ..good.clone() }, "7"),
             (HistoryRecord { time_ms: 101, ..good.clone() }, "7"),
             (with(&|proof| proof.text = text.replace("start", "stop")), "7"),
             (with(&|proof| proof.public_key = other.clone()), "7"),

@@ -108,12 +108,7 @@ fn history_row(record: &HistoryRecord) -> Vec<String> {
         event,
         from,
         to,
-        match record.original_time_ms {
-            Some(time_ms) => {
-                format!("{} (imported {})", timestamp(time_ms), timestamp(record.time_ms))
-            }
-            None => timestamp(record.time_ms),
-        },
+        timestamp(record.time_ms),
         entry(record.term, record.index),
     ]
 }

@@ -20,7 +20,8 @@ use crate::commands::instance::write::{
 use crate::context::{Context, Vocabulary};
 use crate::error::CliError;
 use crate::hints::LIST_MACHINES;
-use crate::options::json_object;
+use crate::import::{self, FileArgs, FileKind};
+use crate::options::{GlobalArgs, json_object};
 use crate::output::entry;
 use crate::output::stderr::note;
 use crate::target::Target;
@@ -31,11 +32,11 @@ const MAX_LISTED_NAMES: usize = 12;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ProposeArgs {
-    /// The instance
+    /// The instance, or with --file the machine
     #[arg(value_name = "MACHINE/ID")]
     target: String,
     /// The event to propose
-    #[arg(required_unless_present = "to", conflicts_with = "to")]
+    #[arg(required_unless_present_any = ["to", "file"], conflicts_with = "to")]
     event: Option<String>,
     /// Propose a target state instead of an event
     #[arg(long, value_name = "STATE")]
@@ -80,9 +81,28 @@ pub(crate) struct ProposeArgs {
     trace: Option<String>,
     #[command(flatten)]
     and_wait: AndWaitArgs,
+    /// Propose each row of a .csv or .jsonl file with the columns `id`, and `event` or `to` (resumable)
+    #[arg(long, help_heading = "Files", conflicts_with_all = [
+        "event", "to", "data", "context", "expect_revision", "expect_state", "expect_etag", "key",
+        "actor", "sign", "explain", "trace", "wait",
+    ])]
+    file: Option<PathBuf>,
+    /// Accept that the events start tasks and children, and send messages; required if they can
+    #[arg(long, help_heading = "Files", requires = "file")]
+    allow_effects: bool,
+    #[command(flatten)]
+    rows: FileArgs,
 }
 
-pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(
+    context: &mut Context,
+    global: &GlobalArgs,
+    args: ProposeArgs,
+) -> Result<Exit, CliError> {
+    if let Some(file) = &args.file {
+        let kind = FileKind::Events { create: args.create, allow_effects: args.allow_effects };
+        return import::send_file(context, global, file, &args.target, kind, args.rows).await;
+    }
     let target = Target::parse(&args.target)?;
     let mut key = args.write.choose_key();
     let mut request = with_args!(request(&context.client, &target, &args)?, args.write, &key);

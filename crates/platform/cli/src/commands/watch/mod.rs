@@ -154,8 +154,6 @@ fn line(event: &Event) -> String {
         (false, false) if name.is_empty() => format!("{from} ─▶ {to}  ({outcome})"),
         (false, false) => format!("{from} ─{name}─▶ {to}"),
     };
-    let original = record.original_time_ms.map(|ms| format!("  (originally {})", timestamp(ms)));
     let time = timestamp(record.time_ms);
-    let original = original.unwrap_or_default();
-    format!("{time:24}  {instance:30}  {:<9}  {way}{original}", record.revision)
+    format!("{time:24}  {instance:30}  {:<9}  {way}", record.revision)
 }

@@ -7,17 +7,15 @@ use serde_json::{Value, json};
 /// timer, and every final state a `retain`, so that the number of instances stays bounded.
 pub(super) struct Model {
     pub(super) machine: &'static str,
-    /// The definitions of version 1, 2 and so on. The past is simulated in version 1.
+    /// The definitions of version 1, 2 and so on. The past is imported into version 1.
     pub(super) versions: &'static [&'static str],
     pub(super) id_prefix: &'static str,
     /// The mean time between two new instances, in milliseconds.
     pub(super) arrival_ms: u32,
-    /// How many instances the simulated past has.
-    pub(super) past_instances: u32,
+    /// How many instances are in each state at the start.
+    pub(super) past: &'static [(&'static str, u32)],
     pub(super) context: fn(&mut Rng) -> Value,
     pub(super) waits: &'static [Wait],
-    /// Events that stand in for the workers in the simulated past, where no task can run.
-    pub(super) past_waits: &'static [Wait],
 }
 
 /// How instances leave a state: its path, the mean time in it in seconds, and the events with their
@@ -37,7 +35,14 @@ pub(super) const MODELS: &[Model] = &[
         versions: &[include_str!("machines/shop_order.toml")],
         id_prefix: "ord",
         arrival_ms: 4_000,
-        past_instances: 450,
+        past: &[
+            ("AwaitingPayment", 6),
+            ("FraudReview", 4),
+            ("Fulfillment.Picking", 18),
+            ("Fulfillment.Backordered", 70),
+            ("Fulfillment.Packing", 9),
+            ("OutForDelivery", 32),
+        ],
         context: |rng| {
             let items = rng.u32(1..=24);
             json!({
@@ -56,35 +61,32 @@ pub(super) const MODELS: &[Model] = &[
             Wait("Fulfillment.Packing", 40, &[("dispatch", 100)]),
             Wait("OutForDelivery", 150, &[("deliver", 95), ("nobody_home", 5)]),
         ],
-        past_waits: &[Wait("Fulfillment.Charging", 1, &[("charged", 100)])],
     },
     Model {
         machine: EMAILS,
         versions: &[include_str!("machines/email_job.toml")],
         id_prefix: "mail",
         arrival_ms: 3_000,
-        past_instances: 30,
+        past: &[],
         context: |rng| {
             let (template, priority) =
                 pick(rng, &[("receipt", 5), ("tracking", 5), ("newsletter", 0)]);
             json!({"recipient": email(rng), "template": template, "priority": priority})
         },
         waits: &[],
-        past_waits: &[],
     },
     Model {
         machine: "shop_subscription",
         versions: &[include_str!("machines/shop_subscription.toml")],
         id_prefix: "sub",
         arrival_ms: 40_000,
-        past_instances: 50,
+        past: &[("Trial", 12), ("Active", 36)],
         context: |rng| json!({"email": email(rng), "plan": pick(rng, &["basic", "family"])}),
         waits: &[
             Wait("Trial", 240, &[("subscribe", 100)]),
             Wait("Billing.Charging", 10, &[("invoice.paid", 80), ("invoice.failed", 20)]),
             Wait("Active", 1_800, &[("cancel", 70), ("terminate", 30)]),
         ],
-        past_waits: &[],
     },
     Model {
         machine: "support_ticket",
@@ -94,7 +96,7 @@ pub(super) const MODELS: &[Model] = &[
         ],
         id_prefix: "ticket",
         arrival_ms: 30_000,
-        past_instances: 40,
+        past: &[("New", 5), ("Open", 14), ("WaitingForCustomer", 12), ("Escalated", 5)],
         context: |rng| {
             let subjects = ["Missing article", "Late delivery", "Charged twice", "Wrong address"];
             json!({"subject": pick(rng, &subjects)})
@@ -105,14 +107,12 @@ pub(super) const MODELS: &[Model] = &[
             Wait("WaitingForCustomer", 600, &[("reply", 100)]),
             Wait("Escalated", 900, &[("solve", 100)]),
         ],
-        past_waits: &[],
     },
 ];
 
 impl Model {
-    pub(super) fn wait_in(&self, state: &str, is_past: bool) -> Option<&'static Wait> {
-        let past_waits = if is_past { self.past_waits } else { &[] };
-        self.waits.iter().chain(past_waits).find(|wait| wait.0 == state)
+    pub(super) fn wait_in(&self, state: &str) -> Option<&'static Wait> {
+        self.waits.iter().find(|wait| wait.0 == state)
     }
 }
 

@@ -25,8 +25,6 @@ pub(super) struct Traffic {
 struct Waiting {
     id: String,
     wait: &'static Wait,
-    /// The original time at which it entered its state, while the past is imported.
-    since_ms: Option<u64>,
 }
 
 impl Traffic {
@@ -34,28 +32,27 @@ impl Traffic {
         Traffic { model, rng: Rng::new(), waiting: Vec::new() }
     }
 
-    /// Imports what would have happened until now, with original times.
+    /// Imports the instances that would be waiting after a long run, with their ages.
     pub(super) async fn import_past(mut self, client: &Client) -> Result<(), ClientError> {
         // Every demo starts with the same picture.
         self.rng.seed(7);
         let now = now_ms();
-        let ages = (1..=self.model.past_instances).rev().map(|n| n * self.model.arrival_ms);
-        let times: Vec<_> = ages.map(|age| now.saturating_sub(age.into())).collect();
-        let creation = |time| Mutation { original_time_ms: Some(time), ..self.creation(time) };
-        let mut lines: Vec<_> = times.into_iter().map(creation).collect();
-        // Each round takes every instance one step further, unless that step is in the future.
-        while !lines.is_empty() {
-            self.send(client, std::mem::take(&mut lines)).await?;
-            for instance in std::mem::take(&mut self.waiting) {
-                let seconds = -f64::from(instance.wait.1) * (1.0 - self.rng.f64()).ln();
-                let delay = millis(Duration::from_secs_f64(seconds.abs()));
-                let time = instance.since_ms.map(|since| since + delay).filter(|time| *time < now);
-                if time.is_some() {
-                    lines.push(Mutation { original_time_ms: time, ..self.proposal(instance) });
-                }
+        let mut lines = Vec::new();
+        for (state, count) in self.model.past {
+            let mean_s = self.model.wait_in(state).map_or(0, |wait| wait.1);
+            for _ in 0..*count {
+                let seconds = -f64::from(mean_s) * (1.0 - self.rng.f64()).ln();
+                let entered_ms = now - millis(Duration::from_secs_f64(seconds.abs()));
+                let earlier_ms = (lines.len() as u64 + 1) * u64::from(self.model.arrival_ms);
+                lines.push(Mutation {
+                    state: Some((*state).to_owned()),
+                    entered_ms: Some(entered_ms),
+                    ..self.creation(now - earlier_ms)
+                });
             }
         }
-        Ok(())
+        // The cluster rejects the few whose timeout has passed, as they would have left by now.
+        self.send(client, lines).await
     }
 
     /// Reads which instances wait for an event. Those of old versions are left alone, so that there
@@ -67,7 +64,7 @@ impl Traffic {
             let rows =
                 list.page_size(MAX_INSTANCES_PER_STATE).page(None).await?.instances.into_iter();
             let current = rows.filter(|row| row.version >= self.model.versions.len() as u64);
-            self.waiting.extend(current.map(|row| Waiting { id: row.id, wait, since_ms: None }));
+            self.waiting.extend(current.map(|row| Waiting { id: row.id, wait }));
         }
         Ok(())
     }
@@ -115,9 +112,9 @@ impl Traffic {
         for (line, result) in lines.into_iter().zip(results) {
             if let Ok(accepted) = result
                 && let Some(state) = accepted.state()
-                && let Some(wait) = self.model.wait_in(state, line.original_time_ms.is_some())
+                && let Some(wait) = self.model.wait_in(state)
             {
-                self.waiting.push(Waiting { id: line.id, wait, since_ms: line.original_time_ms });
+                self.waiting.push(Waiting { id: line.id, wait });
             }
         }
         Ok(())

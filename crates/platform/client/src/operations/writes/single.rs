@@ -256,17 +256,21 @@ impl<M> Create<M> {
         self
     }
 
-    /// Marks the creation as imported from another system, so that it sends no messages. Requires
-    /// the operator role.
-    pub fn imported(mut self) -> Self {
-        self.body.imported = true;
+    /// Sets when an imported instance was created, in milliseconds since the Unix epoch.
+    pub fn created_ms(mut self, time_ms: u64) -> Self {
+        self.body.created_ms = Some(time_ms);
         self
     }
 
-    /// Records when the instance was created in the system from which it is imported, in
-    /// milliseconds since the Unix epoch. Requires the operator role.
-    pub fn original_time_ms(mut self, time_ms: u64) -> Self {
-        self.body.original_time_ms = Some(time_ms);
+    /// Sets when an imported instance entered its state, in milliseconds since the Unix epoch.
+    pub fn entered_ms(mut self, time_ms: u64) -> Self {
+        self.body.entered_ms = Some(time_ms);
+        self
+    }
+
+    /// Imports the instance even if a timer is overdue, and so fires immediately.
+    pub fn allow_overdue(mut self) -> Self {
+        self.body.allow_overdue = true;
         self
     }
 
@@ -357,20 +361,6 @@ impl<M: Machine> Propose<M> {
     /// the operator role; the history keeps `reason`.
     pub fn force(mut self, reason: impl Into<String>) -> Self {
         self.body.force = Some(reason.into());
-        self
-    }
-
-    /// Marks the event as imported from another system, so that it sends no messages. Requires
-    /// the operator role.
-    pub fn imported(mut self) -> Self {
-        self.body.imported = true;
-        self
-    }
-
-    /// Records when the event happened in the system from which it is imported, in milliseconds
-    /// since the Unix epoch. Requires the operator role.
-    pub fn original_time_ms(mut self, time_ms: u64) -> Self {
-        self.body.original_time_ms = Some(time_ms);
         self
     }
 

@@ -1,8 +1,8 @@
-//! Imported instances and events, and the query that exports histories.
+//! Imported instances, and the query that exports histories.
 
-use quorate_machine::{Command, EventFilter, Filter, Limits};
+use quorate_machine::{Command, Filter, Import, Limits};
 
-use crate::support::{Driver, propose, summary};
+use crate::support::{Driver, summary};
 
 const ORDER: &str = r#"
 format = 1
@@ -27,33 +27,55 @@ fn driver() -> Driver {
     driver
 }
 
-fn instance(id: &str, state: Option<&str>, time_ms: Option<u64>) -> Command {
-    Command::creation("order".into(), id.into(), None, state.map(Into::into), time_ms)
+fn instance(id: &str, import: Import) -> Command {
+    Command::creation("order".into(), id.into(), None, Some(import))
 }
 
-fn event(line: &str, time_ms: u64) -> Command {
-    let Command::Propose(proposal) = propose(line) else { unreachable!() };
-    Command::proposal(proposal, Some(time_ms))
-}
-
-fn original_times(driver: &Driver, id: &str) -> Vec<Option<u64>> {
-    let records = driver.registry.history("order", id, None, 10).unwrap().records;
-    assert!(records.iter().all(|record| record.time_ms > 9_000_000));
-    records.iter().map(|record| record.original_time_ms).collect()
+fn entered(state: &str, time_ms: u64) -> Import {
+    Import { created_ms: Some(5_000), entered_ms: Some(time_ms), ..Import::in_state(state) }
 }
 
 #[test]
-fn an_instance_is_imported_in_its_present_state_with_timers_from_the_log_time() {
+fn the_age_and_the_timers_count_from_the_imported_time() {
     let mut driver = driver();
-    let reply = driver.apply(&instance("1", Some("Paid"), Some(5)));
+    let reply = driver.apply(&instance("1", entered("Paid", 8_000_000)));
     assert_eq!(summary(&reply), "created order/1 Paid r1");
     let found = driver.registry.instance("order", "1").unwrap();
-    let now_ms = driver.now_ms();
-    assert_eq!((found.created_ms, found.since_ms), (5, now_ms));
-    assert_eq!(found.deadline_ms, Some(now_ms + 3_600_000));
-    driver.clock_offset_ms += 3_600_000;
+    assert_eq!((found.created_ms, found.since_ms), (5_000, 8_000_000));
+    assert_eq!(found.deadline_ms, Some(8_000_000 + 3_600_000));
+}
+
+#[test]
+fn an_overdue_timer_refuses_the_instance_unless_that_is_allowed() {
+    let mut driver = driver();
+    let reply = summary(&driver.apply(&instance("1", entered("Paid", 5_000))));
+    assert!(reply.contains(r#"the timer "timeout" is overdue"#), "{reply}");
+    driver.apply(&instance("1", Import { allow_overdue: true, ..entered("Paid", 5_000) }));
     driver.fire_timeouts();
-    assert_eq!(original_times(&driver, "1"), [Some(5), None]);
+    assert_eq!(driver.registry.instance("order", "1").unwrap().state, "Done");
+}
+
+#[test]
+fn imported_instances_are_listed_by_their_ages() {
+    let mut driver = driver();
+    driver.line("create order/now");
+    for (id, time_ms) in [("b", 7_000), ("a", 6_000), ("c", 7_000), ("future", u64::MAX)] {
+        driver.apply(&instance(id, entered("New", time_ms)));
+    }
+    let list = |filter: Filter| {
+        let (mut ids, mut after) = (Vec::new(), None);
+        loop {
+            let (rows, next) = driver.registry.list("order", &filter, 1, after.as_deref()).unwrap();
+            ids.extend(rows.into_iter().map(|row| row.id));
+            after = next;
+            if after.is_none() {
+                return ids;
+            }
+        }
+    };
+    assert_eq!(list(Filter { before_ms: Some(7_000), ..Filter::default() }), ["a", "b", "c"]);
+    let newest = Filter { newest_first: true, ..Filter::default() };
+    assert_eq!(list(newest), ["future", "now", "c", "b", "a"]);
 }
 
 #[test]
@@ -78,15 +100,13 @@ fn an_import_into_a_nested_state_starts_its_timers_but_runs_nothing() {
         "#,
     );
     for (state, leaf, timers) in [("Open", "Open.New", 1), ("Open.Paid", "Open.Paid", 2)] {
-        driver.apply(&instance(state, Some(state), Some(5_000)));
+        driver
+            .apply(&instance(state, Import { created_ms: Some(5_000), ..Import::in_state(state) }));
         let found = driver.registry.instance("order", state).unwrap();
         assert_eq!((found.state.as_str(), found.timers.len()), (leaf, timers));
         let expected = serde_json::json!({"n": 0, "since": "1970-01-01T00:00:05Z"});
         assert_eq!(serde_json::Value::Object(found.context), expected);
     }
-    // An original time alone changes nothing about the creation.
-    let reply = driver.apply(&instance("1", None, Some(5_000)));
-    assert_eq!(summary(&reply), "created order/1 Open.Paid r1");
 }
 
 #[test]
@@ -100,35 +120,11 @@ fn an_import_respects_limits_and_existing_instances() {
         ("4", "Refunded", "no_transition"),
         ("4", "Done", "created"),
     ] {
-        let reply = summary(&driver.apply(&instance(id, Some(state), None)));
+        let reply = summary(&driver.apply(&instance(id, Import::in_state(state))));
         assert!(reply.starts_with(expected), "{id} in {state}: {reply}");
     }
     assert_eq!(driver.registry.count("order").unwrap().total, 3);
-    assert!(instance("5", None, Some(253_402_300_800_000)).check().is_err());
-    assert!(event("order/1 pay", u64::MAX).check().is_err());
-}
-
-#[test]
-fn the_original_time_is_recorded_but_now_is_the_log_time() {
-    let mut driver = driver();
-    driver.apply(&event("order/1 pay create={}", 7));
-    let found = driver.registry.instance("order", "1").unwrap();
-    assert_eq!((found.created_ms, &found.context["paid_at"]), (7, &driver.now_ms().into()));
-    driver.apply(&event("order/1 pay", 8));
-    assert_eq!(original_times(&driver, "1"), [Some(7), Some(7), Some(8)]);
-
-    let steps = vec![instance("2", None, Some(1)), event("order/2 pay", 2)];
-    driver.apply(&Command::Transact(steps));
-    assert_eq!(original_times(&driver, "2"), [Some(1), Some(2)]);
-    let steps = vec![event("order/3 !Done create={}", 3), event("order/3 pay", 4)];
-    assert!(summary(&driver.apply(&Command::Transact(steps))).starts_with("step 1: final"));
-    assert!(driver.registry.instance("order", "3").is_err());
-
-    let filter = EventFilter { id: Some("2".into()), ..EventFilter::default() };
-    let start = driver.registry.feed_start(&filter).unwrap();
-    let events = driver.registry.feed_after(start.log, &filter, 100).unwrap().events;
-    let times: Vec<_> = events.iter().map(|event| event.record().original_time_ms).collect();
-    assert_eq!(times, [Some(1), Some(2)]);
+    assert!(instance("5", entered("New", 4_999)).check().is_err());
 }
 
 #[test]

@@ -48,10 +48,6 @@ fn define(machine: &str, version: u64) -> Command {
 
 fn command(kind: u8, machine: &str, id: u8) -> Command {
     let event = |event: &str| propose(&format!("{machine}/{id} {event}"));
-    let import = |name: &str| {
-        let Command::Propose(proposal) = event(name) else { unreachable!() };
-        Command::proposal(proposal, Some(u64::from(kind) * 3_000 + u64::from(id)))
-    };
     let machine = machine.to_owned();
     let id = id.to_string();
     match kind {
@@ -66,8 +62,8 @@ fn command(kind: u8, machine: &str, id: u8) -> Command {
         12 => Command::Bulk(BulkCommand { machine, ..crate::apply::bulk::propose("go") }),
         13 => Command::Drop { machine, force: true },
         14 => Command::Migrate(MigrateCommand::new(machine)),
-        16 | 18 => import("touch create={}"),
-        17 => Command::Transact(vec![import("touch"), import("go"), import("go")]),
+        16 | 18 => event("touch create={}"),
+        17 => Command::Transact(vec![event("touch"), event("go"), event("go")]),
         _ => define(&machine, if id == "0" { 2 } else { 1 }),
     }
 }
@@ -198,7 +194,7 @@ impl Pair {
                 }
                 _ => continue,
             };
-            let time_ms = record.original_time_ms.unwrap_or(record.time_ms);
+            let time_ms = record.time_ms;
             let start_ms = previous_ms.insert(&event.id, time_ms).filter(|_| from.is_some());
             let (triggers, durations) = edges.entry((from, to)).or_default();
             *triggers.entry(trigger).or_default() += 1;

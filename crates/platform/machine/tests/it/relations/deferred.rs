@@ -110,13 +110,11 @@ fn whoever_needs_the_outcome_now_is_rejected_instead() {
     let mut machines = order(Limits::default());
     let pay =
         |target: &str, options: &str| propose(&format!(r#"{target} pay data={{"n":1}}{options}"#));
-    let Command::Propose(proposal) = pay("order/o", "") else { panic!() };
     for command in [
         Command::Transact(vec![propose("order/new confirm create={}"), pay("order/o", "")]),
         pay("order/o", " rev=1"),
         pay("order/o", " state=A"),
         pay("order/new", " rev=0 create={}"),
-        Command::Import(quorate_machine::ImportCommand::Event { proposal, original_time_ms: None }),
     ] {
         let reply = machines.apply(&command);
         assert!(reply.contains("would_defer"), "{command:?}: {reply}");

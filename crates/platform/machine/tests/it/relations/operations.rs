@@ -68,59 +68,6 @@ fn deleting_everything_cancels_the_children_and_frees_all_space() {
 }
 
 #[test]
-fn an_imported_event_starts_children_but_sends_no_message() {
-    let chart = r#"
-        states.A.on.go = { target = "B", send = { machine = "child", id = "'x'", event = "stick", create = true } }
-        states.B.invoke.machine = "child"
-    "#;
-    let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
-    machines.apply(&Command::creation("parent".into(), "p".into(), None, None, Some(5)));
-    let Command::Propose(proposal) = propose("parent/p go") else { panic!() };
-    machines.apply(&Command::proposal(proposal, Some(6)));
-    assert!(machines.find("child/x").is_none());
-    assert_eq!(machines.state("child/p.1"), "A");
-}
-
-#[test]
-fn an_imported_event_sends_no_message_when_it_cancels_a_task_that_has_run() {
-    let order = r#"
-        states.A.invoke.task = "charge"
-        states.A.on.go = { target = "B", send = { machine = "child", id = "id", event = "stick", create = true } }
-        states.B = {}
-    "#;
-    let mut machines = Machines::new(&[("child", CHILD), ("order", order)]);
-    machines.create("order/o", json!({}));
-    machines.poll("order/charge");
-    machines.wait(600_000);
-    machines.apply(&propose("order/o go").imported_if(true));
-    assert_eq!(machines.state("order/o"), "B");
-    assert_eq!(machines.count("child"), 0);
-}
-
-#[test]
-fn an_import_without_a_time_sends_no_message() {
-    let chart = r#"
-        states.A.always = { target = "B", send = { machine = "child", id = "id + '-new'", event = "stick", create = true } }
-        states.B.on.go = { target = "C", send = { machine = "child", id = "id + '-go'", event = "stick", create = true } }
-        states.C = {}
-    "#;
-    for is_imported in [false, true] {
-        let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
-        let Command::Propose(mut creating) = propose("parent/q go") else { panic!() };
-        creating.create = Some("{}".into());
-        for command in [
-            Command::creation("parent".into(), "p".into(), None, None, None),
-            propose("parent/p go"),
-            Command::Propose(creating),
-        ] {
-            machines.apply(&command.imported_if(is_imported));
-        }
-        assert_eq!([machines.state("parent/p"), machines.state("parent/q")], ["C", "C"]);
-        assert_eq!(machines.count("child"), if is_imported { 0 } else { 4 });
-    }
-}
-
-#[test]
 fn a_restored_snapshot_goes_on_with_what_was_on_its_way() {
     let mut machines = Machines::family("");
     machines.propose("child/p.1.0 finish");
@@ -208,28 +155,6 @@ fn a_deleted_parent_does_not_wait_for_a_suspended_machine_in_which_it_has_no_chi
     machines.create("parent/p", json!({}));
     machines.delete("parent/p");
     assert_eq!(machines.used_bytes(), before);
-}
-
-#[test]
-fn an_imported_cancellation_sends_a_message_only_about_work_that_has_run_here() {
-    let order = r#"
-        states.A = { invoke.task = "charge", on.cancel = "Stopping" }
-        states.Cancelled.type = "final"
-        [states.Stopping.on."invoke.stopped"]
-        target = "Cancelled"
-        send = { machine = "child", id = "id", event = "finish", create = true }
-    "#;
-    for has_run in [false, true] {
-        let mut machines = Machines::new(&[("child", CHILD), ("order", order)]);
-        machines.create("order/o", json!({}));
-        if has_run {
-            machines.poll("order/charge");
-        }
-        machines.apply(&propose("order/o cancel").imported_if(true));
-        machines.wait(600_000);
-        assert_eq!(machines.state("order/o"), "Cancelled");
-        assert_eq!(machines.count("child"), u64::from(has_run));
-    }
 }
 
 #[test]

@@ -115,7 +115,12 @@ fn outcomes_from_before_a_migration_or_an_import_are_not_taken_for_none() {
     invoker.complete(&[0]);
     let machines = &mut invoker.machines;
     machines.upgrade("m", &SINGLE_TASK.chart("'Held'", &[], REFUNDING));
-    machines.apply(&Command::creation("m".into(), "q".into(), None, Some("Held".into()), None));
+    machines.apply(&Command::creation(
+        "m".into(),
+        "q".into(),
+        None,
+        Some(quorate_machine::Import::in_state("Held")),
+    ));
     for id in ["p", "q"] {
         machines.propose(&format!("m/{id} stop"));
         assert_eq!(machines.incidents("m"), format!("{id} task refund: input_invalid"));
@@ -161,18 +166,6 @@ fn it_goes_through_more_outcomes_than_an_event_can_list() {
     machines.delete("m/p");
     assert_eq!(machines.used_bytes(), empty);
     assert_eq!(machines.driver.registry.wake_at_ms(), None);
-}
-
-#[test]
-fn an_imported_cancellation_does_not_skip_the_undoing() {
-    for shape in Shape::of(&[Form::Single, Form::ForEach]) {
-        let machines = &mut Invoker::define(shape, &shape.chart("'Held'", &[], REFUNDING)).machines;
-        machines.apply(&crate::support::propose("m/p stop create={}").imported_if(true));
-        machines.retry_waiting();
-        assert_eq!(machines.incidents("m"), "p task refund: input_invalid");
-        assert_eq!(machines.discard("m"), "1 repaired");
-        assert_eq!(machines.state("m/p"), "Done");
-    }
 }
 
 #[test]

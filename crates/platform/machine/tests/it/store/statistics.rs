@@ -46,11 +46,6 @@ fn edges(registry: &Registry) -> Vec<String> {
     edges.collect()
 }
 
-fn import(driver: &mut Driver, line: &str, time_s: u64) {
-    let Command::Propose(proposal) = propose(line) else { unreachable!() };
-    driver.apply(&Command::proposal(proposal, Some(time_s * 1_000)));
-}
-
 fn delete(driver: &mut Driver, machine: &str, id: &str) {
     driver.apply(&Command::Delete {
         machine: machine.into(),
@@ -83,16 +78,6 @@ fn edges_name_their_triggers_and_states_their_oldest_instance() {
     let states = statistics.states.iter().map(|it| (&*it.state, it.instances, it.oldest_since_ms));
     assert!(states.eq([("Gone", 1, None), ("Open", 0, None), ("Shut", 2, Some(3_000))]));
     assert_eq!((statistics.time_ms, statistics.since_ms), (9, Some(2_000)));
-}
-
-#[test]
-fn an_import_that_goes_back_in_time_is_counted_without_a_duration() {
-    let mut driver = driver(Limits::default());
-    import(&mut driver, "door/a knock.once create={}", 100);
-    import(&mut driver, "door/a open", 90);
-    import(&mut driver, "door/a !Gone", 95);
-    let expected = [r#"Open>Gone {"(force)": 1} 5s"#, r#"Shut>Open {"open": 1}"#];
-    assert_eq!(edges(&driver.registry)[1..3], expected);
 }
 
 #[test]
@@ -154,8 +139,8 @@ fn deleted_machines_and_instances_leave_no_statistics_behind() {
     };
 
     driver.define(&door("door", 1));
-    import(&mut driver, "door/a knock.once create={}", 1);
-    import(&mut driver, "door/a open", 2);
+    driver.apply(&propose("door/a knock.once create={}"));
+    driver.apply(&propose("door/a open"));
     driver.line("create door/b");
     driver.define(&door("door", 2));
     driver.apply(&Command::Migrate(MigrateCommand::new("door")));

@@ -295,7 +295,7 @@ fn a_task_that_cannot_be_created_is_failed_and_holds_up_only_its_key() {
     assert_eq!(instances(&jobs.poll(9)), "b");
     let incident = jobs.get("a-").incidents.remove(0);
     assert!(incident.error.message.contains("100 / (ctx.n + 1)"), "{incident:?}");
-    let retry = json!({ "action": "retry", "ids": [incident.id], "input": { "cents": 1 } });
+    let retry = json!({ "action": "retry", "ids": [incident.id], "input": { "share": 1 } });
     assert_eq!(jobs.repair(retry.clone()).repaired, 1);
     assert_eq!(instances(&jobs.poll(9)), "a-");
     assert_eq!(

@@ -367,8 +367,9 @@ fn imported_records_come_before_what_is_appended_meanwhile() {
     let in_session = |session| Some(RequestId::Session { session, sequence: 1, acknowledged: 0 });
     jobs.driver.request_id = in_session(1);
     let extent = json!({ "first_offset": 5, "next_offset": 7, "length": 6 });
-    let creation = Command::creation("m".into(), "a".into(), None, Some("A".into()), None);
-    jobs.audited(&creation.with_streams(read(json!({ "log": extent, "old": extent }))).unwrap());
+    let streams = read(json!({ "log": extent, "old": extent }));
+    let import = quorate_machine::Import { streams, ..quorate_machine::Import::in_state("A") };
+    jobs.audited(&Command::creation("m".into(), "a".into(), None, Some(import)));
     jobs.propose("a cancel");
     assert_eq!(jobs.get("a").streams["log"].length, 7);
     assert_eq!(jobs.get("a").streams["old"].length, 6);

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_api::access::Role;
-use quorate_api::history::MAX_ORIGINAL_TIME_MS;
+use quorate_api::history::MAX_TIME_MS;
 use quorate_api::test_clock::{AdvanceTestClock, TestClockStatus};
 use quorate_machine::{ClockCommand, Command, PendingWork, Registry, Reply, TableOutcome};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -93,7 +93,7 @@ impl Service {
 }
 
 fn check_target(now_ms: u64, to_ms: u64) -> Result<()> {
-    if to_ms > MAX_ORIGINAL_TIME_MS {
+    if to_ms > MAX_TIME_MS {
         let detail = "the test clock cannot move beyond the year 9999";
         return Err(ApiError::invalid_argument(detail, "to_ms is a Unix time in milliseconds"));
     }

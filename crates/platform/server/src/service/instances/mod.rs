@@ -18,12 +18,14 @@ use std::sync::Arc;
 
 use quorate::RequestId;
 use quorate_api::access::Role;
+use quorate_api::batch::Mutation;
 use quorate_api::deletion::Deletion;
 use quorate_api::history::{HistoryList, HistoryPage};
 use quorate_api::instance::{Count, CreateInstance, Instance, ListOrder, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::token::Etag;
+use quorate_machine::Import;
 use quorate_machine::{Command, Filter, Hash, MAX_ID_BYTES, Reply, View};
 use serde_json::{Map, Value};
 use tokio::time::timeout;
@@ -64,9 +66,11 @@ impl Service {
         let id =
             request.id.map_or_else(|| generate_id(&machine, options.request_id.as_ref()), Ok)?;
         let fields = encode_context(request.context);
-        let command =
-            Command::creation(machine, id, fields, request.state, request.original_time_ms);
-        let command = self.authorize_import(context, command.imported_if(request.imported))?;
+        let CreateInstance { state, created_ms, entered_ms, allow_overdue, .. } = request;
+        let line =
+            &mut Mutation { state, created_ms, entered_ms, allow_overdue, ..Mutation::default() };
+        let command = Command::creation(machine, id, fields, take_import(line)?);
+        let command = self.authorize_import(context, command)?;
         self.record_outcome(self.execute(options, command).await?)
     }
 
@@ -315,6 +319,12 @@ fn generate_id(machine: &str, request_id: Option<&RequestId>) -> Result<String> 
 /// command either way.
 fn encode_context(fields: Option<Map<String, Value>>) -> Option<String> {
     fields.filter(|fields| !fields.is_empty()).map(|fields| Value::Object(fields).to_string())
+}
+
+fn take_import(request: &mut Mutation) -> Result<Option<Import>> {
+    Import::take_from(request).map_err(|error| {
+        ApiError::invalid_argument(error.to_string(), "set `state` to import an instance")
+    })
 }
 
 #[cfg(test)]

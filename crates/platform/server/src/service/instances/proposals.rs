@@ -17,7 +17,6 @@ use quorate_machine::{CheckError, Command, ProposeCommand, Reply, SignedProposal
 
 use crate::error::{ApiError, Result};
 use crate::service::request::write::{WriteOptions, accepted_outcome};
-use crate::service::streams::invalid_request;
 use crate::service::tasks::task_command;
 use crate::service::{RequestContext, Service, StreamPath, parse_json};
 
@@ -38,8 +37,7 @@ impl Service {
         if let Some(reason) = &request.force {
             self.authorize_force(context, &machine, reason)?;
         }
-        let command =
-            self.authorize_import(context, propose_command(context, machine, id, request)?)?;
+        let command = propose_command(context, machine, id, request)?;
         self.execute_proposal(context.write_options()?, command, explain).await
     }
 
@@ -188,6 +186,7 @@ impl Service {
         if let Some(stream) = mutation.stream.take() {
             return self.append_line_command(context, stream, mutation);
         }
+        let import = super::take_import(&mut mutation)?;
         let Mutation {
             machine,
             id,
@@ -197,10 +196,11 @@ impl Service {
             data,
             expect,
             create,
-            state,
-            imported,
-            original_time_ms,
-            streams,
+            state: _,
+            created_ms: _,
+            entered_ms: _,
+            allow_overdue: _,
+            streams: _,
             stream: _,
             items,
             lease,
@@ -221,10 +221,6 @@ impl Service {
         if items.is_some() || lease.is_some() || !records.is_empty() {
             let detail = "`items`, `lease` and `records` are only for an append";
             return Err(ApiError::invalid_argument(detail, "set `stream` to the stream's name"));
-        }
-        if !streams.is_empty() && state.is_none() {
-            let detail = "only a creation with `state` can have `streams`";
-            return Err(ApiError::invalid_argument(detail, "use `stream` and `items` to append"));
         }
         if generate_id {
             let detail = "`generate_id` is only for a creation in a batch that has no `id`";
@@ -255,29 +251,17 @@ impl Service {
                 ));
             }
             let fields = super::encode_context(fields);
-            let command = Command::creation(machine, id, fields, state, original_time_ms);
-            let command = command.with_streams(streams).map_err(invalid_request)?;
-            return self.authorize_import(context, command.imported_if(imported));
+            return self.authorize_import(context, Command::creation(machine, id, fields, import));
         }
-        if state.is_some() {
+        if import.is_some() {
             let hint = "use `to` for a target state, or `expect.state` for a precondition";
             return Err(ApiError::invalid_argument("only a creation can have `state`", hint));
         }
-        let request = Propose {
-            event,
-            to,
-            force: None,
-            data,
-            expect,
-            create,
-            context: fields,
-            imported,
-            original_time_ms,
-        };
-        self.authorize_import(context, propose_command(context, machine, id, request)?)
+        let request = Propose { event, to, force: None, data, expect, create, context: fields };
+        propose_command(context, machine, id, request)
     }
 
-    /// An import withholds messages, and can set any state and time, so it needs an operator.
+    /// An import can set any state and time, so it needs an operator.
     pub(in crate::service) fn authorize_import(
         &self,
         context: &RequestContext,
@@ -328,15 +312,13 @@ fn propose_command(
         ));
     }
     let roles = context.roles_for(&machine);
-    let Propose { imported, original_time_ms, .. } = request;
     let command = ProposeCommand::from_request(machine, id, request).ok_or_else(|| {
         ApiError::invalid_argument(
             "a proposal needs exactly one of `event` and `to`; `force` requires `to` and excludes `data`",
             r#"send {"event": "start"} or {"to": "Running"}"#,
         )
     })?;
-    Ok(Command::proposal(ProposeCommand { roles, ..command }, original_time_ms)
-        .imported_if(imported))
+    Ok(Command::Propose(ProposeCommand { roles, ..command }))
 }
 
 fn explain_step(step: &Step) -> ExplainStep {

@@ -110,7 +110,7 @@ impl Model {
             Source::Message(sent) => {
                 Message::new(Envelope { sender: sent.envelope.sender, ..envelope }, sent.owner)
             }
-            Source::Transaction | Source::Import => return Err(RejectionCode::WouldDefer),
+            Source::Transaction => return Err(RejectionCode::WouldDefer),
         };
         let events = &instance.deferred.events;
         let of_callers = events.iter().filter(|it| it.message.is_from_caller()).count();

@@ -55,7 +55,7 @@ pub(super) struct Macrostep {
 impl Macrostep {
     pub(super) fn new(instance: &Instance, now_ms: u64) -> Macrostep {
         Macrostep {
-            instance: Instance { is_imported: false, ..instance.clone() },
+            instance: instance.clone(),
             has_exited: false,
             entered: BTreeSet::new(),
             messages: Vec::new(),

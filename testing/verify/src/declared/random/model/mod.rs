@@ -27,8 +27,8 @@ use std::sync::Arc;
 
 use quorate_machine::task::{Operation, TaskCommand};
 use quorate_machine::{
-    Command, DefineCommand, Expect, ImportCommand, Limits, ProposeCommand, RejectionCode, Reply,
-    RunChoice, Trigger,
+    Command, DefineCommand, Expect, Import, ImportCommand, Limits, ProposeCommand, RejectionCode,
+    Reply, RunChoice, Trigger,
 };
 
 use self::blocked::{Blocked, Work};
@@ -120,8 +120,6 @@ struct Instance {
     invocations: Invocations,
     deferred: Deferred,
     parent: Option<ParentLink>,
-    /// Whether its last step has already happened in another system, and so sends nothing.
-    is_imported: bool,
     /// When it entered its leaf.
     since_ms: u64,
     /// When its retention began, if it has ended.
@@ -154,7 +152,6 @@ struct Address {
 enum Source<'a> {
     Caller,
     Transaction,
-    Import,
     Message(&'a Message),
 }
 
@@ -162,8 +159,7 @@ enum Source<'a> {
 #[derive(Copy, Clone)]
 enum Origin<'a> {
     Request,
-    /// With the state that it is imported into, if any.
-    Import(Option<&'a str>),
+    Import(&'a Import),
     Parent(ParentLink),
 }
 
@@ -344,17 +340,11 @@ impl Model {
             Command::Create { machine, id, context } => {
                 self.create(Key::new(machine, id), context.as_deref(), Origin::Request)
             }
-            Command::Import(ImportCommand::Instance { machine, id, context, state, .. }) => self
-                .create(
-                    Key::new(machine, id),
-                    context.as_deref(),
-                    Origin::Import(state.as_deref()),
-                ),
+            Command::Import(ImportCommand::Instance { machine, id, context, import }) => {
+                self.create(Key::new(machine, id), context.as_deref(), Origin::Import(import))
+            }
             Command::Append(append) => self.append(append),
             Command::Propose(proposal) => self.create_and_propose(proposal, source),
-            Command::Import(ImportCommand::Event { proposal, .. }) => {
-                self.create_and_propose(proposal, Source::Import)
-            }
             Command::Task(TaskCommand {
                 machine,
                 operation: Operation::Complete { lease, output },
@@ -409,7 +399,8 @@ impl Model {
     }
 
     fn create(&mut self, key: Key, context: Option<&str>, origin: Origin<'_>) -> Outcome {
-        let state = if let Origin::Import(state) = origin { state } else { None };
+        let import = if let Origin::Import(import) = origin { Some(import) } else { None };
+        let state = import.map(|it| &*it.state);
         let chart = Arc::clone(self.newest(key.machine)?);
         self.fire_timers(key);
         if self.instances.contains_key(&key) {
@@ -428,7 +419,6 @@ impl Model {
             invocations: Invocations::default(),
             deferred: Deferred::default(),
             parent: if let Origin::Parent(link) = origin { Some(link) } else { None },
-            is_imported: false,
             since_ms: 0,
             ended_ms: 0,
             entered: 0,
@@ -445,9 +435,27 @@ impl Model {
         if !self.admits(None, &step.instance) {
             return Err(RejectionCode::LimitReached);
         }
+        let entered_ms =
+            import.and_then(|it| it.entered_ms).unwrap_or(self.now_ms).min(self.now_ms);
+        if let Some(import) = import {
+            let past = Macrostep::new(&new, entered_ms).forced().start(&import.state)?.instance;
+            for (timer, earlier) in step.instance.timers.iter_mut().zip(past.timers) {
+                let declared = &new.chart.states[&timer.state].timers;
+                if declared.iter().any(|it| it.name == timer.name && it.schedule.repeats()) {
+                    continue;
+                }
+                if earlier.deadline_ms.is_some_and(|it| it < self.now_ms) && !import.allow_overdue {
+                    return Err(RejectionCode::Conflict);
+                }
+                let deadline_ms = earlier.deadline_ms.map(|it| it.max(self.now_ms));
+                *timer = RunningTimer { deadline_ms, ..earlier };
+            }
+            Model::mark_outcomes_lost(&mut step.instance);
+        }
         self.count(IMPORTED, state.is_some());
-        step.instance.is_imported = matches!(origin, Origin::Import(_));
-        let created = self.commit(step);
+        self.commit(step);
+        let created = self.instances.get_mut(&key).expect("it was created");
+        (created.since_ms, created.ended_ms) = (entered_ms, entered_ms);
         Ok(text::created(&created.leaf, created.chart.version))
     }
 
@@ -460,12 +468,7 @@ impl Model {
             return self.propose(key, proposal, source);
         }
         self.atomically(|model| {
-            let origin = if matches!(source, Source::Import) {
-                Origin::Import(None)
-            } else {
-                Origin::Request
-            };
-            model.create(key, proposal.create.as_deref(), origin)?;
+            model.create(key, proposal.create.as_deref(), Origin::Request)?;
             model.fire_timers(key);
             Ok(text::proposed(true, &model.propose(key, proposal, source)?))
         })
@@ -480,7 +483,7 @@ impl Model {
         {
             return Err(RejectionCode::Conflict);
         }
-        let mut step = match trigger {
+        let step = match trigger {
             Trigger::Event(event) => {
                 let payload = data.as_deref().and_then(parse_payload);
                 match self.select(&instance, event, payload)? {
@@ -502,7 +505,6 @@ impl Model {
             Trigger::Force(_) => return Err(RejectionCode::NoTransition),
             Trigger::State(_) => unreachable!("clients send only events, or force"),
         };
-        step.instance.is_imported = matches!(source, Source::Import);
         let moved = self.commit(step);
         Ok(text::moved(&moved.leaf, moved.revision))
     }
@@ -552,7 +554,7 @@ impl Model {
             step.entered.contains(state) || new.chart.active(&new.leaf).all(|path| path != state)
         });
         self.release_deferred(&mut new, has_moved);
-        let messages = if new.is_imported { Vec::new() } else { step.messages };
+        let messages = step.messages;
         self.update_runs(old.as_ref(), &mut new, &step.entered);
         // The ends of the attempts that it has cancelled come first.
         self.store_items(&new, &step.items, None);

@@ -41,7 +41,6 @@ impl Model {
         if run.is_closed {
             self.end_run(number);
             let mut parent = self.instance_at(run.parent)?.clone();
-            parent.is_imported &= !run.has_had_effect();
             parent.invocations.has_left_effects |= run.needs_undo() && parent.has_ended();
             self.plan_stopped(&mut parent);
             self.count(STOPPED_WAITED, parent.invocations.stopped_due_ms.is_some());

@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_api::migration::MigrationCounts;
-use quorate_api::task::error_code;
 
 use super::open::{is_kept, keeps_name};
 use super::{Declaration, EarlierRun, Invocations, Item, Run};
-use crate::declared::random::chart::{Chart, ForEach, Invoke, ROOT, is_within, lineage};
-use crate::declared::random::data::{Effect, FIELDS, Field};
+use crate::declared::random::chart::{Chart, Invoke, ROOT, is_within, lineage};
+use crate::declared::random::data::Effect;
 use crate::declared::random::model::blocked::Work;
 use crate::declared::random::model::coverage::{RUN_MIGRATED, RUN_RENAMED};
 use crate::declared::random::model::macrostep::{Macrostep, kept_state};

@@ -21,8 +21,8 @@ pub(super) use self::child::{ParentLink, Report};
 use super::blocked::Work;
 use super::{Address, Instance, Model};
 use crate::declared::random::Key;
-use crate::declared::random::chart::{Chart, ForEach, Invoke, Invoked};
-use crate::declared::random::data::{Context, Effect, Field, Guard};
+use crate::declared::random::chart::{Chart, Invoke, Invoked};
+use crate::declared::random::data::{Context, Effect, Guard};
 use crate::declared::random::observe::{Cause, Subject};
 
 /// What an instance knows of its runs, which are given by their numbers.
@@ -63,7 +63,6 @@ pub(super) struct Run {
     context: Context,
     /// What [`Invocations::latest`] had for the invocation whose outcomes it reads.
     source: EarlierRun,
-    is_imported: bool,
     /// For each item, what its input adds. `None` until `forEach` has been evaluated.
     values: Option<Vec<u64>>,
     /// Those that have started.
@@ -170,10 +169,6 @@ impl Run {
 
     fn is_complete(&self) -> bool {
         !self.has_unstarted_items() && self.items.iter().all(|item| item.has_ended)
-    }
-
-    fn has_had_effect(&self) -> bool {
-        self.items.iter().any(|item| item.effect != Effect::NotStarted)
     }
 
     fn needs_undo(&self) -> bool {

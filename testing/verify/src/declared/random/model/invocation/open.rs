@@ -38,6 +38,13 @@ pub(super) fn keeps_name(chart: &Chart, name: &str) -> bool {
 }
 
 impl Model {
+    /// An instance that is imported past its initial state may have run invocations elsewhere.
+    pub(in crate::declared::random::model) fn mark_outcomes_lost(new: &mut Instance) {
+        if new.leaf != new.chart.initial_leaf(ROOT) {
+            new.invocations.latest.extend(new.chart.outcomes_read().map(|name| (name, None)));
+        }
+    }
+
     /// Returns the runs that go on after a macrostep that has `entered` these states, and the
     /// invocations that need a new run.
     pub(super) fn match_runs(
@@ -94,9 +101,6 @@ impl Model {
             Some(old) if old.chart.version != new.chart.version => {
                 self.migrate_runs(old, new, kept)
             }
-            None if new.is_imported && new.leaf != new.chart.initial_leaf(ROOT) => {
-                new.invocations.latest.extend(new.chart.outcomes_read().map(|name| (name, None)));
-            }
             Some(_) | None => {}
         }
         let has_opened = !unmatched.is_empty();
@@ -134,7 +138,6 @@ impl Model {
         }
         self.cancel_run(number);
         if self.runs[&number].is_complete() {
-            parent.is_imported &= !self.runs[&number].has_had_effect();
             parent.invocations.has_left_effects |=
                 self.runs[&number].needs_undo() && parent.has_ended();
             self.end_run(number);
@@ -167,7 +170,6 @@ impl Model {
             origin: declaration,
             context: parent.context,
             source,
-            is_imported: parent.is_imported,
             values: None,
             items: Vec::new(),
             is_cancelled: false,

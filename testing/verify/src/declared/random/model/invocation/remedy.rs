@@ -5,7 +5,6 @@ use quorate_api::task::error_code;
 use quorate_machine::Remedy;
 
 use super::{EarlierRun, ItemId};
-use crate::declared::random::chart::ForEach;
 use crate::declared::random::data::Effect;
 use crate::declared::random::model::Model;
 use crate::declared::random::model::blocked::Work;

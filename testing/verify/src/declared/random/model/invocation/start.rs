@@ -128,9 +128,6 @@ impl Model {
                         run.is_cancelled && !run.is_abandoning() && !earlier.is_cancelled;
                     return gives_up.then(Vec::new).ok_or(Cause::Waiting(WaitReason::Invocation));
                 }
-                if earlier.is_imported && !earlier.items.is_empty() && !earlier.has_had_effect() {
-                    return Err(invalid);
-                }
                 let selected =
                     (0..).zip(&earlier.items).filter(|(_, item)| effects.contains(&item.effect));
                 Ok(selected.map(|(index, _)| index).collect())

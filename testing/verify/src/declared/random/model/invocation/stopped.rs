@@ -79,7 +79,6 @@ impl Model {
         };
         self.blocked.remove(&Work::Stopped(owner));
         if let Some(mut step) = step {
-            step.instance.is_imported = instance.is_imported;
             step.instance.invocations.forget_stopped();
             self.count(STOPPED_DELIVERED, payload > 0);
             self.commit(step);

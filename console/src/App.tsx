@@ -3,7 +3,7 @@ import { Link, NavLink, Outlet, Route, Routes, useMatch } from "react-router";
 import { useClockSync } from "./api/clock";
 import { OutageContext, useOutageMonitor } from "./api/health";
 import { useMachines } from "./api/queries";
-import { useRole, useSession } from "./api/session";
+import { useSession } from "./api/session";
 import { useMachineName } from "./components/hooks";
 import { Empty } from "./components/Notice";
 import { OutageBanner } from "./components/OutageBanner";

@@ -61,7 +61,7 @@ test("one click leads from a hanging parent to the failed task of its grandchild
   await expect(page.getByRole("button", { name: "done proof, count: 1" })).toBeAttached();
 });
 
-test("a migration explains a refusal, and a retry shows the corrected input", async ({
+test("a migration explains a refusal, and a retry can have a new input", async ({
   page,
   cluster,
 }) => {
@@ -89,31 +89,12 @@ test("a migration explains a refusal, and a retry shows the corrected input", as
   await client.machines.migrate("fee");
   await page.goto(cluster.url(routes.instance("fee", "f")));
   await click(page, "Retry…");
+  await page.getByLabel("New input").fill('{"cents":30}');
   await click(page, "Dry run");
-  await expect(page.getByRole("dialog")).toContainText('Before: {"cents":20}After: {"cents":2000}');
-});
-
-test("a repair cannot be continued after a restore", async ({ page, cluster }) => {
-  await define(cluster, "door", { Shut: { on: { open: "Done" } } });
-  const send = { machine: "door", id: "id", event: "open" };
-  await define(cluster, "bell", { Quiet: { on: { ring: { target: "Done", send } } } });
-  await cluster.client.propose("bell", "missing", "ring", { create: true });
-  await page.goto(cluster.url(routes.incidents("bell")));
-  await click(page, "Retry all…");
-  await page.route(
-    "**/incidents/repair*",
-    async (route) => {
-      const step = await (await route.fetch()).json();
-      // A cursor begins with the epoch of its step. With another one, the step looks undone.
-      await route.fulfill({ json: { ...step, cursor: "1-1-1" } });
-    },
-    { times: 1 },
-  );
-  const dialog = page.getByRole("dialog");
-  await click(dialog, "Dry run");
-  await expect(dialog).toContainText("a restore has undone");
-  await expect(dialog.getByRole("button", { name: "Continue" })).toHaveCount(0);
-  await expect(dialog).not.toContainText("leave 1");
+  await click(page, "Retry");
+  await expect(page.getByRole("dialog")).toHaveCount(0);
+  const { tasks } = await client.tasks.poll("fee", { worker: "w", tasks: ["charge"] });
+  expect(tasks[0]?.input).toEqual({ cents: 30 });
 });
 
 test("a message waits with its reason, and one that is an incident can be discarded", async ({

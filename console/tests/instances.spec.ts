@@ -164,7 +164,7 @@ test("a creation whose response was lost says that it was retried", async ({ pag
   expect((await cluster.client.count(machine)).total).toBe(2);
 });
 
-test("a bulk action goes on after a lost response", async ({ page, cluster }) => {
+test("a bulk action starts only one job after a lost response", async ({ page, cluster }) => {
   await toggle(cluster, "resumed");
   await page.goto(cluster.url(routes.instances("resumed")));
   await button(page, "Bulk action…").click();
@@ -172,8 +172,8 @@ test("a bulk action goes on after a lost response", async ({ page, cluster }) =>
   await button(page, "Dry run").click();
   await expect(button(page, "Change 1 instance")).toBeVisible();
   await loseResponses(page, "**/bulk*", "Change 1 instance");
-  await button(page, "Continue").click();
-  await expect(page.getByRole("dialog")).toContainText("finished. 1 matched: 1 changed");
+  await button(page, "Change 1 instance").click();
+  await expect(page.getByRole("dialog")).toContainText("completed: 1 changed");
   expect((await cluster.client.get("resumed", "1")).revision).toBe(2);
 });
 
@@ -185,7 +185,7 @@ test("another search under an open dialog replaces the form", async ({ page, clu
   await expect(page.getByLabel("Id starts with")).toHaveValue("a");
 });
 
-test("a bulk action changes only what its dry run has counted", async ({ page, cluster }) => {
+test("a bulk action shows its dry run first", async ({ page, cluster }) => {
   const machine = await orders(cluster, ...numbered("a", 20), ...numbered("b", 5));
   const { client } = cluster;
   await client.propose(machine, "a001", "pay", { data: { cents: 500 } });
@@ -201,134 +201,28 @@ test("a bulk action changes only what its dry run has counted", async ({ page, c
   await expectAccessible(page);
   expect((await client.count(machine)).states.New).toBe(24);
 
-  await client.create(machine, { id: "a999", context: { customer: "late" } });
   await button(page, "Change 19 instances").click();
-  await expect(dialog).toContainText("Run of “cancel” finished. 20 matched: 19 changed");
-  expect((await client.count(machine)).states).toMatchObject({ New: 6, Paid: 1, Cancelled: 19 });
+  await expect(dialog).toContainText("completed: 19 changed");
+  expect((await client.count(machine)).states).toMatchObject({ New: 5, Paid: 1, Cancelled: 19 });
 });
 
-test("a bulk action says how many instances it has left out", async ({ page, cluster }) => {
-  const machine = await orders(cluster, "1", "2");
-  await page.goto(cluster.url(routes.instances(machine, {})));
-  await button(page, "Bulk action…").click();
-  await page.getByRole("combobox", { name: "Action" }).selectOption("cancel");
-  await button(page, "Dry run").click();
-  await expect(button(page, "Change 2 instances")).toBeVisible();
-  await cluster.client.propose(machine, "2", "pay", { data: { cents: 500 } });
-  await button(page, "Change 2 instances").click();
-  const dialog = page.getByRole("dialog");
-  await expect(dialog).toContainText("Run of “cancel” may be incomplete. 1 matched: 1 changed");
-  await expect(dialog).toContainText("may have left out 1 matching instance that changed");
-});
-
-/** Makes bulk steps handle one instance, and the second step look as if a restore had preceded it. */
-async function restoreAfterOneStep(page: Page) {
-  let steps = 0;
-  await page.unrouteAll();
-  await page.route("**/bulk*", (route) => {
-    const body = route.request().postDataJSON();
-    // A cursor begins with the epoch of its step. With another one, the step looks undone.
-    if (body.cursor && ++steps === 2) body.cursor = "1".repeat(16) + body.cursor.slice(16);
-    return route.continue({ postData: { limit: 1, ...body } });
-  });
-}
-
-test("a restore ends a bulk dry run, and makes a run count anew", async ({ page, cluster }) => {
+test("a running bulk job is listed, and can be cancelled", async ({ page, cluster }) => {
   const machine = await orders(cluster, "1");
-  await cluster.client.propose(machine, "1", "pay", { data: { cents: 500 } });
-  await cluster.client.create(machine, { id: "2", context: { customer: "late" } });
-  await page.goto(cluster.url(routes.instances(machine)));
-  await button(page, "Bulk action…").click();
-  await page.getByRole("combobox", { name: "Action" }).selectOption("cancel");
-  const dialog = page.getByRole("dialog");
-
-  await restoreAfterOneStep(page);
-  await button(page, "Dry run").click();
-  await expect(dialog).toContainText("a restore has undone");
-  await expect(button(page, "Continue")).toHaveCount(0);
-  await expect(dialog).not.toContainText("matched");
-  await button(page, "Back").click();
-  await expect(dialog).not.toContainText("restore");
-  await button(page, "Dry run").click();
-  await expect(button(page, "Change 1 instance")).toBeVisible();
-
-  await restoreAfterOneStep(page);
-  await button(page, "Change 1 instance").click();
-  await expect(dialog).toContainText("finished. 2 matched: 1 changed, 0 ignored, 1 rejected");
-  await expect(dialog).toContainText("gone back to its start");
-  await expect(dialog.getByRole("link")).toHaveText(["1"]);
-});
-
-test("a bulk run that cannot go on warns against repeating it", async ({ page, cluster }) => {
-  await page.goto(cluster.url(routes.instances(await orders(cluster, "1"))));
-  await button(page, "Bulk action…").click();
-  await page.getByRole("combobox", { name: "Action" }).selectOption("cancel");
-  await button(page, "Dry run").click();
-  await expect(button(page, "Change 1 instance")).toBeVisible();
-  await page.route("**/bulk*", (route) => {
-    const body = route.request().postDataJSON();
-    // The sixth field is the time at which the operation began.
-    const fields = body.cursor.split("-");
-    fields[5] = "ffffffffffff";
-    return route.continue({ postData: { ...body, cursor: fields.join("-") } });
+  const { id } = await cluster.client.bulk(machine, { all: true, event: "cancel" });
+  // A real job would end before the click.
+  await page.route("**/v1/bulk-jobs?*", async (route) => {
+    const [job] = (await (await route.fetch()).json()).jobs;
+    await route.fulfill({ json: { jobs: [{ ...job, status: "running" }] } });
   });
-  await button(page, "Change 1 instance").click();
-  await expect(page.getByRole("dialog")).toContainText(/set the time back.*a filter that excludes/);
-  await expect(button(page, "Continue")).toHaveCount(0);
-});
-
-test("a deletion is refused if the instance changes meanwhile", async ({ page, cluster }) => {
-  const machine = await orders(cluster, "1");
-  await page.goto(cluster.url(routes.instance(machine, "1")));
-  const remove = async (meanwhile?: () => Promise<unknown>) => {
-    await button(page, "Delete…").click();
-    await page.getByLabel("Reason").fill("a duplicate");
-    await meanwhile?.();
-    await button(page, "Delete").click();
-  };
-  await remove(() => cluster.client.propose(machine, "1", "pay", { data: { cents: 500 } }));
-  await expect(page.getByRole("alert")).toContainText("conflict");
-  await page.keyboard.press("Escape");
-  await expect(page.getByTestId("state")).toHaveText("Paid");
-  await remove();
-  await expect(page.getByText("No instance matches.")).toBeVisible();
-});
-
-test("markup and URL syntax in ids and contexts are only text", async ({ page, cluster }) => {
-  const markup = "<img src=x onerror=alert(1)><b id=injected>";
-  const hostile = [markup, "a/b?c#d&e=%2F+%", '"); --', "__proto__", "w".repeat(200)].sort();
-  const machine = await orders(cluster);
-  for (const id of hostile) {
-    await cluster.client.create(machine, { id, context: { customer: markup }, actor: markup });
-  }
-  const expectHarmless = async () => {
-    await expect(page.getByText(markup).first()).toBeVisible();
-    await expect(page.locator("main img, #injected")).toHaveCount(0);
-    expect(await page.locator("main").evaluate((e) => e.scrollWidth - e.clientWidth)).toBe(0);
-  };
   await page.goto(cluster.url(routes.instances(machine)));
-  await expect(ids(page)).toHaveText(hostile);
-  await expectHarmless();
-  for (const [index, id] of hostile.entries()) {
-    await ids(page).nth(index).click();
-    await expect(page.getByRole("heading", { name: id })).toBeVisible();
-    await expectHarmless();
-    await page.goBack();
-  }
-  await page.goto(cluster.url(routes.feed({ machine })));
-  await expectHarmless();
-});
-
-test("an instance is created with a 64-bit integer, which stays exact", async ({
-  page,
-  cluster,
-}) => {
-  const machine = await orders(cluster);
-  await page.goto(cluster.url(routes.instances(machine)));
-  await button(page, "Create…").click();
-  await page.getByRole("textbox", { name: "cents" }).fill("9007199254740993");
-  await button(page, "Create").click();
-  await expect(page.getByRole("region", { name: "Context" })).toContainText("9007199254740993");
+  const jobs = page.getByRole("region", { name: "Bulk jobs" });
+  await expect(jobs).toContainText(/propose cancel.*running/);
+  await expectAccessible(page);
+  const cancelled = page.waitForResponse(`**/v1/bulk-jobs/${id}/cancel*`);
+  await button(page, `Cancel job ${id}`).click();
+  expect((await cancelled).status()).toBe(200);
+  await page.unrouteAll({ behavior: "wait" });
+  await expect(jobs).toContainText("completed");
 });
 
 test("searching, proposing and a bulk action need only the keyboard", async ({ page, cluster }) => {

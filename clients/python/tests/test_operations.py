@@ -90,72 +90,32 @@ def use_instances(client: Client) -> None:
     assert [row["id"] for row in client.list("q", prefix="c")] == ["c"]
     assert [row["id"] for row in client.list_histories("q", prefix="c")] == ["c"]
     assert [event["outcome"] for event in client.list_events("q", limit=1)["events"]] == ["deleted"]
-    assert client.bulk("q", {"state": "Queued", "event": "start", "limit": 1})["committed"] == 2
+    assert client.bulk("q", {"state": "Queued", "event": "start"})["changed"] == 2
     assert client.count("q", where="ctx.text == ''")["states"]["Running"] == 2
 
 
-def test_bulk_adds_up_the_instances_that_it_skips(client: Client) -> None:
+def test_a_bulk_job_is_started_once_and_awaited(client: Client) -> None:
     states = {"A": {"on": {"tick": "A"}}}
     client.apply("m", {"format": 1, "machine": "m", "version": 1, "initial": "A", "states": states})
-    for name in "ab":
-        client.create("m", id=name)
-    cursor = client.bulk_step("m", {"all": True, "event": "tick", "limit": 0})["cursor"]
-    client.propose("m", "a", "tick")
-    total = client.bulk("m", {"all": True, "event": "tick", "limit": 1, "cursor": cursor})
-    assert (total["committed"], total["skipped"]) == (1, 1)
-
-
-def create_tickers(client: Client, machine: str) -> None:
-    definition = {"format": 1, "machine": machine, "version": 1, "initial": "A"}
-    client.apply(machine, {**definition, "states": {"A": {"on": {"tick": "A"}}}})
-    for name in "abc":
-        client.create(machine, id=name)
-
-
-def test_bulk_counts_anew_after_a_restore(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    create_tickers(client, "restored")
-    send = client.bulk_step
-
-    def step_then_restore(*arguments: Any) -> Any:
-        step = send(*arguments)
-        if step["rejected"]:
-            monkeypatch.undo()
-            # A cursor begins with the epoch of its step. With another one, the step looks undone.
-            step["cursor"] = "1" * 16 + str(step["cursor"])[16:]
-        return step
-
-    monkeypatch.setattr(client, "bulk_step", step_then_restore)
-    total = client.bulk("restored", {"all": True, "delete": True, "limit": 1})
-    assert (total["restarted"], total["rejected"]) == (True, 3)
-    assert [rejection["id"] for rejection in total["rejections"]] == ["a", "b", "c"]
-
-
-def test_a_failed_bulk_can_be_resumed(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    create_tickers(client, "resumed")
-    send = client.bulk_step
-
-    def fail_after_a_change(machine: str, operation: Any) -> Any:
-        if client.get(machine, "a")["revision"] > 1:
-            raise quorate.ForbiddenError({"code": "forbidden", "applied": "no"})
-        return send(machine, operation)
-
-    monkeypatch.setattr(client, "bulk_step", fail_after_a_change)
-    with pytest.raises(quorate.QuorateError) as failure:
-        client.bulk("resumed", {"all": True, "event": "tick", "limit": 1})
-    assert failure.value.applied == "unknown"
-    monkeypatch.undo()
-    client.bulk("resumed", {"all": True, "event": "tick", "cursor": failure.value.cursor})
-    assert [row["revision"] for row in client.list("resumed")] == [2, 2, 2]
+    client.propose_all([{"machine": "m", "id": str(number)} for number in range(2_500)])
+    tick: quorate.types.Bulk = {"all": True, "event": "tick"}
+    assert client.bulk("m", {**tick, "dry_run": True})["changed"] == 2_500
+    started = client.bulk("m", tick, key="once", wait=False)
+    assert started["status"] == "running"
+    job = client.bulk("m", tick, key="once")
+    assert (job["id"], job["status"], job["changed"]) == (started["id"], "completed", 2_500)
+    assert client.list_bulk_jobs("m")["jobs"] == [job]
+    assert client.retry_all_tasks("m")["changed"] == 0
 
 
 def use_machines(client: Client) -> None:
     assert client.apply("q", {**client.get_machine("q")["definition"], "version": 2})["created"]
     assert client.get_machine("q", version=1)["version"] == 1
     assert [row["instances"] for row in client.migrate("q", dry_run=True)["rows"]] == [2]
-    with pytest.raises(quorate.QuorateError, match="not to the latest version"):
+    with pytest.raises(quorate.QuorateError, match="latest"):
         client.migrate("q", version=1)
     stale = next(client.list("q"))
-    assert client.migrate("q", version=2)["moved"] == 2
+    assert client.migrate("q", version=2)["changed"] == 2
     with pytest.raises(quorate.ConflictError, match="etag"):
         client.delete("q", stale["id"], force="a test", etag=stale["etag"])
     assert "(create)" in client.get_statistics("q")["edges"][0]["triggers"]
@@ -213,16 +173,15 @@ def use_incidents(client: Client) -> None:
     assert waited["incidents"] == [c]
     assert client.wait("j", "c", wait=0, ignore_incidents=True)["outcome"] == "timed_out"
 
-    assert client.retry_incidents("j", filter={}, dry_run=True)["repaired"] == 2
+    assert client.retry_incidents("j", filter={}, dry_run=True)["changed"] == 2
     with pytest.raises(quorate.QuorateError, match="either `ids` or `filter`"):
         client.retry_incidents("j", [])
-    assert client.discard_incidents("j", [c["id"]])["failed"][0]["id"] == c["id"]
-    assert client.retry_incidents("j", filter={"code": "c"})["repaired"] == 1
-    # A step ends after 100 failures, so these unknown ids make the repair take several steps.
+    assert client.discard_incidents("j", [c["id"]])["failures"][0]["id"] == str(c["id"])
+    assert client.retry_incidents("j", filter={"code": "c"})["changed"] == 1
     unknown = [d["id"] + n for n in range(1, 150)]
     resolved = client.resolve_incidents("j", [d["id"], *unknown], output={"text": "by hand"})
-    assert resolved["repaired"] == 1
-    assert [row["id"] for row in resolved["failed"]] == unknown
+    assert resolved["changed"] == 1
+    assert resolved["failed"] == len(unknown)
     assert client.get("j", "d")["state"] == "Done"
 
 
@@ -340,7 +299,7 @@ def test_lists_and_migrations_cover_all_pages(client: Client, queue: str) -> Non
     assert len({row["id"] for row in client.list(queue)}) == 1003
     client.apply(queue, QUEUE.replace("NAME", queue).replace("version = 1", "version = 2"))
     assert [row["instances"] for row in client.migrate(queue, limit=1001)["rows"]] == [1001]
-    assert client.migrate(queue, where="id == '1002'")["moved"] == 1
+    assert client.migrate(queue, where="id == '1002'")["changed"] == 1
 
 
 def test_a_history_covers_all_pages(client: Client) -> None:

@@ -1,7 +1,8 @@
-import { afterEarlierSteps, BatchError, isFailure, QuorateError } from "./errors.js";
+import { BatchError, isFailure, QuorateError } from "./errors.js";
 import { type AnyStep, isRepeatable, proposeAll, toMutation } from "./operations/batch.js";
 import { Cluster } from "./operations/cluster.js";
 import { Incidents } from "./operations/incidents.js";
+import { type BulkJob, type JobOptions, Jobs, runJob } from "./operations/jobs.js";
 import { Machines } from "./operations/machines.js";
 import { Node } from "./operations/node.js";
 import { Principals } from "./operations/principals.js";
@@ -202,24 +203,10 @@ export interface BatchOptions extends Omit<WriteOptions, "key" | "request"> {
 }
 
 /** The options of `bulk`: a filter or `all`, and one of `event`, `to` and `delete`. */
-export type BulkOptions<T extends MachineTypes = MachineTypes> = CallOptions &
+export type BulkOptions<T extends MachineTypes = MachineTypes> = JobOptions &
   Filter<T> &
-  Pick<Schemas["Bulk"], "all" | "cursor" | "dry_run" | "force"> &
-  (EventWithData<T> | { to: StateName<T>; data?: JsonObject } | { delete: true }) & {
-    actor?: string | undefined;
-    /**
-     * Is called after each step of up to 1,000 instances, the first of which changes nothing. Its
-     * `cursor` resumes the operation. If you sum the counts, begin again when it has `restarted`.
-     */
-    onStep?: ((step: Schemas["BulkStep"]) => void) | undefined;
-  };
-
-/** The totals of a bulk operation, and up to three of its rejections. */
-export type BulkResult = Schemas["BulkCounts"] & {
-  rejections: Schemas["BulkRejection"][];
-  /** Whether a restore has undone some steps. The totals then cover only those since then. */
-  restarted: boolean;
-};
+  Pick<Schemas["Bulk"], "all" | "force" | "purge"> &
+  (EventWithData<T> | { to: StateName<T>; data?: JsonObject } | { delete: true });
 
 /**
  * A client for a Quorate cluster. It needs no closing, and one is enough for a program.
@@ -239,6 +226,8 @@ export class Client {
   readonly machines: Machines;
   readonly tasks: Tasks;
   readonly incidents: Incidents;
+  /** Bulk jobs. */
+  readonly jobs: Jobs;
   readonly cluster: Cluster;
   readonly node: Node;
   readonly principals: Principals;
@@ -287,6 +276,7 @@ export class Client {
     this.machines = new Machines(this.#api);
     this.tasks = new Tasks(this.#api);
     this.incidents = new Incidents(this.#api);
+    this.jobs = new Jobs(this.#api);
     this.cluster = new Cluster(this.#api);
     this.node = new Node(this.#api);
     this.principals = new Principals(this.#api);
@@ -493,43 +483,17 @@ export class Client {
   }
 
   /**
-   * Proposes an event to, or deletes, all instances that match a filter and have not changed since
-   * the call began. It is not atomic, and rejections do not stop it: check `rejected`. Check
-   * `skipped` too: it counts the matches that were passed over because something else changed them
-   * during the call. Cover them with another call, whose filter excludes the instances that are
-   * done. The timeout applies to each step.
+   * Starts a bulk job that proposes an event to, or deletes, all instances that match a filter, and
+   * waits until it has ended. Rejections do not stop it: check `failed`.
    *
-   * If an error has a `cursor`, pass it when you repeat the call, so that no instance is changed
-   * twice. To resume after an abort or a crash, keep the cursor that `onStep` gets.
+   * @example
+   * const { changed, failed } = await client.bulk("order", { state: "Dead", event: "redrive" });
    */
   async bulk<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
     options: NoInfer<BulkOptions<T>>,
-  ): Promise<BulkResult> {
-    const { onStep, ...rest } = options;
-    const url = path`/v1/machines/${machine}/bulk`;
-    const zero = {
-      scanned: 0,
-      matched: 0,
-      committed: 0,
-      ignored: 0,
-      deferred: 0,
-      rejected: 0,
-      skipped: 0,
-    };
-    let total: BulkResult = { ...zero, rejections: [], restarted: false };
-    // The first step only fetches a cursor, so that there is one before anything changes.
-    for (let next: { limit: 0 } | { cursor: string } = { limit: 0 }; ; ) {
-      const step: Schemas["BulkStep"] = await this.#api
-        .write<Schemas["BulkOutcome"]>("POST", url, rest, next)
-        .catch(afterEarlierSteps({ ...options, ...next }, { isResumable: true }));
-      if (step.restarted) total = { ...zero, rejections: [], restarted: true };
-      for (const name of Object.keys(zero) as (keyof typeof zero)[]) total[name] += step[name];
-      total.rejections = [...total.rejections, ...step.rejections].slice(0, 3);
-      onStep?.(step);
-      if (!step.cursor) return total;
-      next = { cursor: step.cursor };
-    }
+  ): Promise<BulkJob> {
+    return runJob(this.#api, path`/v1/machines/${machine}/bulk`, options);
   }
 
   /**
@@ -803,18 +767,6 @@ export class Client {
     const { id = randomId(), ...rest } = options;
     const request = { method: "POST", path: "/v1/sessions", body: JSON.stringify({ id }) } as const;
     return (await this.#api.send<Schemas["SessionOpened"]>(request, rest)).id;
-  }
-
-  /**
-   * Runs one step of `bulk`. With `limit: 0` it changes nothing and returns a cursor; an operation
-   * that starts there later leaves out the instances that have changed in between.
-   */
-  async bulkStep(
-    machine: MachineRef,
-    options: WriteOptions & Schemas["Bulk"],
-  ): Promise<Schemas["BulkStep"]> {
-    const url = path`/v1/machines/${machine}/bulk`;
-    return this.#api.write<Schemas["BulkOutcome"]>("POST", url, options);
   }
 
   /**

@@ -24,8 +24,6 @@ export class QuorateError extends Error {
   readonly rejection: Schemas["Rejected"] | undefined;
   /** The outcome of the write, if `createAndWait` or `proposeAndWait` has failed after it. */
   declare readonly write?: Created | Proposed;
-  /** The cursor that resumes `bulk`, if it has failed after it began. */
-  declare readonly cursor?: string;
 
   constructor({ code, detail, hint = "", applied, rejection }: ErrorFields) {
     super(`${code}: ${detail}${hint && ` (${hint})`}`);
@@ -242,18 +240,4 @@ export function messageOf(error: unknown): string {
   } catch {
     return "unknown error";
   }
-}
-
-/** Turns the error of one step into that of an operation, whose earlier steps remain applied. */
-export function afterEarlierSteps(
-  step: { cursor?: string | null; dry_run?: boolean; signal?: AbortSignal | undefined },
-  { isResumable = false } = {},
-) {
-  return (error: unknown): never => {
-    const isOwn = error instanceof QuorateError && error !== step.signal?.reason;
-    if (!isOwn || !step.cursor || step.dry_run) throw error;
-    const isRefused = error.code === "compacted" || error.code === "invalid_argument";
-    if (isResumable && !isRefused) Object.assign(error, { cursor: step.cursor });
-    throw Object.assign(error, { applied: "unknown" });
-  };
 }

@@ -4,7 +4,6 @@ export {
   type AndWaitOptions,
   type BatchOptions,
   type BulkOptions,
-  type BulkResult,
   Client,
   type ClientOptions,
   type EventsOptions,
@@ -32,9 +31,9 @@ export type {
   IncidentListOptions,
   Incidents,
   RepairOptions,
-  RepairResult,
 } from "./operations/incidents.js";
-export type { Machines, Migrated } from "./operations/machines.js";
+export type { BulkJob, JobOptions, Jobs, JobWaitOptions } from "./operations/jobs.js";
+export type { Machines } from "./operations/machines.js";
 export type { Node, ProbeOptions } from "./operations/node.js";
 export type { Principals } from "./operations/principals.js";
 export type { StreamOptions, StreamPageOptions, StreamReader } from "./operations/stream.js";

@@ -207,6 +207,66 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/bulk-jobs": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List bulk jobs */
+        get: operations["list_bulk_jobs"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/bulk-jobs/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Get a bulk job
+         * @description Fails with `job_not_found` if there is no such job, or if it ended long ago.
+         */
+        get: operations["get_bulk_job"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/bulk-jobs/{id}/cancel": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Cancel a bulk job
+         * @description Its changes remain. This has no effect on a job that has ended, and needs the role that starts a job
+         *     of its kind.
+         *
+         *     Fails with `job_not_found` if there is no such job, or if it ended long ago.
+         */
+        post: operations["cancel_bulk_job"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/cluster": {
         parameters: {
             query?: never;
@@ -605,10 +665,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /**
-         * Propose an event to, or delete, all instances that match a filter
-         * @description Examines up to 1,000 instances. Repeat the request with each `cursor` until there is none.
-         */
+        /** Propose an event to, or delete, all instances that match a filter */
         post: operations["bulk"];
         delete?: never;
         options?: never;
@@ -679,10 +736,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /**
-         * Retry, resolve or discard incidents
-         * @description Each request is one step. Repeat it until there is no `cursor`.
-         */
+        /** Retry, resolve or discard incidents */
         post: operations["repair_incidents"];
         delete?: never;
         options?: never;
@@ -878,9 +932,8 @@ export interface paths {
         put?: never;
         /**
          * Migrate instances to the latest version
-         * @description Each request is one step of up to 1,000 instances. Repeat it until there is no `cursor`. An
-         *     instance whose work would be repeated or dropped is refused, and the others migrate. To find
-         *     such instances beforehand, make a dry run.
+         * @description An instance whose work would be repeated or dropped is refused, and the others migrate. To find such
+         *     instances beforehand, make a dry run.
          */
         post: operations["migrate"];
         delete?: never;
@@ -1118,12 +1171,29 @@ export interface paths {
         /**
          * Run tasks now that wait for a retry
          * @description This ends their delays, and lets suspects run together again. They keep their inputs and their
-         *     counts of attempts. With `all`, repeat the request until there is no `cursor`. To run a failed
+         *     counts of attempts. To run a failed
          *     task, retry its incident.
          *
          *     Fails with `machine_not_found` or `task_not_found` if a name is unknown.
          */
         post: operations["retry_tasks"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/tasks/retry-all": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Run all tasks now that wait for a retry */
+        post: operations["retry_all_tasks"];
         delete?: never;
         options?: never;
         head?: never;
@@ -2152,16 +2222,13 @@ export interface components {
             version?: number | null;
         };
         /**
-         * @description One step of a bulk operation. It needs a filter or `all`, and one of `event`, `to` and `delete`.
-         *
-         *     Repeat the request with the `cursor` of each response until there is none. The operation covers
-         *     the instances that have not changed since its first step, so it changes none of them twice. It is
-         *     complete only if no step reports `skipped` instances.
+         * @description Starts a job that proposes an event to, or deletes, all instances that match a filter. It needs a
+         *     filter or `all`, and one of `event`, `to` and `delete`.
          */
         Bulk: {
             /** @description Confirms that a request without a filter is meant for every instance. */
             all?: boolean;
-            /** @description The `cursor` of an earlier step with the same filter and action. */
+            /** @description With `dry_run`, the `cursor` of the previous response. */
             cursor?: string | null;
             /** @description The data of the event. */
             data?: {
@@ -2169,20 +2236,14 @@ export interface components {
             } | null;
             /** @description Deletes the instances. Without `force`, those that are not in a final state are rejected. */
             delete?: boolean;
-            /** @description Only counts what would happen. Each instance is judged as if it were the only one. */
+            /** @description Only finds out what would happen. This is a read, and starts no job. */
             dry_run?: boolean;
             /** @description The event to propose. */
             event?: string | null;
             /** @description An operator's reason for forcing the target state or the deletion. */
             force?: string | null;
             /**
-             * Format: int32
-             * @description The most instances to examine in this step: at most 1,000, which is the default. With 0, the
-             *     step changes nothing and returns a cursor.
-             */
-            limit?: number | null;
-            /**
-             * @description Only instances that had been in their state for at least this long at the first step, such
+             * @description Only instances that had been in their state for at least this long when the job started, such
              *     as `1h`.
              */
             older_than?: string | null;
@@ -2200,13 +2261,13 @@ export interface components {
             /** @description Only instances for which this expression is true, such as `ctx.tenant == 'acme'`. */
             where?: string | null;
         };
-        /** @description Numbers of instances. In a dry run, they say what would have happened. */
+        /** @description Numbers of instances, incidents or tasks. In a dry run, they say what would have happened. */
         BulkCounts: {
             /**
              * Format: int64
-             * @description Those that made a transition or were deleted.
+             * @description Those that made a transition, or were deleted, migrated, repaired or retried.
              */
-            committed: number;
+            changed: number;
             /**
              * Format: int64
              * @description Those that keep the event for a later state, which may still reject it.
@@ -2214,42 +2275,45 @@ export interface components {
             deferred: number;
             /**
              * Format: int64
+             * @description Those that matched, and were rejected or refused. They are unchanged.
+             */
+            failed: number;
+            /**
+             * Format: int64
              * @description Those whose state ignores the event.
              */
             ignored: number;
             /**
              * Format: int64
-             * @description Those that matched the filter: the sum of the following four.
-             */
-            matched: number;
-            /**
-             * Format: int64
-             * @description Those that rejected the event or the deletion.
-             */
-            rejected: number;
-            /**
-             * Format: int64
-             * @description The instances that were examined.
+             * @description Those that were examined, whether or not they matched.
              */
             scanned: number;
-            /**
-             * Format: int64
-             * @description The matching instances that a step has passed over, because something else changed them after
-             *     the operation began. They are not part of `matched`. This is an upper bound on those left out:
-             *     one that keeps changing may be counted more than once, and one that another bulk operation has
-             *     changed may be done. Cover them with a new operation whose filter excludes those that are done.
-             */
-            skipped: number;
         };
-        /** @description The response to a [`Bulk`] request. */
-        BulkOutcome: components["schemas"]["BulkOutcome_processed"] | components["schemas"]["BulkOutcome_rejected"];
-        BulkOutcome_processed: {
+        /** @description An instance or an incident that a bulk job could not change. */
+        BulkFailure: {
+            /** @description The reason. */
+            error: components["schemas"]["TaskError"];
+            /** @description The id of the instance or the incident. */
+            id: string;
+        };
+        /**
+         * @description An operation on many instances, incidents or tasks of one machine, which the cluster runs by
+         *     itself. The result of a dry run has the same form.
+         */
+        BulkJob: {
+            /** @description Its action in words, such as `propose redrive`. */
+            action: string;
+            /** @description The caller who has started it, if the request named one. */
+            actor?: string | null;
             /**
              * Format: int64
-             * @description Those that made a transition or were deleted.
+             * @description Those that made a transition, or were deleted, migrated, repaired or retried.
              */
-            committed: number;
-            /** @description The cursor for the next step; absent after the last one. */
+            changed: number;
+            /**
+             * @description Present while a dry run is incomplete. Repeat the request with it; each response includes the
+             *     results of the earlier ones.
+             */
             cursor?: string | null;
             /**
              * Format: int64
@@ -2258,61 +2322,144 @@ export interface components {
             deferred: number;
             /**
              * Format: int64
+             * @description When it ended, if it has.
+             */
+            ended_ms?: number | null;
+            error?: components["schemas"]["TaskError"] | null;
+            /**
+             * Format: int64
+             * @description Those that matched, and were rejected or refused. They are unchanged.
+             */
+            failed: number;
+            /** @description The first ten of the `failed`. */
+            failures: components["schemas"]["BulkFailure"][];
+            /**
+             * Format: int64
+             * @description The id of the job, or 0 for a dry run.
+             */
+            id: number;
+            /**
+             * Format: int64
              * @description Those whose state ignores the event.
              */
             ignored: number;
+            /** @description What the job does. */
+            kind: components["schemas"]["BulkKind"];
+            /** @description The name of the machine. */
+            machine: string;
+            /** @description For a migration, the instances by old version and state. At most 256 rows are listed. */
+            rows: components["schemas"]["MigrationRow"][];
             /**
              * Format: int64
-             * @description The log index of the step.
-             */
-            index: number;
-            /**
-             * Format: int64
-             * @description Those that matched the filter: the sum of the following four.
-             */
-            matched: number;
-            /**
-             * @description discriminator enum property added by openapi-typescript
-             * @enum {string}
-             */
-            outcome: "processed";
-            /**
-             * Format: int64
-             * @description Those that rejected the event or the deletion.
-             */
-            rejected: number;
-            /** @description The first few rejections of this step. */
-            rejections: components["schemas"]["BulkRejection"][];
-            /**
-             * @description Whether the operation has gone back to its start, because a restore has undone some of its
-             *     steps. Discard the counts and rejections of all earlier steps. The changes that have survived
-             *     are neither repeated nor counted again.
-             */
-            restarted: boolean;
-            /**
-             * Format: int64
-             * @description The instances that were examined.
+             * @description Those that were examined, whether or not they matched.
              */
             scanned: number;
             /**
              * Format: int64
-             * @description The matching instances that a step has passed over, because something else changed them after
-             *     the operation began. They are not part of `matched`. This is an upper bound on those left out:
-             *     one that keeps changing may be counted more than once, and one that another bulk operation has
-             *     changed may be done. Cover them with a new operation whose filter excludes those that are done.
+             * @description When it started, in milliseconds since the Unix epoch.
              */
-            skipped: number;
+            started_ms: number;
+            /** @description Whether it has ended, and how. */
+            status: components["schemas"]["BulkStatus"];
             /**
              * Format: int64
-             * @description The term of the entry at `index`.
+             * @description An upper bound on `scanned`, if one is known.
              */
-            term: number;
+            total?: number | null;
             /**
              * Format: int64
-             * @description The number of instances in the filter's state, or in the machine, before this step. That of
-             *     the first step bounds the sum of `scanned`.
+             * @description For a migration, the version to which the instances move.
              */
-            total: number;
+            version?: number | null;
+        };
+        /** @description The response to `GET /v1/bulk-jobs`. */
+        BulkJobList: {
+            /** @description The running jobs and the last 256 that have ended, newest first. */
+            jobs: components["schemas"]["BulkJob"][];
+        };
+        /**
+         * @description What a bulk job does.
+         * @enum {string}
+         */
+        BulkKind: "propose" | "delete" | "migrate" | "repair" | "retry_tasks";
+        /** @description The response to a request that starts a bulk job, or makes its dry run. */
+        BulkOutcome: components["schemas"]["BulkOutcome_accepted"] | components["schemas"]["BulkOutcome_rejected"];
+        BulkOutcome_accepted: {
+            /** @description Its action in words, such as `propose redrive`. */
+            action: string;
+            /** @description The caller who has started it, if the request named one. */
+            actor?: string | null;
+            /**
+             * Format: int64
+             * @description Those that made a transition, or were deleted, migrated, repaired or retried.
+             */
+            changed: number;
+            /**
+             * @description Present while a dry run is incomplete. Repeat the request with it; each response includes the
+             *     results of the earlier ones.
+             */
+            cursor?: string | null;
+            /**
+             * Format: int64
+             * @description Those that keep the event for a later state, which may still reject it.
+             */
+            deferred: number;
+            /**
+             * Format: int64
+             * @description When it ended, if it has.
+             */
+            ended_ms?: number | null;
+            error?: components["schemas"]["TaskError"] | null;
+            /**
+             * Format: int64
+             * @description Those that matched, and were rejected or refused. They are unchanged.
+             */
+            failed: number;
+            /** @description The first ten of the `failed`. */
+            failures: components["schemas"]["BulkFailure"][];
+            /**
+             * Format: int64
+             * @description The id of the job, or 0 for a dry run.
+             */
+            id: number;
+            /**
+             * Format: int64
+             * @description Those whose state ignores the event.
+             */
+            ignored: number;
+            /** @description What the job does. */
+            kind: components["schemas"]["BulkKind"];
+            /** @description The name of the machine. */
+            machine: string;
+            /**
+             * @description discriminator enum property added by openapi-typescript
+             * @enum {string}
+             */
+            outcome: "accepted";
+            /** @description For a migration, the instances by old version and state. At most 256 rows are listed. */
+            rows: components["schemas"]["MigrationRow"][];
+            /**
+             * Format: int64
+             * @description Those that were examined, whether or not they matched.
+             */
+            scanned: number;
+            /**
+             * Format: int64
+             * @description When it started, in milliseconds since the Unix epoch.
+             */
+            started_ms: number;
+            /** @description Whether it has ended, and how. */
+            status: components["schemas"]["BulkStatus"];
+            /**
+             * Format: int64
+             * @description An upper bound on `scanned`, if one is known.
+             */
+            total?: number | null;
+            /**
+             * Format: int64
+             * @description For a migration, the version to which the instances move.
+             */
+            version?: number | null;
         };
         BulkOutcome_rejected: {
             /** @description The events that lead out of the instance's current state. */
@@ -2349,82 +2496,11 @@ export interface components {
              */
             version?: number | null;
         };
-        /** @description An instance that a bulk operation could not change. */
-        BulkRejection: {
-            /** @description The machine-readable reason. */
-            code: components["schemas"]["RejectionCode"];
-            /** @description The human-readable reason. */
-            detail: string;
-            /** @description The instance id. */
-            id: string;
-        };
-        /** @description The result of one step. */
-        BulkStep: {
-            /**
-             * Format: int64
-             * @description Those that made a transition or were deleted.
-             */
-            committed: number;
-            /** @description The cursor for the next step; absent after the last one. */
-            cursor?: string | null;
-            /**
-             * Format: int64
-             * @description Those that keep the event for a later state, which may still reject it.
-             */
-            deferred: number;
-            /**
-             * Format: int64
-             * @description Those whose state ignores the event.
-             */
-            ignored: number;
-            /**
-             * Format: int64
-             * @description The log index of the step.
-             */
-            index: number;
-            /**
-             * Format: int64
-             * @description Those that matched the filter: the sum of the following four.
-             */
-            matched: number;
-            /**
-             * Format: int64
-             * @description Those that rejected the event or the deletion.
-             */
-            rejected: number;
-            /** @description The first few rejections of this step. */
-            rejections: components["schemas"]["BulkRejection"][];
-            /**
-             * @description Whether the operation has gone back to its start, because a restore has undone some of its
-             *     steps. Discard the counts and rejections of all earlier steps. The changes that have survived
-             *     are neither repeated nor counted again.
-             */
-            restarted: boolean;
-            /**
-             * Format: int64
-             * @description The instances that were examined.
-             */
-            scanned: number;
-            /**
-             * Format: int64
-             * @description The matching instances that a step has passed over, because something else changed them after
-             *     the operation began. They are not part of `matched`. This is an upper bound on those left out:
-             *     one that keeps changing may be counted more than once, and one that another bulk operation has
-             *     changed may be done. Cover them with a new operation whose filter excludes those that are done.
-             */
-            skipped: number;
-            /**
-             * Format: int64
-             * @description The term of the entry at `index`.
-             */
-            term: number;
-            /**
-             * Format: int64
-             * @description The number of instances in the filter's state, or in the machine, before this step. That of
-             *     the first step bounds the sum of `scanned`.
-             */
-            total: number;
-        };
+        /**
+         * @description The status of a bulk job.
+         * @enum {string}
+         */
+        BulkStatus: "running" | "completed" | "cancelled" | "failed";
         /** @description The response to `POST /v1/machines/{machine}/tasks/cancellations`. */
         Cancellations: {
             /** @description The leases of all cancelled tasks that the worker has not reported yet. */
@@ -2610,23 +2686,26 @@ export interface components {
         };
         /** @description The body of `POST /v1/machines/{machine}/instances`. */
         CreateInstance: {
+            /** @description With `state`: imports the instance even if a timer is overdue, and so fires immediately. */
+            allow_overdue?: boolean;
             /** @description Values of the context that differ from the definition's defaults. */
             context?: {
                 [key: string]: unknown;
             } | null;
-            /** @description The id of the new instance; if it is absent, the server chooses a random one. */
-            id?: string | null;
-            /**
-             * @description Operators only: this repeats what has happened in another system, so it sends no messages.
-             *     `state` and `original_time_ms` imply it.
-             */
-            imported?: boolean;
             /**
              * Format: int64
-             * @description Operators only: when this happened in the system from which it is imported, in milliseconds
-             *     since the Unix epoch. The history records it beside the log time.
+             * @description With `state`: when the instance was created, in milliseconds since the Unix epoch. Its top-level
+             *     timers count from then. By default, `entered_ms`.
              */
-            original_time_ms?: number | null;
+            created_ms?: number | null;
+            /**
+             * Format: int64
+             * @description With `state`: when the instance entered that state. Its age and the timers of its states count
+             *     from then. By default, now.
+             */
+            entered_ms?: number | null;
+            /** @description The id of the new instance; if it is absent, the server chooses a random one. */
+            id?: string | null;
             /** @description Operators only: imports the instance in this state, without running any assignment. */
             state?: string | null;
         };
@@ -3013,7 +3092,7 @@ export interface components {
          * @description The transitions from one leaf state to another, or to the same one.
          *
          *     The duration of a transition is the time since the previous transition of its instance, or
-         *     since its creation. Imported changes count with their original time.
+         *     since its creation.
          */
         EdgeStatistics: {
             /**
@@ -3111,6 +3190,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -3136,11 +3220,6 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -3187,6 +3266,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -3205,11 +3289,6 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -3256,6 +3335,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -3274,11 +3358,6 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -3323,6 +3402,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -3343,11 +3427,6 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -3397,6 +3476,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -3417,11 +3501,6 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -3472,6 +3551,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -3497,11 +3581,6 @@ export interface components {
             machine: string;
             /** @description The name of the invocation, the timer or the event. */
             name: string;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -3548,6 +3627,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -3566,11 +3650,6 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -3619,6 +3698,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -3639,11 +3723,6 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -3692,6 +3771,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -3712,11 +3796,6 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -3894,16 +3973,6 @@ export interface components {
              * @enum {string}
              */
             step: "forwarded";
-        };
-        /** @description An incident that could not be repaired. */
-        FailedRepair: {
-            /** @description Why not. */
-            error: components["schemas"]["TaskError"];
-            /**
-             * Format: int64
-             * @description The id of the incident.
-             */
-            id: number;
         };
         /** @description The response to `GET /v1/cluster/findings`. */
         FindingList: {
@@ -4135,6 +4204,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -4156,11 +4230,6 @@ export interface components {
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -4205,6 +4274,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -4219,11 +4293,6 @@ export interface components {
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -4268,6 +4337,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -4282,11 +4356,6 @@ export interface components {
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -4329,6 +4398,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -4345,11 +4419,6 @@ export interface components {
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -4397,6 +4466,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -4413,11 +4487,6 @@ export interface components {
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -4466,6 +4535,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -4487,11 +4561,6 @@ export interface components {
             index: number;
             /** @description The name of the invocation, the timer or the event. */
             name: string;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -4536,6 +4605,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -4550,11 +4624,6 @@ export interface components {
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -4601,6 +4670,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -4617,11 +4691,6 @@ export interface components {
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -4668,6 +4737,11 @@ export interface components {
             context?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description For an import, the creation time that it has given the instance.
+             */
+            created_ms?: number | null;
             /** @description The data of the proposal. */
             data?: {
                 [key: string]: unknown;
@@ -4684,11 +4758,6 @@ export interface components {
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
-            /**
-             * Format: int64
-             * @description If the record was imported, when it happened in the system that it came from.
-             */
-            original_time_ms?: number | null;
             /**
              * @description discriminator enum property added by openapi-typescript
              * @enum {string}
@@ -4785,6 +4854,11 @@ export interface components {
              * @description Identifies the incident. It stays the same if a retry fails again.
              */
             id: number;
+            /**
+             * @description In the list of incidents: the input of the task or the child, or the payload of the event.
+             *     Absent if there is none, or if it cannot be computed.
+             */
+            input?: unknown;
             /** @description The id of that instance. It may have been deleted since. */
             instance: string;
             /** @description The kind of the work. */
@@ -4865,24 +4939,6 @@ export interface components {
             method: string;
             path: string;
             summary: string;
-        };
-        /** @description How a retry would change the input of a task. */
-        InputChange: {
-            /** @description The input after the retry. */
-            after: {
-                [key: string]: unknown;
-            };
-            /** @description The input of the earlier attempts. */
-            before: {
-                [key: string]: unknown;
-            };
-            /**
-             * Format: int64
-             * @description The id of the incident.
-             */
-            id: number;
-            /** @description The id of the instance. */
-            instance: string;
         };
         /** @description An instance of a machine, with its current state and context. */
         Instance: {
@@ -5122,33 +5178,6 @@ export interface components {
          * @enum {string}
          */
         InvocationStatus: "running" | "stopping" | "ended";
-        /**
-         * @description What a migration does to tasks and children, including those that have yet to start. A `forEach`
-         *     has no items while it is an incident, or waits for the outcomes of another invocation.
-         */
-        MigrationCounts: {
-            /**
-             * Format: int64
-             * @description The open items that are cancelled.
-             */
-            cancelled: number;
-            /**
-             * Format: int64
-             * @description Those of the kept items for which the new version computes the input, key, priority or id in
-             *     another way. That takes effect unless they have been attempted.
-             */
-            changed: number;
-            /**
-             * Format: int64
-             * @description The open items that go on with the same ids.
-             */
-            kept: number;
-            /**
-             * Format: int64
-             * @description The items of the invocations that the migration starts or restarts.
-             */
-            started: number;
-        };
         /**
          * @description What has become of an item of an invocation.
          * @enum {string}
@@ -6035,33 +6064,65 @@ export interface components {
             used_bytes?: number | null;
         };
         /**
-         * @description A request for one step of a migration. `{}` starts to migrate all instances that can keep their
+         * @description Starts a bulk job that migrates instances. `{}` selects all instances that can keep their
          *     work.
          */
         Migrate: {
             /** @description Whether values of the context may be dropped or reset. */
             allow_data_loss?: boolean;
-            /** @description Whether work that does not fit the new version may be cancelled, or become an incident. */
-            force?: boolean;
-            /** @description Whether an invocation that cannot continue may start again, which repeats its work. */
-            restart?: boolean;
-            /** @description The `cursor` of the previous response. */
+            /** @description With `dry_run`, the `cursor` of the previous response. */
             cursor?: string | null;
-            /** @description Whether only to find out what would happen. */
+            /** @description Only finds out what would happen. This is a read, and starts no job. */
             dry_run?: boolean;
             /**
+             * @description Whether to migrate instances even if work may be repeated, skipped or become an incident, or a
+             *     timer would fire.
+             */
+            force?: boolean;
+            /**
              * Format: int64
-             * @description The most instances to migrate in this step, at least 1. Unfinished ones come first, and
-             *     refused ones do not count.
+             * @description The most instances to migrate, at least 1. With it, only unfinished instances are selected.
+             *     Refused ones do not count.
              */
             limit?: number | null;
             /**
+             * @description Whether to cancel the runs that do not correspond to the new invocations or that have an
+             *     incident, and to start the new invocations.
+             */
+            restart?: boolean;
+            /**
              * Format: int64
-             * @description Fail with `version_conflict` unless this is the latest version.
+             * @description Is rejected with `conflict` unless this is the latest version.
              */
             version?: number | null;
             /** @description Only instances that satisfy this expression in their old version. */
             where?: string | null;
+        };
+        /**
+         * @description What a migration does to timers, and to tasks and children, including those that have yet to start. A `forEach`
+         *     has no items while it is an incident, or waits for the outcomes of another invocation.
+         */
+        MigrationCounts: {
+            /**
+             * Format: int64
+             * @description The open items that are cancelled.
+             */
+            cancelled: number;
+            /**
+             * Format: int64
+             * @description The open items that go on with the same ids.
+             */
+            kept: number;
+            /**
+             * Format: int64
+             * @description The items of the invocations that the migration starts or restarts.
+             */
+            started: number;
+            /**
+             * Format: int64
+             * @description The timers that start, or receive another deadline.
+             */
+            timers: number;
         };
         /**
          * @description An option of a migration that overrides a refusal.
@@ -6085,7 +6146,7 @@ export interface components {
              * @description The number of instances.
              */
             instances: number;
-            /** @description What has happened to their tasks and children. */
+            /** @description What has happened to their tasks, children and timers. */
             items: components["schemas"]["MigrationCounts"];
             refusal?: components["schemas"]["MigrationRefusal"] | null;
             /**
@@ -6103,41 +6164,6 @@ export interface components {
              */
             version: number;
         };
-        /** @description What one step of a migration has done, or would do. */
-        MigrationStep: {
-            /**
-             * @description Present if instances are left to try. To go on, send the request again with this `cursor`
-             *     and a new idempotency key.
-             */
-            cursor?: string | null;
-            /**
-             * Format: int64
-             * @description The number of instances that were refused. They are unchanged.
-             */
-            failed: number;
-            /**
-             * Format: int64
-             * @description The log index of the step.
-             */
-            index: number;
-            /**
-             * Format: int64
-             * @description The number of instances that were migrated.
-             */
-            moved: number;
-            /** @description All these instances, grouped by what has happened to them. */
-            rows: components["schemas"]["MigrationRow"][];
-            /**
-             * Format: int64
-             * @description The term of the entry at `index`.
-             */
-            term: number;
-            /**
-             * Format: int64
-             * @description The latest version of the machine.
-             */
-            version: number;
-        };
         /**
          * @description A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal, with
          *     `stream` it appends, and with `complete` it completes a task; otherwise it creates an instance.
@@ -6151,6 +6177,8 @@ export interface components {
              *     the `Quorate-Age-Ms` header.
              */
             age_ms?: number | null;
+            /** @description With `state`: imports the instance even if a timer is overdue, and so fires immediately. */
+            allow_overdue?: boolean;
             complete?: components["schemas"]["CompleteTask"] | null;
             /**
              * @description Only for creating an instance: initial values for the fields of the instance (its context).
@@ -6161,10 +6189,22 @@ export interface components {
             } | null;
             /** @description For a proposal: creates the instance first, with `context`, if it does not exist. */
             create?: boolean;
+            /**
+             * Format: int64
+             * @description With `state`: when the instance was created, in milliseconds since the Unix epoch. Its top-level
+             *     timers count from then. By default, `entered_ms`.
+             */
+            created_ms?: number | null;
             /** @description For a proposal: the data of the event. */
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description With `state`: when the instance entered that state. Its age and the timers of its states count
+             *     from then. By default, now.
+             */
+            entered_ms?: number | null;
             /** @description The name of the proposed event. */
             event?: string | null;
             expect?: components["schemas"]["Expect"] | null;
@@ -6172,11 +6212,6 @@ export interface components {
             generate_id?: boolean;
             /** @description The instance id. Required, except with `complete` or `generate_id`. */
             id?: string;
-            /**
-             * @description Operators only: this repeats what has happened in another system, so it sends no messages.
-             *     `state` and `original_time_ms` imply it.
-             */
-            imported?: boolean;
             /** @description With `stream`: the items to append, all or none. */
             items?: unknown[] | null;
             /** @description Batches only: the idempotency key of this line, as in the `Idempotency-Key` header. */
@@ -6184,12 +6219,6 @@ export interface components {
             lease?: components["schemas"]["Lease"] | null;
             /** @description The machine name. */
             machine: string;
-            /**
-             * Format: int64
-             * @description Operators only: when this happened in the system from which it is imported, in milliseconds
-             *     since the Unix epoch. The history records it beside the log time.
-             */
-            original_time_ms?: number | null;
             /** @description With `stream`, and operators only: exported records to import, instead of `items`. */
             records?: components["schemas"]["StreamRecord"][];
             /** @description Batches only: the request id of this line, as in the `Quorate-Request` header. */
@@ -6641,7 +6670,7 @@ export interface components {
          * @description The error codes. Codes added by a newer server deserialize as `Other`.
          * @enum {string}
          */
-        ProblemCode: "invalid_argument" | "unauthenticated" | "forbidden" | "unknown_route" | "method_not_allowed" | "machine_not_found" | "instance_not_found" | "task_not_found" | "stream_not_found" | "version_conflict" | "idempotency_conflict" | "limit_reached" | "quota_exceeded" | "refused" | "compacted" | "request_timeout" | "too_large" | "unknown_host" | "unsupported_media_type" | "invalid_definition" | "overloaded" | "disk_full" | "removed" | "not_supported" | "no_leader" | "stopping" | "not_ready" | "timed_out" | "request_id_expired" | "session_unknown" | "internal" | "other";
+        ProblemCode: "invalid_argument" | "unauthenticated" | "forbidden" | "unknown_route" | "method_not_allowed" | "machine_not_found" | "instance_not_found" | "task_not_found" | "job_not_found" | "stream_not_found" | "version_conflict" | "idempotency_conflict" | "limit_reached" | "quota_exceeded" | "refused" | "compacted" | "request_timeout" | "too_large" | "unknown_host" | "unsupported_media_type" | "invalid_definition" | "overloaded" | "disk_full" | "removed" | "not_supported" | "no_leader" | "stopping" | "not_ready" | "timed_out" | "request_id_expired" | "session_unknown" | "internal" | "other";
         /**
          * @description The proof of a signed proposal in a history: all data needed to verify the signature, even after
          *     the key was revoked.
@@ -6919,17 +6948,6 @@ export interface components {
              */
             force?: string | null;
             /**
-             * @description Operators only: this repeats what has happened in another system, so it sends no messages.
-             *     `original_time_ms` implies it.
-             */
-            imported?: boolean;
-            /**
-             * Format: int64
-             * @description Operators only: when this happened in the system from which it is imported, in milliseconds
-             *     since the Unix epoch. The history records it beside the log time.
-             */
-            original_time_ms?: number | null;
-            /**
              * @description The target state, as an alternative to `event`. If several events lead to this state, the
              *     cluster chooses the first by name.
              */
@@ -7114,44 +7132,31 @@ export interface components {
          * @enum {string}
          */
         RepairAction: "retry" | "resolve" | "discard";
-        /** @description A request to repair incidents. It needs either `ids` or `filter`. */
+        /** @description Starts a bulk job that repairs incidents. It needs either `ids` or `filter`. */
         RepairIncidents: {
             /** @description What to do with each incident. */
             action: components["schemas"]["RepairAction"];
-            /** @description The `cursor` of the previous response. */
+            /** @description With `dry_run`, the `cursor` of the previous response. */
             cursor?: string | null;
-            /** @description Whether only to find out what would happen. */
+            /** @description Only finds out what would happen. This is a read, and starts no job. */
             dry_run?: boolean;
             filter?: components["schemas"]["IncidentFilter"] | null;
             /** @description The ids of at most 1,000 incidents. */
             ids?: number[];
-            /** @description For `resolve`, the output. By default, `{}`. */
+            /**
+             * @description For `retry` with one id: runs the task or creates the child again, with this input. Nothing else
+             *     changes an input.
+             */
+            input?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description For `resolve`, the output in the type of the instance's version. By default, `{}`. */
             output?: unknown;
             /**
              * @description For `retry`, whether to repeat work that has been done: to run a handler again whose output does
              *     not fit, or to replace a deleted child.
              */
             rerun?: boolean;
-        };
-        /** @description One step of repairing incidents. */
-        Repaired: {
-            /** @description If present, send the request again with this `cursor` and a new idempotency key. */
-            cursor?: string | null;
-            /** @description The selected incidents that could not be repaired. */
-            failed: components["schemas"]["FailedRepair"][];
-            /** @description In a dry run, the first ten of those changes. */
-            input_changes?: components["schemas"]["InputChange"][];
-            /**
-             * Format: int64
-             * @description How many retried tasks get another input than their earlier attempts had, because a migration has
-             *     changed its expressions. They keep their ids.
-             */
-            new_inputs: number;
-            /**
-             * Format: int64
-             * @description The number of incidents that are gone. A retried task may still fail again later.
-             */
-            repaired: number;
         };
         /** @description How far a node has applied the log with which it has started. */
         ReplayProgress: {
@@ -7238,14 +7243,19 @@ export interface components {
             /** @description One result for each report, in the same order. */
             results: components["schemas"]["ReportResult"][];
         };
+        /** @description Starts a bulk job that ends the delays of all tasks that wait for a retry. */
+        RetryAllTasks: {
+            /** @description With `dry_run`, the `cursor` of the previous response. */
+            cursor?: string | null;
+            /** @description Only finds out what would happen. This is a read, and starts no job. */
+            dry_run?: boolean;
+            /** @description Selects only tasks with this name. */
+            task?: string | null;
+        };
         /** @description The body of `POST /v1/machines/{machine}/tasks/retry`. It needs either `ids` or `all`. */
         RetryTasks: {
-            /** @description Selects all tasks that wait for a retry. */
-            all?: boolean;
-            /** @description With `all`, the `cursor` of the previous response. */
-            cursor?: string | null;
             /** @description The ids of up to 1,000 tasks. */
-            ids?: components["schemas"]["TaskId"][] | null;
+            ids: components["schemas"]["TaskId"][];
             /** @description Selects only tasks with this name. */
             task?: string | null;
         };
@@ -8071,67 +8081,6 @@ export interface components {
             version?: number | null;
         };
         /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
-        TaskResponse_Repaired: components["schemas"]["TaskResponse_Repaired_ok"] | components["schemas"]["TaskResponse_Repaired_rejected"];
-        TaskResponse_Repaired_ok: {
-            /** @description If present, send the request again with this `cursor` and a new idempotency key. */
-            cursor?: string | null;
-            /** @description The selected incidents that could not be repaired. */
-            failed: components["schemas"]["FailedRepair"][];
-            /** @description In a dry run, the first ten of those changes. */
-            input_changes?: components["schemas"]["InputChange"][];
-            /**
-             * Format: int64
-             * @description How many retried tasks get another input than their earlier attempts had, because a migration has
-             *     changed its expressions. They keep their ids.
-             */
-            new_inputs: number;
-            /**
-             * @description discriminator enum property added by openapi-typescript
-             * @enum {string}
-             */
-            outcome: "ok";
-            /**
-             * Format: int64
-             * @description The number of incidents that are gone. A retried task may still fail again later.
-             */
-            repaired: number;
-        };
-        TaskResponse_Repaired_rejected: {
-            /** @description The events that lead out of the instance's current state. */
-            allowed?: string[] | null;
-            /** @description The machine-readable reason for the rejection. */
-            code: components["schemas"]["RejectionCode"];
-            /** @description The human-readable reason for the rejection, with the relevant values. */
-            detail: string;
-            /**
-             * Format: int64
-             * @description The log index of the command.
-             */
-            index?: number | null;
-            /**
-             * @description discriminator enum property added by openapi-typescript
-             * @enum {string}
-             */
-            outcome: "rejected";
-            /**
-             * Format: int64
-             * @description The instance's revision, unchanged.
-             */
-            revision?: number | null;
-            /** @description The instance's state, if the instance exists. */
-            state?: string | null;
-            /**
-             * Format: int64
-             * @description The term of the entry at `index`.
-             */
-            term?: number | null;
-            /**
-             * Format: int64
-             * @description The definition version that was used.
-             */
-            version?: number | null;
-        };
-        /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
         TaskResponse_Reported: components["schemas"]["TaskResponse_Reported_ok"] | components["schemas"]["TaskResponse_Reported_rejected"];
         TaskResponse_Reported_ok: {
             /**
@@ -8228,8 +8177,6 @@ export interface components {
         TaskStatus: "scheduled" | "ready" | "running" | "failed" | "cancelling";
         /** @description The response to `POST /v1/machines/{machine}/tasks/retry`. */
         TasksRetried: {
-            /** @description With `all`, send this in another request to continue. Absent after the last step. */
-            cursor?: string | null;
             /**
              * Format: int64
              * @description The number of tasks whose wait has ended.
@@ -8958,6 +8905,149 @@ export interface operations {
                 };
                 content: {
                     "application/octet-stream": string;
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_bulk_jobs: {
+        parameters: {
+            query?: {
+                /** @description Only this machine. By default, all machines that the caller may read. */
+                machine?: string;
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The jobs. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BulkJobList"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_bulk_job: {
+        parameters: {
+            query?: {
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The id of the job. */
+                id: number;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The job. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BulkJob"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    cancel_bulk_job: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The id of the job. */
+                id: number;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The job, which has ended. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BulkJob"];
                 };
             };
             /** @description An error. */
@@ -9922,7 +10012,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The outcome is `processed`. */
+            /** @description The job, or its dry run. */
             200: {
                 headers: {
                     /** @description Whether the responding node is the leader. */
@@ -10184,7 +10274,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The result of this step. */
+            /** @description The job, or its dry run. */
             200: {
                 headers: {
                     /** @description Whether the responding node is the leader. */
@@ -10192,7 +10282,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["TaskResponse_Repaired"];
+                    "application/json": components["schemas"]["BulkOutcome"];
                 };
             };
             /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
@@ -11145,7 +11235,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The result of this step. */
+            /** @description The job, or its dry run. */
             200: {
                 headers: {
                     /** @description Whether the responding node is the leader. */
@@ -11153,7 +11243,47 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["MigrationStep"];
+                    "application/json": components["schemas"]["BulkOutcome"];
+                };
+            };
+            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
+            413: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
             /** @description An error. */
@@ -11954,7 +12084,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The result of this step. */
+            /** @description How many tasks were retried. */
             200: {
                 headers: {
                     /** @description Whether the responding node is the leader. */
@@ -11963,6 +12093,98 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["TasksRetried"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    retry_all_tasks: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RetryAllTasks"];
+            };
+        };
+        responses: {
+            /** @description The job, or its dry run. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BulkOutcome"];
+                };
+            };
+            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The machine, the instance, the stream or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
+            413: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
             /** @description An error. */

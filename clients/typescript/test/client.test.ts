@@ -186,26 +186,17 @@ test("lists, histories, bulk operations and migrations cover all pages", async (
   const history = await collect(client.history("many", "0"));
   assert.deepEqual([histories.length, history.length], [1001, 1002]);
   assert.deepEqual(histories[0]?.records, history);
-  assert.equal((await client.bulk("many", { all: true, event: "tick" })).committed, 1001);
-  const tick = { all: true, event: "tick" };
-  const { cursor = null } = await client.bulkStep("many", { ...tick, limit: 0 });
-  await client.propose("many", "1", "tick");
-  assert.equal((await client.bulk("many", { ...tick, cursor })).skipped, 1);
-  let steps = 0;
-  const { restarted, rejected } = await client.bulk("many", {
-    all: true,
-    delete: true,
-    onStep(step) {
-      // A cursor begins with the epoch of its step. With another one, the step looks undone.
-      if (++steps === 2) step.cursor = "1".repeat(16) + step.cursor?.slice(16);
-    },
-  });
-  assert.deepEqual([restarted, rejected], [true, 1001]);
+  const tick = { all: true, event: "tick", key: "once" };
+  const started = await client.bulk("many", { ...tick, wait: false });
+  const job = await client.bulk("many", tick);
+  assert.deepEqual([started.status, job.id, job.changed], ["running", started.id, 1001]);
+  assert.deepEqual((await client.jobs.list({ machine: "many" })).jobs, [job]);
+  assert.equal((await client.tasks.retryAll("many")).changed, 0);
   await client.proposeAll([{ machine: "many", id: "last" }]);
   await client.apply("many", { ...definition, version: 2 });
-  const { moved, rows } = await client.machines.migrate("many", { limit: 1001 });
-  assert.deepEqual([moved, rows.map((row) => row.instances)], [1001, [1001]]);
-  assert.equal((await client.machines.migrate("many")).moved, 1);
+  const { changed, rows } = await client.machines.migrate("many", { limit: 1001 });
+  assert.deepEqual([changed, rows.map((row) => row.instances)], [1001, [1001]]);
+  assert.equal((await client.machines.migrate("many")).changed, 1);
 });
 
 test("a watch resumes from its position, and ends when it is closed or aborted", async () => {
@@ -257,20 +248,17 @@ test("a change that is not idempotent is not repeated after an unknown outcome",
   assert.equal(requests.length, 1);
 });
 
-test("the error of a bulk operation has the cursor that resumes it, if one does", async () => {
-  const fail = (code: string) => {
-    const responses = [
-      Response.json({ outcome: "processed", rejections: [], cursor: "c" }),
-      new Response("", { status: 502 }),
-      Response.json({ code, detail: "", hint: "look", applied: "no" }, { status: 400 }),
-    ];
-    const { client } = spy(async () => responses.shift() ?? assert.fail("too many requests"));
-    return client.bulk("m", { all: true, event: "tick" }).catch((error) => error);
-  };
-  assert.equal((await fail("forbidden")).cursor, "c");
-  assert.equal((await fail("invalid_argument")).cursor, undefined);
-  const { cursor, hint, applied } = await fail("compacted");
-  assert.deepEqual([cursor, hint, applied], [undefined, "look", "unknown"]);
+test("a dry run follows its cursor, and a failed wait says that the job has started", async () => {
+  const responses = [
+    Response.json({ outcome: "accepted", id: 0, status: "running", cursor: "c" }),
+    Response.json({ outcome: "accepted", id: 0, status: "completed" }),
+    Response.json({ outcome: "accepted", id: 1, status: "running" }),
+    Response.json({ code: "forbidden", detail: "", applied: "no" }, { status: 403 }),
+  ];
+  const { client } = spy(async () => responses.shift() ?? assert.fail("too many requests"));
+  const tick = { all: true, event: "tick" };
+  assert.equal((await client.bulk("m", { ...tick, dry_run: true })).status, "completed");
+  await assert.rejects(client.bulk("m", tick), { code: "forbidden", applied: "yes" });
 });
 
 test("the active trace context is passed on", async () => {

@@ -4,10 +4,7 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { createHash, generateKeyPairSync, sign } from "node:crypto";
 import { subscribe } from "node:diagnostics_channel";
-import { once } from "node:events";
 import { copyFile, cp, readFile, writeFile } from "node:fs/promises";
-import { createServer } from "node:http";
-import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
 import { AccessDeniedError, Client } from "quorate";
@@ -49,10 +46,9 @@ test("machines and instances", async () => {
   assert.deepEqual((await client.count("m")).states, { A: 2, B: 0, C: 1 });
   assert.equal((await collect(client.list("m", { state: "A", pageSize: 1 }))).length, 2);
   assert.equal((await collect(client.list("m", { prefix: "2" }))).length, 1);
-  assert.equal((await client.bulk("m", { prefix: "2", event: "go", dry_run: true })).matched, 1);
+  assert.equal((await client.bulk("m", { prefix: "2", event: "go", dry_run: true })).changed, 1);
   const { cursor } = await client.listPage("m", { pageSize: 2 });
   assert.equal((await client.listPage("m", { cursor: cursor ?? "" })).instances[0]?.id, "3");
-  assert.equal((await client.bulkStep("m", { all: true, event: "go", limit: 0 })).matched, 0);
   const reviver = (key: string, value: unknown) => (key === "state" ? "revived" : value);
   assert.equal((await new Client({ endpoints, certs, reviver }).get("m", "2")).state, "revived");
   assert.equal((await client.events({ machine: "m", state: "A", limit: 1 })).events[0]?.id, "3");
@@ -70,15 +66,15 @@ test("machines and instances", async () => {
   assert.equal((await client.applyAll(next)).machines[0]?.result, "changed");
   assert.equal((await client.machines.get("m", { version: 1 })).version, 1);
   assert.equal((await client.machines.migrate("m", { dry_run: true })).rows[0]?.instances, 1);
-  await assert.rejects(client.machines.migrate("m", { version: 1 }), { code: "version_conflict" });
+  await assert.rejects(client.machines.migrate("m", { version: 1 }), { code: "conflict" });
   const [stale] = await collect(client.list("m"));
   assert.ok(stale);
-  assert.equal((await client.machines.migrate("m", { version: 2 })).moved, 1);
+  assert.equal((await client.machines.migrate("m", { version: 2 })).changed, 1);
   const forced = client.delete("m", stale.id, { force: "test", etag: stale.etag });
   await assert.rejects(forced, { code: "conflict" });
   const { edges } = await client.machines.statistics("m");
   assert.deepEqual(edges[0]?.triggers, { "(create)": edges[0]?.count });
-  assert.equal((await client.bulk("m", { all: true, delete: true, force: "test" })).committed, 1);
+  assert.equal((await client.bulk("m", { all: true, delete: true, force: "test" })).changed, 1);
   assert.equal((await client.machines.resume("m")).was_suspended, false);
   assert.equal((await client.machines.delete("m")).outcome, "deleted");
 });
@@ -120,15 +116,14 @@ test("tasks, their queues and their incidents", async () => {
   const ignored = await client.wait("jobs", "1", { ignore_incidents: true, waitMs: 0 });
   assert.equal(ignored.outcome, "timed_out");
 
-  assert.equal((await incidents.retry("jobs", { filter: {}, dry_run: true })).repaired, 2);
+  assert.equal((await incidents.retry("jobs", { filter: {}, dry_run: true })).changed, 2);
   await assert.rejects(incidents.retry("jobs", { ids: [] }), /either `ids` or `filter`/);
-  assert.equal((await incidents.discard("jobs", { ids: [two.id] })).failed[0]?.id, two.id);
-  // A step ends after 100 failures, so these unknown ids make the repair take several steps.
+  assert.equal((await incidents.discard("jobs", { ids: [two.id] })).failures[0]?.id, `${two.id}`);
   const unknown = Array.from({ length: 150 }, (_, index) => two.id + 1 + index);
-  const { repaired, failed } = await incidents.resolve("jobs", { ids: [one.id, ...unknown] });
-  assert.equal(repaired, 1);
-  assert.equal(failed.length, unknown.length);
-  assert.equal((await incidents.retry("jobs", { filter: { code: "bad" } })).repaired, 1);
+  const { changed, failed } = await incidents.resolve("jobs", { ids: [one.id, ...unknown] });
+  assert.equal(changed, 1);
+  assert.equal(failed, unknown.length);
+  assert.equal((await incidents.retry("jobs", { filter: { code: "bad" } })).changed, 1);
   assert.equal((await tasks.queues({ machine: "jobs" })).queues[0]?.counts.ready, 1);
 });
 

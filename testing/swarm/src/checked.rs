@@ -7,8 +7,8 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_machine::task::{Operation, TaskCommand, TaskReply};
 use quorate_machine::{
-    AppendCommand, BulkAction, BulkCommand, ClockCommand, Command, EventFilter, Expect, Filter,
-    ImportCommand, Limits, MAX_FEATURE_LEVEL, QueryError, Registry, Reply, StorageChange,
+    AppendCommand, BulkAction, BulkCommand, BulkJob, ClockCommand, Command, EventFilter, Expect,
+    Filter, ImportCommand, Limits, MAX_FEATURE_LEVEL, QueryError, Registry, Reply, StorageChange,
     Transacted, View,
 };
 use quorate_raft::types::EntryId;
@@ -124,11 +124,17 @@ impl Checked {
     }
 
     pub(crate) fn apply(&mut self, entry: Context, command: &Command) -> Result<Reply, Violation> {
+        // The feed does not say which job has made a change, so the ledger follows one at a time.
+        if starts_job(command)
+            && let Some(cancel) = self.ledger.as_ref().and_then(Ledger::cancellation)
+        {
+            self.apply(entry.clone(), &cancel)?;
+        }
         // A clone makes the next write slow, so only some proposals are repeated as transactions.
         let is_repeated =
             matches!(command, Command::Propose(_)) && entry.timestamp_ms.is_multiple_of(8);
         let has_dry_run =
-            self.ledger.is_some() && matches!(command, Command::Define(_) | Command::Migrate(_));
+            self.ledger.is_some() && (matches!(command, Command::Define(_)) || starts_job(command));
         let before = (is_repeated
             || has_dry_run
             || matches!(command, Command::Transact(_) | Command::Clock(_)))
@@ -153,7 +159,7 @@ impl Checked {
                     None => self.check_committed(steps, outcome)?,
                 }
             }
-            (Command::Define(_) | Command::Migrate(_), reply, Some(before)) => {
+            (_, reply, Some(before)) if has_dry_run => {
                 let applied =
                     Applied { before, after: &self.registry, entry: &self.last, command, reply };
                 applied.check(self.ledger.as_mut().expect("only such a run has kept the state"))?;
@@ -190,6 +196,9 @@ impl Checked {
     }
 
     pub(crate) fn wake(&mut self, entry: Context) -> Result<(), Violation> {
+        if let Some(ledger) = &mut self.ledger {
+            ledger.before_wake(&self.registry)?;
+        }
         self.measured(|registry| registry.wake(&entry));
         assert_eq!(self.registry.interrupted_work(), None, "all work that begins also ends");
         self.last = entry;
@@ -416,7 +425,7 @@ impl Checked {
         self.twin = None;
         self.resume_everything()?;
         for machine in MACHINES {
-            // An operation leaves out the instances that their overdue timers change meanwhile.
+            // Only the first step of each job is taken, because timer entries would let machines breed.
             let mut attempts = 0..MAX_BULK_DELETIONS;
             while self.registry.count(machine).is_ok_and(|count| count.total > 0) {
                 if attempts.next().is_none() {
@@ -425,16 +434,18 @@ impl Checked {
                         format!("instances are left: {machine}"),
                     ));
                 }
-                self.send(&Command::Bulk(BulkCommand {
-                    machine: machine.to_owned(),
-                    state: None,
-                    condition: None,
-                    min_age_ms: 0,
-                    action: BulkAction::Delete { force: true },
-                    dry_run: false,
-                    limit: 1_000,
-                    cursor: None,
-                }))?;
+                let running = self.registry.bulk_jobs().into_iter().filter(|job| job.is_running());
+                let cancel = |job: &BulkJob| Command::CancelJob {
+                    machine: job.machine.to_string(),
+                    id: job.id,
+                };
+                for command in running.map(cancel).collect::<Vec<_>>() {
+                    self.send(&command)?;
+                }
+                self.send(&Command::Bulk(BulkCommand::new(
+                    machine,
+                    BulkAction::Delete { force: true },
+                )))?;
             }
             self.send(&Command::Drop { machine: machine.to_owned(), force: true })?;
         }
@@ -515,6 +526,13 @@ pub(crate) fn address(step: &Command) -> Option<(&str, &str)> {
         Command::Propose(proposal) => Some((&proposal.machine, &proposal.id)),
         _ => None,
     }
+}
+
+pub(crate) fn starts_job(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Bulk(_) | Command::Migrate(_) | Command::Repair(_) | Command::RetryTasks { .. }
+    )
 }
 
 fn has_created(reply: &Reply) -> bool {

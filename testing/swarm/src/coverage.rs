@@ -225,9 +225,7 @@ fn is_accepted(reply: &Reply) -> bool {
         Reply::Defined(defined) => defined.outcome == DefineOutcome::New,
         Reply::Table(changed) => changed.outcome == TableOutcome::Done,
         Reply::Transacted(transacted) => transacted.failed.is_none(),
-        Reply::Migrated(migrated) => migrated.moved > 0,
-        Reply::Bulk(bulk) => bulk.counts.committed > 0,
-        Reply::Repaired(step) => step.repaired > 0,
+        Reply::Job(job) => job.counts.changed > 0,
         _ => true,
     }
 }

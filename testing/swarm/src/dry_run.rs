@@ -1,10 +1,10 @@
-//! Compares `apply` and `migrate` with their dry runs, and checks that a refusal leaves no trace.
+//! Compares deployments and bulk jobs with their dry runs, and checks that a refusal leaves no trace.
 
 use std::collections::BTreeMap;
 
+use quorate_api::bulk::BulkKind;
 use quorate_api::deployment::{Deployment, DeploymentResult};
-use quorate_api::migration::MigrationCounts;
-use quorate_machine::{Command, DefineOutcome, Defined, MigrateCommand, Registry, Reply, View};
+use quorate_machine::{BulkJob, Command, DefineOutcome, Defined, Registry, Reply, View};
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
 
@@ -13,7 +13,7 @@ use crate::ledger::{Case, Ledger};
 use crate::twin::instances;
 
 pub(crate) const EXACT: &str = "a dry run equals what then happens";
-const NO_TRACE: &str = "a dry run or a refusal changes nothing";
+const NO_TRACE: &str = "a refusal changes nothing";
 
 /// A command that has been applied, with the states around it.
 pub(crate) struct Applied<'a> {
@@ -24,13 +24,9 @@ pub(crate) struct Applied<'a> {
     pub(crate) reply: &'a Reply,
 }
 
-/// The instances and their items for each old version, old state and new state. Refused ones have no new
-/// state.
-type Totals = BTreeMap<(u64, String, Option<String>), (u64, MigrationCounts)>;
-
 impl Applied<'_> {
     pub(crate) fn check(self, ledger: &mut Ledger) -> Result<(), Violation> {
-        // Otherwise a migration also does the overdue work of the instances that it looks at.
+        // Otherwise a job also does the overdue work of the instances that it looks at.
         let is_at_rest =
             self.before.wake_at_ms().is_none_or(|at_ms| at_ms > self.entry.timestamp_ms)
                 && !self.before.is_paused()
@@ -51,20 +47,17 @@ impl Applied<'_> {
                 ledger.note_deployment(defined, &plan);
                 defined.outcome == DefineOutcome::New
             }
-            (Command::Migrate(migrate), Reply::Migrated(migrated)) => {
-                if is_at_rest && migrate.after.is_none() && !migrated.groups.is_empty() {
-                    let planned =
-                        self.migrate_copy(MigrateCommand { dry_run: true, ..migrate.clone() });
-                    let done =
-                        self.migrate_copy(MigrateCommand { dry_run: false, ..migrate.clone() });
-                    ensure!(
-                        planned == done,
-                        EXACT,
-                        "the migration differs: {done:?}, not {planned:?}"
-                    );
-                    ledger.count_case(Case::DryRunCompared);
+            (_, Reply::Job(job)) => {
+                if !job.is_running() {
+                    let planned = BulkJob { id: job.id, ..self.plan_job(job.started_ms)? };
+                    ensure!(planned == **job, EXACT, "the job differs: {job:?}, not {planned:?}");
+                    if !job.groups.is_empty() {
+                        ledger.count_case(Case::DryRunCompared);
+                    }
                 }
-                !migrate.dry_run && (migrated.moved > 0 || !is_at_rest)
+                job.counts.changed + job.counts.deferred > 0
+                    || !is_at_rest
+                    || job.kind == BulkKind::Repair
             }
             _ => false,
         };
@@ -97,26 +90,16 @@ impl Applied<'_> {
         Ok(())
     }
 
-    /// Takes all steps of a migration on a copy of the earlier state.
-    fn migrate_copy(&self, mut command: MigrateCommand) -> Totals {
-        let mut registry = self.before.clone();
-        let mut totals = Totals::new();
-        while let Reply::Migrated(step) =
-            registry.apply(self.entry, Command::Migrate(command.clone()))
-        {
-            for group in step.groups {
-                let (instances, items) =
-                    totals.entry((group.version, group.state, group.outcome.ok())).or_default();
-                *instances += group.instances;
-                *items += group.items;
-            }
-            command.limit = command.limit.map(|limit| limit - step.moved);
-            command.after = step.next;
-            if command.after.is_none() || command.limit == Some(0) {
-                break;
+    /// Takes all steps of the dry run of the command.
+    fn plan_job(&self, now_ms: u64) -> Result<BulkJob, Violation> {
+        let mut earlier = None;
+        loop {
+            match self.before.dry_run(self.command, self.entry.actor.as_deref(), now_ms, earlier) {
+                Ok(Reply::Job(job)) if job.is_running() => earlier = Some(*job),
+                Ok(Reply::Job(job)) => return Ok(*job),
+                other => return Err(Violation::safety(EXACT, format!("it is refused: {other:?}"))),
             }
         }
-        totals
     }
 
     fn check_unchanged(mut self) -> Result<(), Violation> {

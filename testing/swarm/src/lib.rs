@@ -15,7 +15,7 @@
 //! | `checked` | a registry that checks the invariants as it applies entries |
 //! | `ledger` | accounts for each piece of accepted work, from the outside |
 //! | `clock` | checks the commands of the test clock |
-//! | `dry_run` | compares `apply` and `migrate` with their dry runs |
+//! | `dry_run` | compares deployments and bulk jobs with their dry runs |
 //! | `twin` | a second registry, which differs in a way that must not change any result |
 //! | [`run`] | runs a seed on one registry, without Raft |
 //! | [`shrink`] | makes a failing run small enough to read |

@@ -182,7 +182,7 @@ fn draw_limits(rng: &mut Rng) -> Limits {
         max_edges: draw(16, usual.max_edges),
         max_instances_per_timer_step: draw(3, usual.max_instances_per_timer_step),
         catch_up_budget: draw(300, usual.catch_up_budget),
-        max_instances_per_migration_step: draw(3, usual.max_instances_per_migration_step),
+        max_instances_per_bulk_step: draw(3, usual.max_instances_per_bulk_step),
         max_tasks_per_step: draw(3, usual.max_tasks_per_step),
         task_budget: draw(400, usual.task_budget),
         max_tasks_in_key_record: draw(2, usual.max_tasks_in_key_record),

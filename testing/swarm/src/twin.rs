@@ -60,6 +60,7 @@ impl Variant {
                     | Kind::BulkPropose
                     | Kind::BulkDelete
                     | Kind::BulkPurge
+                    | Kind::CancelJob
             )
         });
         // The twin numbers its own versions, and a `forEach` cannot continue a single task.
@@ -190,9 +191,8 @@ impl Twin {
         };
         ensure!(is_equal, EQUAL, "{:?}: {reply:?}, not {expected:?}", self.variant);
         // Costs differ a little, so a repair of hundreds of incidents can run out of budget at another one.
-        if let (Reply::Repaired(own), Reply::Repaired(other)) = (&reply, expected)
-            && own.cursor != other.cursor
-        {
+        let is_running = |reply: &Reply| matches!(reply, Reply::Job(job) if job.is_running());
+        if self.variant != Variant::Restart && (is_running(&reply) || is_running(expected)) {
             return Ok(ControlFlow::Break(()));
         }
         Ok(ControlFlow::Continue(()))
@@ -286,8 +286,13 @@ impl Twin {
         self.checked.apply(entry.clone(), &next.define)?;
         let reply =
             self.checked.apply(entry.clone(), &Command::Migrate(MigrateCommand::new(machine)))?;
-        let is_refused = matches!(&reply, Reply::Migrated(it) if matches!(it.failure(), Some((_, Reason::Hazard(_)))));
+        let is_refused = matches!(&reply, Reply::Job(it) if matches!(it.refusal(), Some((_, Reason::Hazard(_)))));
         ensure!(!is_refused, EQUAL, "an identical version is refused: {reply:?}");
+        // Further steps would take turns of the scheduler, which the first registry does not.
+        if let Reply::Job(job) = reply {
+            let cancel = Command::CancelJob { machine: machine.to_owned(), id: job.id };
+            self.checked.apply(entry.clone(), &cancel)?;
+        }
         // The deferred events are due again. A refused command offers them without a turn of the scheduler.
         let deferring: Vec<_> = instances(&self.checked.registry, machine)
             .filter(|it| !it.deferred.is_empty())

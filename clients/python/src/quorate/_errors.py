@@ -18,7 +18,6 @@ class QuorateError(Exception):
         body: All fields of the server's response.
         write: If only the wait of `create_and_wait` or `propose_and_wait` has failed, the outcome
             of the write. Otherwise `None`.
-        cursor: If `bulk` has failed after it began, the cursor that resumes it. Otherwise `None`.
     """
 
     def __init__(self, body: Mapping[str, Any]) -> None:
@@ -29,7 +28,6 @@ class QuorateError(Exception):
         self.hint: str = body.get("hint", "")
         self.applied: types.WasApplied = body.get("applied", "no")
         self.write: Written | None = body.get("write")
-        self.cursor: str | None = body.get("cursor")
 
     def __str__(self) -> str:
         return f"{self.code}: {self.detail}" + (f" ({self.hint})" if self.hint else "")
@@ -218,6 +216,5 @@ def after_unknown(error: QuorateError) -> QuorateError:
         return error
     body = {name: value for name, value in error.body.items() if name != "outcome"}
     detail = f"an earlier attempt may have been applied (last error: {error.detail})"
-    # No retry helps with a cursor that a restore has invalidated.
-    hint = error.hint if error.code == "compacted" else "read the state, or retry with the same key"
+    hint = "read the state, or retry with the same key"
     return error_of({**body, "detail": detail, "hint": hint, "applied": "unknown"})

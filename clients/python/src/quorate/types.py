@@ -226,11 +226,8 @@ class BatchResponseLineAppended(TypedDict):
 
 class Bulk(TypedDict):
     """
-    One step of a bulk operation. It needs a filter or `all`, and one of `event`, `to` and `delete`.
-
-    Repeat the request with the `cursor` of each response until there is none. The operation covers
-    the instances that have not changed since its first step, so it changes none of them twice. It is
-    complete only if no step reports `skipped` instances.
+    Starts a job that proposes an event to, or deletes, all instances that match a filter. It needs a
+    filter or `all`, and one of `event`, `to` and `delete`.
     """
 
     all: NotRequired[bool]
@@ -239,7 +236,7 @@ class Bulk(TypedDict):
     """
     cursor: NotRequired[str | None]
     """
-    The `cursor` of an earlier step with the same filter and action.
+    With `dry_run`, the `cursor` of the previous response.
     """
     data: NotRequired[dict[str, Any]]
     """
@@ -251,7 +248,7 @@ class Bulk(TypedDict):
     """
     dry_run: NotRequired[bool]
     """
-    Only counts what would happen. Each instance is judged as if it were the only one.
+    Only finds out what would happen. This is a read, and starts no job.
     """
     event: NotRequired[str | None]
     """
@@ -261,14 +258,9 @@ class Bulk(TypedDict):
     """
     An operator's reason for forcing the target state or the deletion.
     """
-    limit: NotRequired[int | None]
-    """
-    The most instances to examine in this step: at most 1,000, which is the default. With 0, the
-    step changes nothing and returns a cursor.
-    """
     older_than: NotRequired[str | None]
     """
-    Only instances that had been in their state for at least this long at the first step, such
+    Only instances that had been in their state for at least this long when the job started, such
     as `1h`.
     """
     prefix: NotRequired[str | None]
@@ -296,40 +288,39 @@ class Bulk(TypedDict):
 
 class BulkCounts(TypedDict):
     """
-    Numbers of instances. In a dry run, they say what would have happened.
+    Numbers of instances, incidents or tasks. In a dry run, they say what would have happened.
     """
 
-    committed: int
+    changed: int
     """
-    Those that made a transition or were deleted.
+    Those that made a transition, or were deleted, migrated, repaired or retried.
     """
     deferred: int
     """
     Those that keep the event for a later state, which may still reject it.
     """
+    failed: int
+    """
+    Those that matched, and were rejected or refused. They are unchanged.
+    """
     ignored: int
     """
     Those whose state ignores the event.
     """
-    matched: int
-    """
-    Those that matched the filter: the sum of the following four.
-    """
-    rejected: int
-    """
-    Those that rejected the event or the deletion.
-    """
     scanned: int
     """
-    The instances that were examined.
+    Those that were examined, whether or not they matched.
     """
-    skipped: int
-    """
-    The matching instances that a step has passed over, because something else changed them after
-    the operation began. They are not part of `matched`. This is an upper bound on those left out:
-    one that keeps changing may be counted more than once, and one that another bulk operation has
-    changed may be done. Cover them with a new operation whose filter excludes those that are done.
-    """
+
+
+BulkKind: TypeAlias = Literal["propose", "delete", "migrate", "repair", "retry_tasks"]
+"""
+What a bulk job does.
+"""
+BulkStatus: TypeAlias = Literal["running", "completed", "cancelled", "failed"]
+"""
+The status of a bulk job.
+"""
 
 
 class ClusterInitialized(TypedDict):
@@ -386,23 +377,27 @@ class CreateInstance(TypedDict):
     The body of `POST /v1/machines/{machine}/instances`.
     """
 
+    allow_overdue: NotRequired[bool]
+    """
+    With `state`: imports the instance even if a timer is overdue, and so fires immediately.
+    """
     context: NotRequired[dict[str, Any]]
     """
     Values of the context that differ from the definition's defaults.
     """
+    created_ms: NotRequired[int | None]
+    """
+    With `state`: when the instance was created, in milliseconds since the Unix epoch. Its top-level
+    timers count from then. By default, `entered_ms`.
+    """
+    entered_ms: NotRequired[int | None]
+    """
+    With `state`: when the instance entered that state. Its age and the timers of its states count
+    from then. By default, now.
+    """
     id: NotRequired[str | None]
     """
     The id of the new instance; if it is absent, the server chooses a random one.
-    """
-    imported: NotRequired[bool]
-    """
-    Operators only: this repeats what has happened in another system, so it sends no messages.
-    `state` and `original_time_ms` imply it.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    Operators only: when this happened in the system from which it is imported, in milliseconds
-    since the Unix epoch. The history records it beside the log time.
     """
     state: NotRequired[str | None]
     """
@@ -918,60 +913,10 @@ class IndexEntry(TypedDict):
     summary: str
 
 
-class InputChange(TypedDict):
-    """
-    How a retry would change the input of a task.
-    """
-
-    after: dict[str, Any]
-    """
-    The input after the retry.
-    """
-    before: dict[str, Any]
-    """
-    The input of the earlier attempts.
-    """
-    id: int
-    """
-    The id of the incident.
-    """
-    instance: str
-    """
-    The id of the instance.
-    """
-
-
 InvocationStatus: TypeAlias = Literal["running", "stopping", "ended"]
 """
 Where an invocation is in its life.
 """
-
-
-class MigrationCounts(TypedDict):
-    """
-    What a migration does to tasks and children, including those that have yet to start. A `forEach`
-    has no items while it is an incident, or waits for the outcomes of another invocation.
-    """
-
-    cancelled: int
-    """
-    The open items that are cancelled.
-    """
-    changed: int
-    """
-    Those of the kept items for which the new version computes the input, key, priority or id in
-    another way. That takes effect unless they have been attempted.
-    """
-    kept: int
-    """
-    The open items that go on with the same ids.
-    """
-    started: int
-    """
-    The items of the invocations that the migration starts or restarts.
-    """
-
-
 ItemStatus: TypeAlias = Literal[
     "running",
     "cancelling",
@@ -1481,7 +1426,7 @@ class MetricsSample(TypedDict):
 
 class Migrate(TypedDict):
     """
-    A request for one step of a migration. `{}` starts to migrate all instances that can keep their
+    Starts a bulk job that migrates instances. `{}` selects all instances that can keep their
     work.
     """
 
@@ -1489,34 +1434,60 @@ class Migrate(TypedDict):
     """
     Whether values of the context may be dropped or reset.
     """
-    force: NotRequired[bool]
-    """
-    Whether work that does not fit the new version may be cancelled, or become an incident.
-    """
-    restart: NotRequired[bool]
-    """
-    Whether an invocation that cannot continue may start again, which repeats its work.
-    """
     cursor: NotRequired[str | None]
     """
-    The `cursor` of the previous response.
+    With `dry_run`, the `cursor` of the previous response.
     """
     dry_run: NotRequired[bool]
     """
-    Whether only to find out what would happen.
+    Only finds out what would happen. This is a read, and starts no job.
+    """
+    force: NotRequired[bool]
+    """
+    Whether to migrate instances even if work may be repeated, skipped or become an incident, or a
+    timer would fire.
     """
     limit: NotRequired[int | None]
     """
-    The most instances to migrate in this step, at least 1. Unfinished ones come first, and
-    refused ones do not count.
+    The most instances to migrate, at least 1. With it, only unfinished instances are selected.
+    Refused ones do not count.
+    """
+    restart: NotRequired[bool]
+    """
+    Whether to cancel the runs that do not correspond to the new invocations or that have an
+    incident, and to start the new invocations.
     """
     version: NotRequired[int | None]
     """
-    Fail with `version_conflict` unless this is the latest version.
+    Is rejected with `conflict` unless this is the latest version.
     """
     where: NotRequired[str | None]
     """
     Only instances that satisfy this expression in their old version.
+    """
+
+
+class MigrationCounts(TypedDict):
+    """
+    What a migration does to timers, and to tasks and children, including those that have yet to start. A `forEach`
+    has no items while it is an incident, or waits for the outcomes of another invocation.
+    """
+
+    cancelled: int
+    """
+    The open items that are cancelled.
+    """
+    kept: int
+    """
+    The open items that go on with the same ids.
+    """
+    started: int
+    """
+    The items of the invocations that the migration starts or restarts.
+    """
+    timers: int
+    """
+    The timers that start, or receive another deadline.
     """
 
 
@@ -1827,6 +1798,7 @@ ProblemCode: TypeAlias = Literal[
     "machine_not_found",
     "instance_not_found",
     "task_not_found",
+    "job_not_found",
     "stream_not_found",
     "version_conflict",
     "idempotency_conflict",
@@ -1904,16 +1876,6 @@ class Propose(TypedDict):
     """
     If present, the proposal forces the instance into the target state (field `to`), even if no
     transition leads there. The value is the operator's reason, which the history keeps.
-    """
-    imported: NotRequired[bool]
-    """
-    Operators only: this repeats what has happened in another system, so it sends no messages.
-    `original_time_ms` implies it.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    Operators only: when this happened in the system from which it is imported, in milliseconds
-    since the Unix epoch. The history records it beside the log time.
     """
     to: NotRequired[str | None]
     """
@@ -2084,6 +2046,25 @@ class ReportRelease(TypedDict):
     lease: Lease
     """
     The lease of the attempt.
+    """
+
+
+class RetryAllTasks(TypedDict):
+    """
+    Starts a bulk job that ends the delays of all tasks that wait for a retry.
+    """
+
+    cursor: NotRequired[str | None]
+    """
+    With `dry_run`, the `cursor` of the previous response.
+    """
+    dry_run: NotRequired[bool]
+    """
+    Only finds out what would happen. This is a read, and starts no job.
+    """
+    task: NotRequired[str | None]
+    """
+    Selects only tasks with this name.
     """
 
 
@@ -2801,42 +2782,6 @@ class TaskResponsePolledRejected(TypedDict):
 
 
 class TaskResponseRenewedRejected(TypedDict):
-    allowed: NotRequired[list[str] | None]
-    """
-    The events that lead out of the instance's current state.
-    """
-    code: RejectionCode
-    """
-    The machine-readable reason for the rejection.
-    """
-    detail: str
-    """
-    The human-readable reason for the rejection, with the relevant values.
-    """
-    index: NotRequired[int | None]
-    """
-    The log index of the command.
-    """
-    outcome: Literal["rejected"]
-    revision: NotRequired[int | None]
-    """
-    The instance's revision, unchanged.
-    """
-    state: NotRequired[str | None]
-    """
-    The instance's state, if the instance exists.
-    """
-    term: NotRequired[int | None]
-    """
-    The term of the entry at `index`.
-    """
-    version: NotRequired[int | None]
-    """
-    The definition version that was used.
-    """
-
-
-class TaskResponseRepairedRejected(TypedDict):
     allowed: NotRequired[list[str] | None]
     """
     The events that lead out of the instance's current state.
@@ -3632,6 +3577,21 @@ class BatchResponseLineRejected(TypedDict):
     """
 
 
+class BulkFailure(TypedDict):
+    """
+    An instance or an incident that a bulk job could not change.
+    """
+
+    error: TaskError
+    """
+    The reason.
+    """
+    id: str
+    """
+    The id of the instance or the incident.
+    """
+
+
 class BulkOutcomeRejected(TypedDict):
     allowed: NotRequired[list[str] | None]
     """
@@ -3665,90 +3625,6 @@ class BulkOutcomeRejected(TypedDict):
     version: NotRequired[int | None]
     """
     The definition version that was used.
-    """
-
-
-class BulkRejection(TypedDict):
-    """
-    An instance that a bulk operation could not change.
-    """
-
-    code: RejectionCode
-    """
-    The machine-readable reason.
-    """
-    detail: str
-    """
-    The human-readable reason.
-    """
-    id: str
-    """
-    The instance id.
-    """
-
-
-class BulkStep(TypedDict):
-    """
-    The result of one step.
-    """
-
-    committed: int
-    """
-    Those that made a transition or were deleted.
-    """
-    cursor: NotRequired[str | None]
-    """
-    The cursor for the next step; absent after the last one.
-    """
-    deferred: int
-    """
-    Those that keep the event for a later state, which may still reject it.
-    """
-    ignored: int
-    """
-    Those whose state ignores the event.
-    """
-    index: int
-    """
-    The log index of the step.
-    """
-    matched: int
-    """
-    Those that matched the filter: the sum of the following four.
-    """
-    rejected: int
-    """
-    Those that rejected the event or the deletion.
-    """
-    rejections: list[BulkRejection]
-    """
-    The first few rejections of this step.
-    """
-    restarted: bool
-    """
-    Whether the operation has gone back to its start, because a restore has undone some of its
-    steps. Discard the counts and rejections of all earlier steps. The changes that have survived
-    are neither repeated nor counted again.
-    """
-    scanned: int
-    """
-    The instances that were examined.
-    """
-    skipped: int
-    """
-    The matching instances that a step has passed over, because something else changed them after
-    the operation began. They are not part of `matched`. This is an upper bound on those left out:
-    one that keeps changing may be counted more than once, and one that another bulk operation has
-    changed may be done. Cover them with a new operation whose filter excludes those that are done.
-    """
-    term: int
-    """
-    The term of the entry at `index`.
-    """
-    total: int
-    """
-    The number of instances in the filter's state, or in the machine, before this step. That of
-    the first step bounds the sum of `scanned`.
     """
 
 
@@ -4211,6 +4087,10 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -4235,10 +4115,6 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     machine: str
     """
     The machine name.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["committed"]
     position: Position
@@ -4287,6 +4163,10 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -4306,10 +4186,6 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     machine: str
     """
     The machine name.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["created"]
     position: Position
@@ -4358,6 +4234,10 @@ class EventDefined(TypedDict):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -4377,10 +4257,6 @@ class EventDefined(TypedDict):
     machine: str
     """
     The machine name.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["defined"]
     position: Position
@@ -4425,6 +4301,10 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -4444,10 +4324,6 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     machine: str
     """
     The machine name.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["deleted"]
     position: Position
@@ -4497,6 +4373,10 @@ class EventForced(_From, Generic[StateT, ContextT]):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -4516,10 +4396,6 @@ class EventForced(_From, Generic[StateT, ContextT]):
     machine: str
     """
     The machine name.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["forced"]
     position: Position
@@ -4576,6 +4452,10 @@ class EventIncident(TypedDict, Generic[StateT, ContextT]):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -4603,10 +4483,6 @@ class EventIncident(TypedDict, Generic[StateT, ContextT]):
     name: str
     """
     The name of the invocation, the timer or the event.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["incident"]
     position: Position
@@ -4655,6 +4531,10 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -4674,10 +4554,6 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     machine: str
     """
     The machine name.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["migrated"]
     position: Position
@@ -4730,6 +4606,10 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -4753,10 +4633,6 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     machine: str
     """
     The machine name.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["rejected"]
     position: Position
@@ -4809,6 +4685,10 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -4828,10 +4708,6 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     machine: str
     """
     The machine name.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["timed_out"]
     position: Position
@@ -4884,21 +4760,6 @@ ExplainStep: TypeAlias = (
 """
 One step of a proposal, for `explain`.
 """
-
-
-class FailedRepair(TypedDict):
-    """
-    An incident that could not be repaired.
-    """
-
-    error: TaskError
-    """
-    Why not.
-    """
-    id: int
-    """
-    The id of the incident.
-    """
 
 
 class FindingList(TypedDict):
@@ -4988,12 +4849,12 @@ HistoryRecordCommitted = TypedDict(
         "actor": NotRequired[str | None],
         "cause": NotRequired[EventCause | None],
         "context": NotRequired[dict[str, Any]],
+        "created_ms": NotRequired[int | None],
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
         "event": str,
         "from": str,
         "index": int,
-        "original_time_ms": NotRequired[int | None],
         "outcome": Literal["committed"],
         "request_id": NotRequired[str | None],
         "revision": int,
@@ -5018,6 +4879,10 @@ class HistoryRecordCreated(TypedDict):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -5029,10 +4894,6 @@ class HistoryRecordCreated(TypedDict):
     index: int
     """
     The index of the Raft log entry that produced this history record.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["created"]
     request_id: NotRequired[str | None]
@@ -5077,6 +4938,10 @@ class HistoryRecordDefined(TypedDict):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -5088,10 +4953,6 @@ class HistoryRecordDefined(TypedDict):
     index: int
     """
     The index of the Raft log entry that produced this history record.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["defined"]
     request_id: NotRequired[str | None]
@@ -5127,11 +4988,11 @@ HistoryRecordDeleted = TypedDict(
         "actor": NotRequired[str | None],
         "cause": NotRequired[EventCause | None],
         "context": NotRequired[dict[str, Any]],
+        "created_ms": NotRequired[int | None],
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
         "from": NotRequired[str],
         "index": int,
-        "original_time_ms": NotRequired[int | None],
         "outcome": Literal["deleted"],
         "purged": NotRequired[bool],
         "request_id": NotRequired[str | None],
@@ -5149,11 +5010,11 @@ HistoryRecordForced = TypedDict(
         "actor": NotRequired[str | None],
         "cause": NotRequired[EventCause | None],
         "context": NotRequired[dict[str, Any]],
+        "created_ms": NotRequired[int | None],
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
         "from": str,
         "index": int,
-        "original_time_ms": NotRequired[int | None],
         "outcome": Literal["forced"],
         "request_id": NotRequired[str | None],
         "revision": int,
@@ -5186,6 +5047,10 @@ class HistoryRecordIncident(TypedDict):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -5205,10 +5070,6 @@ class HistoryRecordIncident(TypedDict):
     name: str
     """
     The name of the invocation, the timer or the event.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["incident"]
     request_id: NotRequired[str | None]
@@ -5253,6 +5114,10 @@ class HistoryRecordMigrated(TypedDict):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -5264,10 +5129,6 @@ class HistoryRecordMigrated(TypedDict):
     index: int
     """
     The index of the Raft log entry that produced this history record.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["migrated"]
     request_id: NotRequired[str | None]
@@ -5316,6 +5177,10 @@ class HistoryRecordRejected(TypedDict):
     The instance's context after the change. Absent for rejections and deletions, and if the
     machine declares no context.
     """
+    created_ms: NotRequired[int | None]
+    """
+    For an import, the creation time that it has given the instance.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
@@ -5331,10 +5196,6 @@ class HistoryRecordRejected(TypedDict):
     index: int
     """
     The index of the Raft log entry that produced this history record.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    If the record was imported, when it happened in the system that it came from.
     """
     outcome: Literal["rejected"]
     request_id: NotRequired[str | None]
@@ -5378,11 +5239,11 @@ HistoryRecordTimedOut = TypedDict(
         "actor": NotRequired[str | None],
         "cause": NotRequired[EventCause | None],
         "context": NotRequired[dict[str, Any]],
+        "created_ms": NotRequired[int | None],
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
         "from": str,
         "index": int,
-        "original_time_ms": NotRequired[int | None],
         "outcome": Literal["timed_out"],
         "request_id": NotRequired[str | None],
         "revision": int,
@@ -5425,6 +5286,11 @@ class Incident(TypedDict):
     id: int
     """
     Identifies the incident. It stays the same if a retry fails again.
+    """
+    input: NotRequired[Any]
+    """
+    In the list of incidents: the input of the task or the child, or the payload of the event.
+    Absent if there is none, or if it cannot be computed.
     """
     instance: str
     """
@@ -6107,7 +5973,7 @@ class MigrationRow(TypedDict):
     """
     items: MigrationCounts
     """
-    What has happened to their tasks and children.
+    What has happened to their tasks, children and timers.
     """
     refusal: NotRequired[MigrationRefusal | None]
     rules: list[int]
@@ -6126,42 +5992,6 @@ class MigrationRow(TypedDict):
     version: int
     """
     The version before the migration.
-    """
-
-
-class MigrationStep(TypedDict):
-    """
-    What one step of a migration has done, or would do.
-    """
-
-    cursor: NotRequired[str | None]
-    """
-    Present if instances are left to try. To go on, send the request again with this `cursor`
-    and a new idempotency key.
-    """
-    failed: int
-    """
-    The number of instances that were refused. They are unchanged.
-    """
-    index: int
-    """
-    The log index of the step.
-    """
-    moved: int
-    """
-    The number of instances that were migrated.
-    """
-    rows: list[MigrationRow]
-    """
-    All these instances, grouped by what has happened to them.
-    """
-    term: int
-    """
-    The term of the entry at `index`.
-    """
-    version: int
-    """
-    The latest version of the machine.
     """
 
 
@@ -6646,7 +6476,7 @@ class Renewed(TypedDict):
 
 class RepairIncidents(TypedDict):
     """
-    A request to repair incidents. It needs either `ids` or `filter`.
+    Starts a bulk job that repairs incidents. It needs either `ids` or `filter`.
     """
 
     action: RepairAction
@@ -6655,53 +6485,30 @@ class RepairIncidents(TypedDict):
     """
     cursor: NotRequired[str | None]
     """
-    The `cursor` of the previous response.
+    With `dry_run`, the `cursor` of the previous response.
     """
     dry_run: NotRequired[bool]
     """
-    Whether only to find out what would happen.
+    Only finds out what would happen. This is a read, and starts no job.
     """
     filter: NotRequired[IncidentFilter | None]
     ids: NotRequired[list[int]]
     """
     The ids of at most 1,000 incidents.
     """
+    input: NotRequired[dict[str, Any]]
+    """
+    For `retry` with one id: runs the task or creates the child again, with this input. Nothing else
+    changes an input.
+    """
     output: NotRequired[Any]
     """
-    For `resolve`, the output. By default, `{}`.
+    For `resolve`, the output in the type of the instance's version. By default, `{}`.
     """
     rerun: NotRequired[bool]
     """
     For `retry`, whether to repeat work that has been done: to run a handler again whose output does
     not fit, or to replace a deleted child.
-    """
-
-
-class Repaired(TypedDict):
-    """
-    One step of repairing incidents.
-    """
-
-    cursor: NotRequired[str | None]
-    """
-    If present, send the request again with this `cursor` and a new idempotency key.
-    """
-    failed: list[FailedRepair]
-    """
-    The selected incidents that could not be repaired.
-    """
-    input_changes: NotRequired[list[InputChange]]
-    """
-    In a dry run, the first ten of those changes.
-    """
-    new_inputs: int
-    """
-    How many retried tasks get another input than their earlier attempts had, because a migration has
-    changed its expressions. They keep their ids.
-    """
-    repaired: int
-    """
-    The number of incidents that are gone. A retried task may still fail again later.
     """
 
 
@@ -6757,15 +6564,7 @@ class RetryTasks(TypedDict):
     The body of `POST /v1/machines/{machine}/tasks/retry`. It needs either `ids` or `all`.
     """
 
-    all: NotRequired[bool]
-    """
-    Selects all tasks that wait for a retry.
-    """
-    cursor: NotRequired[str | None]
-    """
-    With `all`, the `cursor` of the previous response.
-    """
-    ids: NotRequired[list[TaskId] | None]
+    ids: list[TaskId]
     """
     The ids of up to 1,000 tasks.
     """
@@ -7019,31 +6818,6 @@ class TaskResponseRenewedOk(TypedDict):
     outcome: Literal["ok"]
 
 
-class TaskResponseRepairedOk(TypedDict):
-    cursor: NotRequired[str | None]
-    """
-    If present, send the request again with this `cursor` and a new idempotency key.
-    """
-    failed: list[FailedRepair]
-    """
-    The selected incidents that could not be repaired.
-    """
-    input_changes: NotRequired[list[InputChange]]
-    """
-    In a dry run, the first ten of those changes.
-    """
-    new_inputs: int
-    """
-    How many retried tasks get another input than their earlier attempts had, because a migration has
-    changed its expressions. They keep their ids.
-    """
-    outcome: Literal["ok"]
-    repaired: int
-    """
-    The number of incidents that are gone. A retried task may still fail again later.
-    """
-
-
 class TaskResponseReportedOk(TypedDict):
     outcome: Literal["ok"]
     results: list[ReportResult]
@@ -7065,10 +6839,6 @@ class TasksRetried(TypedDict):
     The response to `POST /v1/machines/{machine}/tasks/retry`.
     """
 
-    cursor: NotRequired[str | None]
-    """
-    With `all`, send this in another request to continue. Absent after the last step.
-    """
     retried: int
     """
     The number of tasks whose wait has ended.
@@ -7212,65 +6982,174 @@ class BatchResponseLineEnd(TypedDict):
     """
 
 
-class BulkOutcomeProcessed(TypedDict):
-    committed: int
+class BulkJob(TypedDict):
     """
-    Those that made a transition or were deleted.
+    An operation on many instances, incidents or tasks of one machine, which the cluster runs by
+    itself. The result of a dry run has the same form.
+    """
+
+    action: str
+    """
+    Its action in words, such as `propose redrive`.
+    """
+    actor: NotRequired[str | None]
+    """
+    The caller who has started it, if the request named one.
+    """
+    changed: int
+    """
+    Those that made a transition, or were deleted, migrated, repaired or retried.
     """
     cursor: NotRequired[str | None]
     """
-    The cursor for the next step; absent after the last one.
+    Present while a dry run is incomplete. Repeat the request with it; each response includes the
+    results of the earlier ones.
     """
     deferred: int
     """
     Those that keep the event for a later state, which may still reject it.
     """
+    ended_ms: NotRequired[int | None]
+    """
+    When it ended, if it has.
+    """
+    error: NotRequired[TaskError | None]
+    failed: int
+    """
+    Those that matched, and were rejected or refused. They are unchanged.
+    """
+    failures: list[BulkFailure]
+    """
+    The first ten of the `failed`.
+    """
+    id: int
+    """
+    The id of the job, or 0 for a dry run.
+    """
     ignored: int
     """
     Those whose state ignores the event.
     """
-    index: int
+    kind: BulkKind
     """
-    The log index of the step.
+    What the job does.
     """
-    matched: int
+    machine: str
     """
-    Those that matched the filter: the sum of the following four.
+    The name of the machine.
     """
-    outcome: Literal["processed"]
-    rejected: int
+    rows: list[MigrationRow]
     """
-    Those that rejected the event or the deletion.
-    """
-    rejections: list[BulkRejection]
-    """
-    The first few rejections of this step.
-    """
-    restarted: bool
-    """
-    Whether the operation has gone back to its start, because a restore has undone some of its
-    steps. Discard the counts and rejections of all earlier steps. The changes that have survived
-    are neither repeated nor counted again.
+    For a migration, the instances by old version and state. At most 256 rows are listed.
     """
     scanned: int
     """
-    The instances that were examined.
+    Those that were examined, whether or not they matched.
     """
-    skipped: int
+    started_ms: int
     """
-    The matching instances that a step has passed over, because something else changed them after
-    the operation began. They are not part of `matched`. This is an upper bound on those left out:
-    one that keeps changing may be counted more than once, and one that another bulk operation has
-    changed may be done. Cover them with a new operation whose filter excludes those that are done.
+    When it started, in milliseconds since the Unix epoch.
     """
-    term: int
+    status: BulkStatus
     """
-    The term of the entry at `index`.
+    Whether it has ended, and how.
     """
-    total: int
+    total: NotRequired[int | None]
     """
-    The number of instances in the filter's state, or in the machine, before this step. That of
-    the first step bounds the sum of `scanned`.
+    An upper bound on `scanned`, if one is known.
+    """
+    version: NotRequired[int | None]
+    """
+    For a migration, the version to which the instances move.
+    """
+
+
+class BulkJobList(TypedDict):
+    """
+    The response to `GET /v1/bulk-jobs`.
+    """
+
+    jobs: list[BulkJob]
+    """
+    The running jobs and the last 256 that have ended, newest first.
+    """
+
+
+class BulkOutcomeAccepted(TypedDict):
+    action: str
+    """
+    Its action in words, such as `propose redrive`.
+    """
+    actor: NotRequired[str | None]
+    """
+    The caller who has started it, if the request named one.
+    """
+    changed: int
+    """
+    Those that made a transition, or were deleted, migrated, repaired or retried.
+    """
+    cursor: NotRequired[str | None]
+    """
+    Present while a dry run is incomplete. Repeat the request with it; each response includes the
+    results of the earlier ones.
+    """
+    deferred: int
+    """
+    Those that keep the event for a later state, which may still reject it.
+    """
+    ended_ms: NotRequired[int | None]
+    """
+    When it ended, if it has.
+    """
+    error: NotRequired[TaskError | None]
+    failed: int
+    """
+    Those that matched, and were rejected or refused. They are unchanged.
+    """
+    failures: list[BulkFailure]
+    """
+    The first ten of the `failed`.
+    """
+    id: int
+    """
+    The id of the job, or 0 for a dry run.
+    """
+    ignored: int
+    """
+    Those whose state ignores the event.
+    """
+    kind: BulkKind
+    """
+    What the job does.
+    """
+    machine: str
+    """
+    The name of the machine.
+    """
+    outcome: Literal["accepted"]
+    rows: list[MigrationRow]
+    """
+    For a migration, the instances by old version and state. At most 256 rows are listed.
+    """
+    scanned: int
+    """
+    Those that were examined, whether or not they matched.
+    """
+    started_ms: int
+    """
+    When it started, in milliseconds since the Unix epoch.
+    """
+    status: BulkStatus
+    """
+    Whether it has ended, and how.
+    """
+    total: NotRequired[int | None]
+    """
+    An upper bound on `scanned`, if one is known.
+    """
+    version: NotRequired[int | None]
+    """
+    For a migration, the version to which the instances move.
     """
 
 
@@ -7655,6 +7534,10 @@ class Mutation(TypedDict):
     Batches only: on a retry, the milliseconds since the first attempt of this line. It replaces
     the `Quorate-Age-Ms` header.
     """
+    allow_overdue: NotRequired[bool]
+    """
+    With `state`: imports the instance even if a timer is overdue, and so fires immediately.
+    """
     complete: NotRequired[CompleteTask | None]
     context: NotRequired[Mapping[str, Any]]
     """
@@ -7665,9 +7548,19 @@ class Mutation(TypedDict):
     """
     For a proposal: creates the instance first, with `context`, if it does not exist.
     """
+    created_ms: NotRequired[int | None]
+    """
+    With `state`: when the instance was created, in milliseconds since the Unix epoch. Its top-level
+    timers count from then. By default, `entered_ms`.
+    """
     data: NotRequired[Mapping[str, Any]]
     """
     For a proposal: the data of the event.
+    """
+    entered_ms: NotRequired[int | None]
+    """
+    With `state`: when the instance entered that state. Its age and the timers of its states count
+    from then. By default, now.
     """
     event: NotRequired[str | None]
     """
@@ -7682,11 +7575,6 @@ class Mutation(TypedDict):
     """
     The instance id. Required, except with `complete` or `generate_id`.
     """
-    imported: NotRequired[bool]
-    """
-    Operators only: this repeats what has happened in another system, so it sends no messages.
-    `state` and `original_time_ms` imply it.
-    """
     items: NotRequired[list[Any] | None]
     """
     With `stream`: the items to append, all or none.
@@ -7699,11 +7587,6 @@ class Mutation(TypedDict):
     machine: AnyMachine
     """
     The machine name.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    Operators only: when this happened in the system from which it is imported, in milliseconds
-    since the Unix epoch. The history records it beside the log time.
     """
     records: NotRequired[list[StreamRecord]]
     """
@@ -7914,10 +7797,6 @@ TaskResponseRenewed: TypeAlias = TaskResponseRenewedOk | TaskResponseRenewedReje
 """
 The response to a `POST` or `PATCH` request about tasks or incidents.
 """
-TaskResponseRepaired: TypeAlias = TaskResponseRepairedOk | TaskResponseRepairedRejected
-"""
-The response to a `POST` or `PATCH` request about tasks or incidents.
-"""
 TaskResponseReported: TypeAlias = TaskResponseReportedOk | TaskResponseReportedRejected
 """
 The response to a `POST` or `PATCH` request about tasks or incidents.
@@ -8036,9 +7915,9 @@ BatchResponseLine: TypeAlias = (
 """
 One line of a batch response: the response to a request line, or the end line.
 """
-BulkOutcome: TypeAlias = BulkOutcomeProcessed | BulkOutcomeRejected
+BulkOutcome: TypeAlias = BulkOutcomeAccepted | BulkOutcomeRejected
 """
-The response to a [`Bulk`] request.
+The response to a request that starts a bulk job, or makes its dry run.
 """
 
 

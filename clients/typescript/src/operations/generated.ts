@@ -294,6 +294,53 @@ export class GeneratedIncidents extends Group {
   }
 }
 
+export class GeneratedJobs extends Group {
+  /**
+   * Cancels a bulk job.
+   *
+   * Its changes remain. This has no effect on a job that has ended, and needs the role that starts
+   * a job of its kind.
+   *
+   * It needs the role `proposer`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `job_not_found` if there is no such job, or if it ended long
+   * ago.
+   */
+  async cancel(id: number, options: WriteOptions = {}): Promise<Schemas["BulkJob"]> {
+    const request = { method: "POST", path: path`/v1/bulk-jobs/${id}/cancel` } as const;
+    return this.api.send<Schemas["BulkJob"]>(request, keyed(options));
+  }
+
+  /**
+   * Returns a bulk job.
+   *
+   * It needs the role `reader`.
+   *
+   * @throws {QuorateError} Fails with `job_not_found` if there is no such job, or if it ended long
+   * ago.
+   */
+  async get(id: number, options: ReadOptions = {}): Promise<Schemas["BulkJob"]> {
+    const request = { method: "GET", path: path`/v1/bulk-jobs/${id}` } as const;
+    return this.api.send<Schemas["BulkJob"]>(request, options);
+  }
+
+  /**
+   * Lists bulk jobs.
+   *
+   * It needs the role `reader`.
+   *
+   * @param options.machine Only this machine. By default, all machines that the caller may read.
+   */
+  async list(
+    options: ReadOptions & { machine?: MachineRef | undefined } = {},
+  ): Promise<Schemas["BulkJobList"]> {
+    const { machine, ...rest } = options;
+    const parameters = { machine: machine && nameOf(machine) };
+    const request = { method: "GET", path: "/v1/bulk-jobs" } as const;
+    return this.api.send<Schemas["BulkJobList"]>(request, rest, parameters);
+  }
+}
+
 export class GeneratedMachines extends Group {
   /**
    * Resumes a machine that was suspended after a panic.
@@ -582,8 +629,7 @@ export class GeneratedTasks extends Group {
    * Runs tasks now that wait for a retry.
    *
    * This ends their delays, and lets suspects run together again. They keep their inputs and their
-   * counts of attempts. With `all`, repeat the request until there is no `cursor`. To run a failed
-   * task, retry its incident.
+   * counts of attempts. To run a failed task, retry its incident.
    *
    * It needs the role `operator`. An idempotency key makes its retries safe.
    *
@@ -591,7 +637,7 @@ export class GeneratedTasks extends Group {
    */
   async retry(
     machine: MachineRef,
-    options: WriteOptions & Schemas["RetryTasks"] = {},
+    options: WriteOptions & Schemas["RetryTasks"],
   ): Promise<Schemas["TasksRetried"]> {
     const { call, fields } = split(options);
     const request = {

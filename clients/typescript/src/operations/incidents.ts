@@ -1,14 +1,7 @@
-import { afterEarlierSteps } from "../errors.js";
 import { path } from "../transport/api.js";
-import type {
-  CallOptions,
-  JsonObject,
-  MachineRef,
-  ReadOptions,
-  Schemas,
-  WriteOptions,
-} from "../types.js";
+import type { JsonObject, MachineRef, ReadOptions, Schemas } from "../types.js";
 import { GeneratedIncidents } from "./generated.js";
+import { type BulkJob, type JobOptions, runJob } from "./jobs.js";
 
 /** The options of `incidents.list`. An incident must match all fields of the filter. */
 export type IncidentListOptions = ReadOptions &
@@ -18,19 +11,14 @@ export type IncidentListOptions = ReadOptions &
   };
 
 /** Selects incidents: up to 1,000 `ids`, or those that match `filter`. The filter `{}` selects all. */
-export type RepairOptions = CallOptions &
-  Pick<WriteOptions, "actor"> &
-  Pick<Schemas["RepairIncidents"], "dry_run"> &
+export type RepairOptions = JobOptions &
   ({ ids: number[] } | { filter: Schemas["IncidentFilter"] });
-
-/** The number of incidents that are gone, and why each of the others could not be repaired. */
-export type RepairResult = Omit<Schemas["Repaired"], "cursor">;
 
 /**
  * Incidents and waiting work: `client.incidents`.
  *
- * `retry`, `resolve` and `discard` need the role `operator`. They work in steps, and the timeout
- * applies to each. An incident that cannot be repaired does not make them throw: check `failed`.
+ * `retry`, `resolve` and `discard` need the role `operator`. They start a bulk job, and wait until
+ * it has ended. An incident that cannot be repaired does not make them throw: check `failed`.
  */
 export class Incidents extends GeneratedIncidents {
   /** Yields the matching incidents of a machine, oldest first, and fetches pages as needed. */
@@ -67,15 +55,15 @@ export class Incidents extends GeneratedIncidents {
 
   /**
    * Tries the work again. A task gets a fresh set of attempts. Work that has been done is repeated
-   * only with `rerun`.
+   * only with `rerun`, and only `input` changes the input of a task or a child.
    *
    * @example
    * await client.incidents.retry("checkout", { filter: { name: "charge", code: "timeout" } });
    */
   async retry(
     machine: MachineRef,
-    options: RepairOptions & Pick<Schemas["RepairIncidents"], "rerun">,
-  ): Promise<RepairResult> {
+    options: RepairOptions & Pick<Schemas["RepairIncidents"], "rerun" | "input">,
+  ): Promise<BulkJob> {
     return this.#repair(machine, "retry", options);
   }
 
@@ -83,33 +71,17 @@ export class Incidents extends GeneratedIncidents {
   async resolve(
     machine: MachineRef,
     options: RepairOptions & { output?: JsonObject | undefined },
-  ): Promise<RepairResult> {
+  ): Promise<BulkJob> {
     return this.#repair(machine, "resolve", options);
   }
 
   /** Gives the work up, except where an instance would then wait for ever. */
-  async discard(machine: MachineRef, options: RepairOptions): Promise<RepairResult> {
+  async discard(machine: MachineRef, options: RepairOptions): Promise<BulkJob> {
     return this.#repair(machine, "discard", options);
   }
 
-  /** Runs one step of a repair. Pass its `cursor` with the same fields to go on. */
-  async repairStep(
-    machine: MachineRef,
-    options: WriteOptions & Schemas["RepairIncidents"],
-  ): Promise<Schemas["Repaired"]> {
-    const url = path`/v1/machines/${machine}/incidents/repair`;
-    return this.api.write<Schemas["Repaired"]>("POST", url, options);
-  }
-
-  async #repair(machine: MachineRef, action: Schemas["RepairAction"], options: RepairOptions) {
-    const total: RepairResult = { repaired: 0, failed: [] };
-    for (let next = {}; ; ) {
-      const request = { ...options, action, ...next };
-      const step = await this.repairStep(machine, request).catch(afterEarlierSteps(request));
-      total.repaired += step.repaired;
-      total.failed.push(...step.failed);
-      if (!step.cursor) return total;
-      next = { cursor: step.cursor };
-    }
+  #repair(machine: MachineRef, action: Schemas["RepairAction"], options: RepairOptions) {
+    const request = { ...options, action };
+    return runJob(this.api, path`/v1/machines/${machine}/incidents/repair`, request);
   }
 }

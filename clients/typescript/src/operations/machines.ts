@@ -1,8 +1,8 @@
-import { afterEarlierSteps } from "../errors.js";
 import { path } from "../transport/api.js";
-import type { CallOptions, MachineRef, ReadOptions, Schemas, WriteOptions } from "../types.js";
+import type { MachineRef, ReadOptions, Schemas, WriteOptions } from "../types.js";
 import { toJson } from "../util.js";
 import { GeneratedMachines } from "./generated.js";
+import { type BulkJob, type JobOptions, runJob } from "./jobs.js";
 
 /** The definitions of a cluster: `client.machines`. To upload one, call `client.apply`. */
 export class Machines extends GeneratedMachines {
@@ -50,9 +50,9 @@ export class Machines extends GeneratedMachines {
   }
 
   /**
-   * Migrates instances to the latest version, and returns the sum of all steps. The timeout applies
-   * to each step, and `limit` to all together. An instance that cannot migrate stays as it is: check
-   * `failed`. Fails with the code `version_conflict` if a newer version is applied meanwhile.
+   * Starts a bulk job that migrates instances to the latest version, and waits until it has ended.
+   * An instance that cannot migrate stays as it is: check `failed`. The job fails if a newer version
+   * is applied meanwhile.
    *
    * @example
    * const { failed, version } = await client.machines.migrate("order", { dry_run: true });
@@ -60,41 +60,8 @@ export class Machines extends GeneratedMachines {
    */
   async migrate(
     machine: MachineRef,
-    options: CallOptions & Omit<Schemas["Migrate"], "cursor"> = {},
-  ): Promise<Migrated> {
-    const url = path`/v1/machines/${machine}/migration`;
-    const total: Migrated = { version: 0, moved: 0, failed: 0, rows: [] };
-    for (let next = {}; ; ) {
-      const request = { ...options, ...next };
-      const step = await this.api
-        .write<Schemas["MigrationStep"]>("POST", url, request)
-        .catch(afterEarlierSteps(request));
-      addStep(total, step);
-      const limit = options.limit == null ? undefined : options.limit - total.moved;
-      if (!step.cursor || limit === 0) return total;
-      next = { cursor: step.cursor, version: step.version, limit };
-    }
-  }
-}
-
-/** The totals of a migration. A row of instances that could not migrate has a `refusal`. */
-export type Migrated = Pick<Schemas["MigrationStep"], "version" | "moved" | "failed" | "rows">;
-
-function addStep(total: Migrated, step: Migrated): void {
-  total.version = step.version;
-  total.moved += step.moved;
-  total.failed += step.failed;
-  for (const row of step.rows) {
-    const sum = total.rows.find(
-      (it) => it.version === row.version && it.state === row.state && it.to === row.to,
-    );
-    if (!sum) {
-      total.rows.push(row);
-      continue;
-    }
-    sum.instances += row.instances;
-    for (const count of ["kept", "changed", "cancelled", "started"] as const) {
-      sum.items[count] += row.items[count];
-    }
+    options: JobOptions & Omit<Schemas["Migrate"], "cursor"> = {},
+  ): Promise<BulkJob> {
+    return runJob(this.api, path`/v1/machines/${machine}/migration`, options);
   }
 }

@@ -2,6 +2,7 @@ import { keyed, path, query, split } from "../transport/api.js";
 import type { CallOptions, MachineRef, ReadOptions, Schemas, WriteOptions } from "../types.js";
 import { checkDuration, toJson } from "../util.js";
 import { GeneratedTasks } from "./generated.js";
+import { type BulkJob, type JobOptions, runJob } from "./jobs.js";
 
 /** The options of `poll`. */
 export interface PollOptions extends WriteOptions, Omit<Schemas["Poll"], "key"> {
@@ -110,6 +111,14 @@ export class Tasks extends GeneratedTasks {
     options: WriteOptions & Schemas["UpdateTaskQueue"],
   ): Promise<void> {
     await this.api.write("PATCH", path`/v1/machines/${machine}/task-queues/${task}`, options);
+  }
+
+  /** Starts a bulk job that runs all tasks now that wait for a retry, and waits until it has ended. */
+  async retryAll(
+    machine: MachineRef,
+    options: JobOptions & Pick<Schemas["RetryAllTasks"], "task"> = {},
+  ): Promise<BulkJob> {
+    return runJob(this.api, path`/v1/machines/${machine}/tasks/retry-all`, options);
   }
 }
 

@@ -8,7 +8,14 @@ import { newKey, quote, randomId, toJson } from "../util.js";
 import { CallQueue, type Protocol } from "./queue.js";
 
 /** The fields that mean the same in a line as in a single request. */
-const CREATION_FIELDS = new Set(["context", "id", "state", "created_ms", "entered_ms", "allow_overdue"]);
+const CREATION_FIELDS = new Set([
+  "context",
+  "id",
+  "state",
+  "created_ms",
+  "entered_ms",
+  "allow_overdue",
+]);
 const PROPOSAL_FIELDS = new Set(["context", "data", "expect", "create"]);
 
 export class Writes {

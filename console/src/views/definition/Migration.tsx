@@ -1,5 +1,5 @@
 import { useQuery } from "@tanstack/react-query";
-import type { Migrated, Schemas } from "quorate";
+import type { BulkJob, Schemas } from "quorate";
 import { useState } from "react";
 import { Link } from "react-router";
 import { useClient, useRole } from "../../api/session";
@@ -17,8 +17,8 @@ export function Migration({ summary }: { summary: Schemas["MachineSummary"] }) {
   const mayMigrate = useRole("definer", machine);
   // The version that the user confirms. If a newer one appears, the cluster refuses.
   const [target, setTarget] = useState<number>();
-  const migrate = useWrite(["migrate", machine], (version: number) =>
-    client.machines.migrate(machine, { version }),
+  const migrate = useWrite(["migrate", machine], (version: number, identity) =>
+    client.machines.migrate(machine, { version, ...identity }),
   );
   const done = instances - outdated;
   return (
@@ -42,8 +42,11 @@ export function Migration({ summary }: { summary: Schemas["MachineSummary"] }) {
       <ErrorNotice error={migrate.error} />
       {migrate.data && (
         <>
-          <Notice tone={migrate.data.failed > 0 ? "warn" : "ok"}>
-            Migrated {plural(migrate.data.moved, "instance")}.
+          <Notice
+            tone={migrate.data.failed > 0 || migrate.data.status !== "completed" ? "warn" : "ok"}
+          >
+            Migrated {plural(migrate.data.changed, "instance")}.
+            {migrate.data.status !== "completed" && ` The job is ${migrate.data.status}.`}
           </Notice>
           <Refusals machine={machine} result={migrate.data} />
         </>
@@ -88,7 +91,7 @@ function MigrationDialog(props: {
       >
         <Loaded query={query}>{(plan) => <Plan machine={machine} plan={plan} />}</Loaded>
         <DialogButtons onClose={onClose}>
-          {plan && plan.moved > 0 && (
+          {plan && plan.changed > 0 && (
             <SubmitButton isPending={false}>
               {plan.failed > 0 ? "Migrate the others" : "Migrate"}
             </SubmitButton>
@@ -99,7 +102,7 @@ function MigrationDialog(props: {
   );
 }
 
-function Plan({ machine, plan }: { machine: string; plan: Migrated }) {
+function Plan({ machine, plan }: { machine: string; plan: BulkJob }) {
   return (
     <>
       <Table label="Instances to migrate" columns={["Version", "State", "#Instances", "Items"]}>
@@ -115,10 +118,10 @@ function Plan({ machine, plan }: { machine: string; plan: Migrated }) {
         ))}
       </Table>
       <Refusals machine={machine} result={plan} />
-      {plan.moved > 0 && (
+      {plan.changed > 0 && (
         <p>
-          This moves {plural(plan.moved, "instance")} and cannot be undone. It stops if you close
-          this tab, and can be started again.
+          This moves {plural(plan.changed, "instance")} and cannot be undone. It continues if you
+          close this tab.
         </p>
       )}
     </>
@@ -132,7 +135,7 @@ function describeItems(items: Schemas["MigrationCounts"]) {
     .join(", ");
 }
 
-function Refusals({ machine, result }: { machine: string; result: Migrated }) {
+function Refusals({ machine, result }: { machine: string; result: BulkJob }) {
   return result.rows.map(
     ({ version, state, instances, refusal }) =>
       refusal && (

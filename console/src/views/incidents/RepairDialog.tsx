@@ -1,10 +1,9 @@
-import { useMutation, useQuery, useQueryClient } from "@tanstack/react-query";
-import { CompactedError, type Schemas } from "quorate";
-import { useEffect, useRef, useState } from "react";
+import { useQuery } from "@tanstack/react-query";
+import type { BulkJob, RepairOptions, Schemas } from "quorate";
 import { invocationOutputFields } from "../../api/fields";
 import { type Cause, describeWork, filterOf, type Incident } from "../../api/incidents";
+import { useBulkJob } from "../../api/jobs";
 import { useClient } from "../../api/session";
-import { writeOnce } from "../../api/writes";
 import { DialogButtons, FieldInputs, Form, readFields, SubmitButton } from "../../components/forms";
 import { ErrorNotice, Loaded, Notice } from "../../components/Notice";
 import { Dialog } from "../../components/parts";
@@ -12,15 +11,13 @@ import { formatCount, plural } from "../../format";
 import { STOPPED } from "../../map";
 
 type Action = Schemas["RepairAction"];
-type Request = Schemas["RepairIncidents"];
-
-const MAX_REASONS = 10;
+type Request = Omit<Schemas["RepairIncidents"], "action">;
 
 const WORDS = {
   retry: {
     verb: "Retry",
     past: "Retried",
-    effect: "The work is tried again, under the present version of its instance.",
+    effect: "The work is tried again.",
   },
   resolve: {
     verb: "Resolve",
@@ -39,17 +36,6 @@ const WORDS = {
 export interface Repair {
   action: Action;
   subject: Incident | Cause;
-}
-
-/** A repair or its dry run, as far as it has come. */
-interface Run {
-  /** The request of the first step. */
-  request: Request;
-  cursor?: string;
-  isDone: boolean;
-  repaired: number;
-  failed: number;
-  reasons: Schemas["FailedRepair"][];
 }
 
 const isSingle = (subject: Repair["subject"]): subject is Incident => "id" in subject;
@@ -81,68 +67,33 @@ export function RepairButtons(props: {
 
 type Props = Repair & { machine: string; onClose: () => void };
 
-/** Repairs incidents after a dry run. Both go in steps, which stop if the dialog is closed. */
+/** Repairs incidents after a dry run. */
 export function RepairDialog(props: Props) {
   const { machine, action, subject, onClose } = props;
   const client = useClient();
-  const cache = useQueryClient();
-  const [run, setRun] = useState<Run>();
-  const isOpen = useRef(true);
-  useEffect(() => {
-    isOpen.current = true;
-    return () => {
-      isOpen.current = false;
-    };
-  }, []);
-
-  const steps = useMutation({
-    async mutationFn(start: Run) {
-      for (let run = start; !run.isDone && isOpen.current; ) {
-        const request = { ...run.request, cursor: run.cursor };
-        const step = await writeOnce(JSON.stringify(["repair", machine, request]), (identity) =>
-          client.incidents.repairStep(machine, { ...request, ...identity }),
-        );
-        run = {
-          request: run.request,
-          cursor: step.cursor ?? undefined,
-          isDone: !step.cursor,
-          repaired: run.repaired + step.repaired,
-          failed: run.failed + step.failed.length,
-          reasons: [...run.reasons, ...step.failed].slice(0, MAX_REASONS),
-        };
-        setRun(run);
-        if (isSingle(subject) && !request.dry_run && run.repaired > 0 && isOpen.current) onClose();
-      }
-    },
-    onSettled: () => void cache.invalidateQueries(),
-  });
-  const start = (request: Request) =>
-    steps.mutate({
-      request,
-      isDone: false,
-      repaired: 0,
-      failed: 0,
-      reasons: [],
-    });
+  const { preview, start, job, error, reset } = useBulkJob(
+    ["repair", machine, action],
+    (request: Request, options) =>
+      client.incidents[action](machine, { ...request, ...options } as RepairOptions),
+  );
+  const { data: plan, variables: request } = preview;
+  const onSuccess = (job: BulkJob) => isSingle(subject) && job.changed > 0 && onClose();
 
   const { verb, effect } = WORDS[action];
   const title = isSingle(subject)
     ? `${verb} ${subject.name} of ${subject.instance}?`
     : `${verb} all ${subject.code} incidents of the ${describeWork(subject)}?`;
-  const isPreviewed = run?.isDone && run.request.dry_run;
-  // After a restore, the cluster refuses the cursor, and the counts no longer hold.
-  const isRefused = steps.error instanceof CompactedError;
   return (
     <Dialog title={title} onClose={onClose}>
       <p>{effect}</p>
       {/* The form stays mounted, so that it keeps its values when the user comes back to it. */}
-      <div hidden={run !== undefined}>
-        <RepairForm {...props} isPending={steps.isPending} onSubmit={start} />
+      <div hidden={plan !== undefined}>
+        <RepairForm {...props} isPending={preview.isPending} onSubmit={preview.mutate} />
       </div>
-      {run && !isRefused && <Result run={run} />}
-      <ErrorNotice error={steps.error} />
-      {run && isPreviewed && (
-        <Form label="Confirm" onSubmit={() => start({ ...run.request, dry_run: false })}>
+      {plan && <Result action={action} job={job ?? plan} />}
+      <ErrorNotice error={error} />
+      {plan && request && !job && (
+        <Form label="Confirm" onSubmit={() => start.mutate(request, { onSuccess })}>
           <p className="hint">
             The dry run has changed nothing.
             {action === "retry" &&
@@ -151,12 +102,12 @@ export function RepairDialog(props: Props) {
             {!isSingle(subject) && " Incidents that arise before you confirm are included."}
           </p>
           <DialogButtons onClose={onClose}>
-            <button type="button" disabled={steps.isPending} onClick={() => setRun(undefined)}>
+            <button type="button" disabled={start.isPending} onClick={reset}>
               Back
             </button>
-            {run.repaired > 0 && (
+            {plan.changed > 0 && (
               <SubmitButton
-                isPending={steps.isPending}
+                isPending={start.isPending}
                 className={action === "discard" ? "destructive" : undefined}
               >
                 {verb}
@@ -165,15 +116,10 @@ export function RepairDialog(props: Props) {
           </DialogButtons>
         </Form>
       )}
-      {run && !isPreviewed && (
+      {job && (
         <div className="row end">
-          {steps.isError && !isRefused && (
-            <button type="button" onClick={() => steps.mutate(run)}>
-              Continue
-            </button>
-          )}
           <button type="button" onClick={onClose}>
-            {run.isDone || isRefused ? "Close" : "Stop"}
+            Close
           </button>
         </div>
       )}
@@ -181,16 +127,17 @@ export function RepairDialog(props: Props) {
   );
 }
 
-function Result({ run: { request, isDone, repaired, failed, reasons } }: { run: Run }) {
-  const { action, dry_run } = request;
+function Result({ action, job }: { action: Action; job: BulkJob }) {
+  const { id, status, changed, failed, failures } = job;
+  const isDry = id === 0;
   return (
     <>
-      <Notice tone={!isDone || failed > 0 ? "warn" : "ok"}>
-        {dry_run ? `This would ${action}` : WORDS[action].past} {plural(repaired, "incident")}
-        {failed > 0 && ` and ${dry_run ? "leave" : "left"} ${formatCount(failed)}`}
-        {!isDone && " so far"}.
+      <Notice tone={status !== "completed" || failed > 0 ? "warn" : "ok"}>
+        {isDry ? `This would ${action}` : WORDS[action].past} {plural(changed, "incident")}
+        {failed > 0 && ` and ${isDry ? "leave" : "left"} ${formatCount(failed)}`}.
+        {status !== "completed" && ` Job ${id} is ${status}.`}
       </Notice>
-      {reasons.map(({ id, error }) => (
+      {failures.map(({ id, error }) => (
         <p key={id} className="break">
           Incident {id}: <code className="bad">{error.code}</code> {error.message}
         </p>
@@ -220,11 +167,10 @@ function RepairForm(props: Props & { isPending: boolean; onSubmit: (request: Req
           label={WORDS[action].verb}
           onSubmit={(values) =>
             props.onSubmit({
-              action,
               ...(isSingle(subject) ? { ids: [subject.id] } : { filter: filterOf(subject) }),
               output: action === "resolve" ? readFields(fields, values) : undefined,
               rerun: "rerun" in values,
-              dry_run: true,
+              input: values.input ? JSON.parse(values.input) : undefined,
             })
           }
         >
@@ -234,6 +180,17 @@ function RepairForm(props: Props & { isPending: boolean; onSubmit: (request: Req
               {subject.kind === "task"
                 ? "Run a handler again even if it has succeeded already"
                 : "Create a child again if it has been deleted"}
+            </label>
+          )}
+          {action === "retry" && isItem(subject) && isSingle(subject) && (
+            <label>
+              New input as JSON (optional)
+              <input
+                name="input"
+                className="mono"
+                autoComplete="off"
+                placeholder={JSON.stringify(subject.input)}
+              />
             </label>
           )}
           <FieldInputs fields={fields} />

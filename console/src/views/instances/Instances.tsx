@@ -16,6 +16,7 @@ import { formatCount, formatValue, plural } from "../../format";
 import { toChart } from "../../map";
 import { routes } from "../../routes";
 import { BulkDialog } from "./BulkDialog";
+import { BulkJobs } from "./BulkJobs";
 import { CreateDialog } from "./CreateDialog";
 import { FILTERS, type Filter, readFilter } from "./filter";
 
@@ -166,6 +167,7 @@ function InstanceSearch(props: {
           </button>
         )}
       </Card>
+      <BulkJobs machine={machine} />
       {dialog === "bulk" && (
         <BulkDialog
           key={`bulk ${JSON.stringify(filter)}`}

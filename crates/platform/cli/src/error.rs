@@ -3,10 +3,10 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use quorate_api::problem::{Problem, ProblemCode, WasApplied};
+use quorate_api::problem::{Problem, WasApplied};
 use quorate_api::status_codes::Exit;
 use quorate_api::text::escape;
-use quorate_client::{AttemptErrorKind, ClientError, ConfigError, TlsError};
+use quorate_client::{ClientError, ConfigError, TlsError};
 
 use crate::hints;
 use crate::output::stderr;
@@ -43,32 +43,6 @@ impl CliError {
             message: format!("the command was applied, but {}", self.message),
             ..self
         }
-    }
-
-    /// Converts an error that stopped a command of several writes after `done`. The exit code becomes
-    /// the general one, because most others say that nothing was changed.
-    pub(crate) fn from_later_step(error: ClientError, done: &str) -> CliError {
-        CliError::from_refused_cursor(&error).unwrap_or_else(|| {
-            let CliError { message, .. } = error.into();
-            CliError::new(Exit::Error, format!("stopped after {done}: {message}"))
-                .hint("run the command again for the rest")
-        })
-    }
-
-    /// Converts the error of a step if it says that the operation cannot go on after a restore. What
-    /// the earlier steps have reported then no longer holds.
-    pub(crate) fn from_refused_cursor(error: &ClientError) -> Option<CliError> {
-        // The old cluster has often gone away with an attempt of this step in flight.
-        let problem = if let ClientError::Unknown { failures, .. } = error
-            && let AttemptErrorKind::Problem(_, problem) = &failures.last()?.kind
-        {
-            problem
-        } else {
-            error.problem()?
-        };
-        (problem.code == ProblemCode::Compacted).then(|| {
-            CliError::new(Exit::Error, escape(&problem.detail)).hint(escape(&problem.hint))
-        })
     }
 
     /// Converts the error of a read that concerns `machine`.
@@ -211,16 +185,5 @@ mod tests {
             CliError::from_write(problem.into()).message,
             "not applied: the cluster: no leader"
         );
-    }
-
-    #[test]
-    fn steps_that_a_restore_has_undone_are_not_reported_as_done() {
-        let problem = Problem::new(ProblemCode::Compacted, "undone", "check");
-        let kind = AttemptErrorKind::Problem(410, Box::new(problem.clone()));
-        let failures = vec![quorate_client::AttemptError { endpoint: "n:1".into(), kind }];
-        for error in [problem.into(), ClientError::Unknown { attempts: 2, failures }] {
-            let error = CliError::from_later_step(error, "500 instances");
-            assert_eq!((error.message.as_str(), error.hint.as_deref()), ("undone", Some("check")));
-        }
     }
 }

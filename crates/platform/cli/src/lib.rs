@@ -14,6 +14,7 @@ mod export;
 mod hints;
 mod import;
 mod integrations;
+mod job;
 mod logins;
 mod options;
 mod output;

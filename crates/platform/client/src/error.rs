@@ -240,11 +240,8 @@ impl ClientError {
         ClientError::TypeMismatch { detail: error.to_string(), applied }
     }
 
-    /// Turns the error of one step into that of a whole operation, whose earlier steps remain applied.
-    pub(crate) fn after_earlier_steps(mut self, is_dry_run: bool) -> ClientError {
-        if is_dry_run {
-            return self;
-        }
+    /// Turns the error of a wait for a bulk job into that of the whole call, which has started the job.
+    pub(crate) fn after_start(mut self) -> ClientError {
         if let ClientError::Refused { problem, .. } = &mut self {
             problem.applied = WasApplied::Unknown;
         }

@@ -27,6 +27,24 @@ pub enum Choice<'a> {
     Start(Lease),
     /// Looks at the incident with this id, which an operator has selected.
     Repair(u64),
+    /// Works on the bulk job with this id.
+    Bulk(u64, BulkChoice<'a>),
+}
+
+/// What a [`Choice::Bulk`] does.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum BulkChoice<'a> {
+    /// Begins a step, which lasts until `Pause` or `End`.
+    Begin,
+    /// Leaves the rest to a later step.
+    Pause {
+        /// The id of the last instance that the job has passed.
+        after: Option<&'a str>,
+        /// The number of the next incident or task.
+        next: u64,
+    },
+    /// Ends the job.
+    End,
 }
 
 /// What a [`Choice::Instance`] does.

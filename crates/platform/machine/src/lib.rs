@@ -34,9 +34,10 @@
 //! | `worker` | polls, reports, and leases that expire |
 //! | `append` | writes to a stream without a transition |
 //! | `messaging` | delivers messages |
-//! | `scheduler` | does the background work: machines take turns, within one budget |
 //! | `repair` | retries, resolves and discards incidents |
-//! | `migration`, `bulk` | commands that change many instances |
+//! | `migration` | moves an instance to a newer version |
+//! | `bulk` | jobs that change many instances, incidents or tasks |
+//! | `scheduler` | does the background work: machines take turns, within one budget |
 //! | `access` | principals and signed proposals |
 //! | `upgrade` | numbered migrations of the table |
 //! | `state` | the [`Registry`]: decodes commands, dispatches them and rolls them back; the [`View`] |
@@ -82,10 +83,10 @@ pub use access::{
     SignedProposal, Statement, principal_of, verify_signature,
 };
 pub use append::CHECK_BUDGET;
-pub use bulk::{BulkAction, BulkCommand, BulkReply};
+pub use bulk::{BulkAction, BulkCommand, BulkJob, BulkPosition};
 pub use catalog::{DefineOutcome, MAX_DEFINITION_BYTES};
 pub use chart::{Decision, EvalContext, Payload, StateChange, Trigger, fire};
-pub use choice::{Choice, InstanceChoice, InstanceName, MessageName, RunChoice};
+pub use choice::{BulkChoice, Choice, InstanceChoice, InstanceName, MessageName, RunChoice};
 pub use deployment::{CanonicalDefinition, DefineCommand, Defined, FileFinding, FindingSeverity};
 pub use error::{
     CheckError, FieldSource, Hazard, InstanceState, MAX_DATA_BYTES, MAX_MICROSTEPS, Mismatch,
@@ -98,7 +99,7 @@ pub use instance::{
 };
 pub use invocation::Remedy;
 pub use limits::{Limits, MAX_STATES_IN_USE};
-pub use migration::{MigrateCommand, Migrated, MigratedGroup};
+pub use migration::{MigrateCommand, MigratedGroup};
 pub use quorate_api::feed::{EventFilter, LogPosition, Position};
 pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::RejectionCode;
@@ -116,7 +117,7 @@ pub use quorate_definition::{
     link, parse, parse_bytes,
 };
 pub use quorate_store::Tuning;
-pub use repair::{RepairCommand, Repaired};
+pub use repair::RepairCommand;
 pub use state::{
     ApplyObserver, Command, MAX_FEATURE_LEVEL, MAX_TRANSACTION_STEPS, Registry, Reply,
     StateObserver, TableChanged, Transacted, View, check_deployment, snapshot_totals,

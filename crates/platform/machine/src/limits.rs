@@ -45,9 +45,9 @@ pub struct Limits {
     /// The work after which the remaining overdue timers and deferred events of one instance are left
     /// to a later entry, in the units of a [`Meter`](crate::Meter). Nothing overtakes them meanwhile.
     pub catch_up_budget: usize,
-    /// The maximum number of instances that one command migrates. At least 1.
-    pub max_instances_per_migration_step: usize,
-    /// The maximum number of incidents that one command repairs. It is also the most of each
+    /// The maximum number of instances that one step of a bulk job changes. At least 1.
+    pub max_instances_per_bulk_step: usize,
+    /// The maximum number of incidents or tasks in one step of a bulk job. It is also the most of each
     /// kind of background work that one log entry does for a task queue, such as ending leases. At
     /// least 1.
     pub max_tasks_per_step: usize,
@@ -101,7 +101,7 @@ impl Default for Limits {
             max_edges: 20_000,
             max_instances_per_timer_step: 1_000,
             catch_up_budget: 300_000,
-            max_instances_per_migration_step: 1_000,
+            max_instances_per_bulk_step: 1_000,
             max_tasks_per_step: 1_000,
             task_budget: 200_000,
             max_tasks_in_key_record: 16,

@@ -1,7 +1,6 @@
 //! What operators do with incidents: retry, resolve or discard them (`docs/reference/incidents.md`).
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use quorate_api::incident::{self as api, IncidentAction, IncidentFilter, WorkKind};
 use serde::{Deserialize, Serialize};
@@ -9,18 +8,12 @@ use serde::{Deserialize, Serialize};
 use crate::blocked::{Blocked, Status};
 use crate::choice::Choice;
 use crate::cost::SEEK_COST;
-use crate::error::{
-    Applied, CheckError, Failure, Reason, Rejected, check_json, check_machine, malformed,
-};
+use crate::error::{CheckError, Failure, Reason, check_json, check_machine, malformed};
 use crate::instance::Apply;
 use crate::invocation::Remedy;
 use crate::job::Job;
 
-/// A step ends after this many incidents that it could not repair, because its reply is cached and
-/// must stay small.
-const MAX_FAILED: usize = 100;
-
-/// Repairs incidents of one machine, as many as one log entry has room for.
+/// Starts a bulk job that repairs incidents of one machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RepairCommand {
     /// The machine's name.
@@ -33,10 +26,6 @@ pub struct RepairCommand {
     /// Only the incidents that match this.
     #[serde(with = "FilterDef")]
     pub filter: IncidentFilter,
-    /// Whether only to find out what would happen.
-    pub dry_run: bool,
-    /// The ids that the previous step has left.
-    pub cursor: Option<Range<u64>>,
 }
 
 /// The stored form of a filter. Its JSON leaves out fields, which a format without names cannot.
@@ -50,25 +39,13 @@ struct FilterDef {
     code: Option<String>,
 }
 
-/// The reply to one step of a [`RepairCommand`].
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Repaired {
-    /// The number of incidents that are gone.
-    pub repaired: u64,
-    /// The id of each incident that could not be repaired, with the reason.
-    pub failed: Vec<(u64, Failure)>,
-    /// The `cursor` of the next step. `None` after the last step.
-    pub cursor: Option<Range<u64>>,
-}
-
 impl RepairCommand {
     /// Builds the command from the body of a request.
     ///
     /// # Errors
-    /// If the fields contradict each other, or the cursor is not one of a response.
+    /// If the fields contradict each other.
     pub fn new(machine: String, body: api::RepairIncidents) -> Result<RepairCommand, CheckError> {
-        let api::RepairIncidents { action, ids, filter, output, input, rerun, dry_run, cursor } =
-            body;
+        let api::RepairIncidents { action, ids, filter, output, input, rerun, .. } = body;
         if output.is_some() && action != api::RepairAction::Resolve {
             return Err(malformed("output")("needs the action `resolve`"));
         }
@@ -91,21 +68,7 @@ impl RepairCommand {
             api::RepairAction::Resolve => Remedy::Resolve(output.into()),
             api::RepairAction::Discard => Remedy::Discard,
         };
-        let read = |text: String| {
-            let range = text
-                .split_once('-')
-                .and_then(|(start, end)| Some(start.parse().ok()?..end.parse().ok()?));
-            range
-                .ok_or_else(|| malformed("cursor")("pass that of the previous response, unchanged"))
-        };
-        Ok(RepairCommand {
-            machine,
-            remedy,
-            ids,
-            filter: filter.unwrap_or_default(),
-            dry_run,
-            cursor: cursor.map(read).transpose()?,
-        })
+        Ok(RepairCommand { machine, remedy, ids, filter: filter.unwrap_or_default() })
     }
 
     fn selects(&self, incident: &Blocked) -> bool {
@@ -130,73 +93,35 @@ impl RepairCommand {
     }
 }
 
-impl From<Repaired> for api::Repaired {
-    fn from(step: Repaired) -> api::Repaired {
-        let convert =
-            |(id, failure): (u64, Failure)| api::FailedRepair { id, error: failure.into() };
-        api::Repaired {
-            repaired: step.repaired,
-            failed: step.failed.into_iter().map(convert).collect(),
-            cursor: step.cursor.map(|rest| format!("{}-{}", rest.start, rest.end)),
-        }
-    }
-}
-
 impl Apply<'_> {
-    pub(crate) fn repair(&mut self, command: &RepairCommand) -> Applied<Repaired> {
-        let Some(machine) = self.db.catalog.get(&command.machine) else {
-            return Err(Rejected::machine_not_found(self.entry, &command.machine));
-        };
-        let machine = machine.latest().shared_name();
-        if command.dry_run {
-            return Ok(self.on_copy(|apply| apply.repair_step(&machine, command)));
+    /// Returns the next number that a command may select. An id beyond `rest` is returned too, so that it
+    /// is reported as missing.
+    pub(crate) fn next_incident(&self, command: &RepairCommand, rest: &Range<u64>) -> Option<u64> {
+        self.meter.charge(SEEK_COST);
+        let RepairCommand { machine, ids, filter, .. } = command;
+        if !ids.is_empty() {
+            return ids.iter().copied().filter(|id| *id >= rest.start).min();
         }
-        Ok(self.repair_step(&machine, command))
+        let instance = filter.instance.as_deref();
+        let mut numbers =
+            Blocked::numbers(&self.db.storage, machine, instance, Status::Incident, rest.start);
+        numbers.next().filter(|number| rest.contains(number))
     }
 
-    fn repair_step(&mut self, machine: &Arc<str>, command: &RepairCommand) -> Repaired {
-        let RepairCommand { ids, filter, remedy, .. } = command;
-        // The operation leaves out the incidents that arise meanwhile, so it ends.
-        let mut rest = command.cursor.clone().unwrap_or(0..self.db.blocked.last_number() + 1);
-        let mut step = Repaired::default();
-        for done in 0.. {
-            self.meter.charge(SEEK_COST);
-            let next = if ids.is_empty() {
-                let mut numbers = Blocked::numbers(
-                    &self.db.storage,
-                    machine,
-                    filter.instance.as_deref(),
-                    Status::Incident,
-                    rest.start,
-                );
-                numbers.next().filter(|number| *number < rest.end)
-            } else {
-                ids.iter().copied().filter(|id| *id >= rest.start).min()
-            };
-            let Some(number) = next else { break };
-            if done == self.db.limits().max_tasks_per_step
-                || step.failed.len() == MAX_FAILED
-                || self.meter.is_exhausted()
-            {
-                step.cursor = Some(rest);
-                break;
+    /// Returns whether the command selects the incident, and has repaired it.
+    pub(crate) fn repair_if_selected(
+        &mut self,
+        command: &RepairCommand,
+        number: u64,
+        rest: &Range<u64>,
+    ) -> Result<bool, Failure> {
+        match self.read_incident(&command.machine, number).filter(|_| rest.contains(&number)) {
+            Some(incident) if command.selects(&incident) => {
+                self.repair_incident(&incident, &command.remedy).map(|()| true)
             }
-            let result = match self.read_incident(machine, number).filter(|_| number < rest.end) {
-                Some(incident) if command.selects(&incident) => {
-                    Some(self.repair_incident(&incident, remedy))
-                }
-                Some(_) => None,
-                None => (!ids.is_empty()).then(|| Err(Reason::IncidentNotFound.into())),
-            };
-            match result {
-                Some(Ok(())) => step.repaired += 1,
-                Some(Err(failure)) => step.failed.push((number, failure.without_text())),
-                None => {}
-            }
-            let Some(next) = number.checked_add(1) else { break };
-            rest.start = next;
+            None if !command.ids.is_empty() => Err(Reason::IncidentNotFound.into()),
+            Some(_) | None => Ok(false),
         }
-        step
     }
 
     /// Describes an incident, with the input of its item or the payload of its event.

@@ -4,13 +4,14 @@
 //! So a backlog in one machine delays the others by a few entries at most. Within a turn, each kind of
 //! due work gets an equal part again, and takes at least one step.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_definition::meter::Meter;
 use serde::{Deserialize, Serialize};
 
 use crate::blocked::{Blocked, Hold, Status};
+use crate::bulk::BulkJobs;
 use crate::choice::{Choice, RunChoice};
 use crate::instance::{Apply, Database};
 use crate::invocation::Remedy;
@@ -25,6 +26,7 @@ const MAX_TURNS: usize = 32;
 pub(crate) struct Scheduler {
     /// The machine that had the last turn. The next entry starts with the one after it.
     last_turn: Arc<str>,
+    pub(crate) bulk_jobs: BulkJobs,
 }
 
 /// Work of one machine that is due.
@@ -36,13 +38,18 @@ enum Due {
     Timers,
     TaskQueues(Vec<QueueId>),
     IndexBuild,
+    BulkJobs,
 }
 
 impl Scheduler {
     /// The log time at which some machine has work to do.
-    pub(crate) fn wake_at_ms(db: &Database) -> Option<u64> {
-        let backlogs =
-            db.jobs.machines().chain(db.index_builds()).map(|machine| (machine, db.now_ms()));
+    pub(crate) fn wake_at_ms(&self, db: &Database) -> Option<u64> {
+        let backlogs = db
+            .jobs
+            .machines()
+            .chain(db.index_builds())
+            .chain(self.bulk_jobs.machines())
+            .map(|machine| (machine, db.now_ms()));
         let running =
             backlogs.chain(retries(db)).filter(|(machine, _)| !db.suspensions.contains(machine));
         // Released events are indexed under the time 0, which a node would report as decades of lag.
@@ -57,7 +64,7 @@ impl Scheduler {
 
     /// Gives machines their turns, until the budget of `apply` is spent.
     pub(crate) fn run(&mut self, apply: &mut Apply<'_>) {
-        let mut turns: Vec<_> = due_work(apply.db).into_iter().collect();
+        let mut turns: Vec<_> = due_work(apply.db, &self.bulk_jobs).into_iter().collect();
         let first = turns.partition_point(|(machine, _)| *machine <= self.last_turn);
         turns.rotate_left(first);
         turns.truncate(MAX_TURNS);
@@ -71,7 +78,7 @@ impl Scheduler {
             let outer = apply.db.suspensions.begin_work(&machine);
             for due in all_due {
                 let meter = Meter::new(budget.max(1));
-                apply.with_meter(&meter).do_due_work(&machine, due);
+                apply.with_meter(&meter).do_due_work(&machine, due, &mut self.bulk_jobs);
                 apply.meter.charge(meter.spent());
             }
             apply.deliver_newly_stopped();
@@ -88,7 +95,7 @@ fn retries(db: &Database) -> impl Iterator<Item = (&Arc<str>, u64)> {
     db.blocked.retries(db.now_ms(), pause_ms)
 }
 
-fn due_work(db: &Database) -> BTreeMap<Arc<str>, Vec<Due>> {
+fn due_work(db: &Database, bulk_jobs: &BulkJobs) -> BTreeMap<Arc<str>, Vec<Due>> {
     let mut queues: BTreeMap<&Arc<str>, Vec<QueueId>> = BTreeMap::new();
     for id in db.tasks.due_queues() {
         queues.entry(db.tasks.machine_of_queue(id)).or_default().push(id);
@@ -107,11 +114,14 @@ fn due_work(db: &Database) -> BTreeMap<Arc<str>, Vec<Due>> {
     db.machines_due(db.now_ms()).iter().for_each(|machine| add(machine, Due::Timers));
     queues.into_iter().for_each(|(machine, ids)| add(machine, Due::TaskQueues(ids)));
     db.index_builds().for_each(|machine| add(machine, Due::IndexBuild));
+    BTreeSet::from_iter(bulk_jobs.machines())
+        .into_iter()
+        .for_each(|machine| add(machine, Due::BulkJobs));
     all
 }
 
 impl Apply<'_> {
-    fn do_due_work(&mut self, machine: &Arc<str>, due: Due) {
+    fn do_due_work(&mut self, machine: &Arc<str>, due: Due, bulk_jobs: &mut BulkJobs) {
         match due {
             Due::Waiting => return self.retry_waiting(machine),
             Due::Jobs(len) => {
@@ -126,6 +136,7 @@ impl Apply<'_> {
             }
             Due::Timers => self.fire_due_timers(machine),
             Due::TaskQueues(ids) => self.catch_up_queues(ids),
+            Due::BulkJobs => bulk_jobs.run(self, machine),
             Due::IndexBuild => self.db.build_indexes(machine, self.meter),
         }
         self.db.blocked.note_change();

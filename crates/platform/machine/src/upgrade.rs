@@ -74,9 +74,7 @@ impl Upgrade {
         let meter = Meter::default();
         let mut batch = Vec::new();
         for (key, value) in storage.scan_from(&Key::new(migration.kind), &from) {
-            if batch.len() == storage.limits.max_instances_per_migration_step
-                || meter.is_exhausted()
-            {
+            if batch.len() == storage.limits.max_instances_per_bulk_step || meter.is_exhausted() {
                 self.resume_from = Some(key.to_vec());
                 break;
             }

@@ -68,8 +68,6 @@ impl Draft<'_> {
             restart: self.rng.chance(per_mille),
             force: self.rng.chance(per_mille) && self.setup.team != Some(Team::Careful),
             allow_data_loss: self.rng.chance(700),
-            dry_run: self.rng.chance(100),
-            after: None,
         })
     }
 
@@ -231,6 +229,13 @@ impl Draft<'_> {
         self.command(kind)
     }
 
+    /// Cancels the newest job of the machine, which is the most likely one to be running.
+    pub(super) fn cancel_job(&mut self) -> Command {
+        let machine = self.subject.machine.to_owned();
+        let newest = self.view.bulk_jobs().into_iter().find(|job| *job.machine == *machine);
+        Command::CancelJob { id: newest.map_or(1, |job| job.id), machine }
+    }
+
     pub(super) fn bulk_proposal(&mut self) -> Command {
         let action = BulkAction::Propose {
             trigger: self.any_trigger(),
@@ -243,13 +248,11 @@ impl Draft<'_> {
     pub(super) fn bulk(&mut self, action: BulkAction) -> Command {
         Command::Bulk(BulkCommand {
             machine: self.subject.machine.to_owned(),
+            prefix: self.maybe(200, |it| it.subject.id.clone()).unwrap_or_default(),
             state: self.maybe(200, Self::state),
             condition: self.maybe(300, |it| it.one_of(&CONDITIONS).to_owned()),
             min_age_ms: self.maybe(200, Self::milliseconds).unwrap_or(0),
             action,
-            dry_run: self.rng.chance(100),
-            limit: self.one_of(&[1, 2, 100]),
-            cursor: None,
         })
     }
 }

@@ -43,6 +43,8 @@ pub enum Kind {
     UpdateQueue,
     PauseTasks,
     RetryTasks,
+    RetryAllTasks,
+    CancelJob,
     PauseCluster,
     AddPrincipal,
     RevokePrincipal,
@@ -86,6 +88,8 @@ impl Kind {
                 BulkAction::Delete { .. } => Kind::BulkDelete,
                 BulkAction::Purge { .. } => Kind::BulkPurge,
             },
+            Command::RetryTasks { .. } => Kind::RetryAllTasks,
+            Command::CancelJob { .. } => Kind::CancelJob,
             Command::Task(task) => Kind::of_operation(&task.operation),
             Command::Repair(repair) => match repair.remedy {
                 Remedy::Retry { rerun: false } => Kind::Retry,
@@ -143,7 +147,8 @@ impl Kind {
             | Kind::ReportRelease
             | Kind::Retry
             | Kind::Rerun
-            | Kind::RetryTasks => &[Kind::Poll],
+            | Kind::RetryTasks
+            | Kind::RetryAllTasks => &[Kind::Poll],
             Kind::Define if has_team => &[Kind::Migrate],
             Kind::ImportInstance | Kind::ImportRecords => &[Kind::ImportRecords],
             Kind::Migrate => &[Kind::Poll, Kind::Retry],

@@ -1,7 +1,7 @@
 //! Draws commands.
 //!
 //! Blind commands would nearly all be rejected, so the generator reads the state, and mostly uses
-//! events, leases and cursors that are valid. It works in two stages. An `Intent` says what to do
+//! events and leases that are valid. It works in two stages. An `Intent` says what to do
 //! to which instance, and is turned into a command only when it is sent. So the rest of a run keeps
 //! its meaning when shrinking removes a step, although the numbers of all later tasks change.
 
@@ -148,8 +148,6 @@ pub(crate) struct Clients {
     /// How many more times `previous` is sent. Such bursts fill buffers and queues to their limits.
     repetitions: u64,
     leases: BTreeMap<String, Vec<Lease>>,
-    /// The next step of each operation that has returned a cursor, by kind and machine.
-    continuations: BTreeMap<(Kind, String), Command>,
 }
 
 impl Clients {
@@ -218,37 +216,20 @@ impl Clients {
         if intent.kind == Kind::Define && setup.team.is_some() {
             return self.editor.define(setup, view, subject, rng);
         }
-        let next_step = self.continuations.remove(&(intent.kind, intent.machine.to_owned()));
-        let command = next_step.unwrap_or_else(|| {
-            Draft { setup, clients: self, view, now_ms, subject, rng }.command(intent.kind)
-        });
+        let command =
+            Draft { setup, clients: self, view, now_ms, subject, rng }.command(intent.kind);
         assert_eq!(Kind::of(&command), intent.kind, "the generator drew another kind");
         command
     }
 
-    pub(crate) fn on_reply(&mut self, mut command: Command, reply: Reply) {
-        let machine = match (&mut command, reply) {
-            (Command::Task(task), Reply::Task(TaskReply::Polled { leases, .. })) => {
-                let known = self.leases.entry(task.machine.clone()).or_default();
-                known.extend(leases);
-                known.drain(..known.len().saturating_sub(REMEMBERED_LEASES));
-                return;
-            }
-            (Command::Bulk(bulk), Reply::Bulk(reply)) if reply.cursor.is_some() => {
-                bulk.cursor = reply.cursor;
-                bulk.machine.clone()
-            }
-            (Command::Migrate(migrate), Reply::Migrated(reply)) if reply.next.is_some() => {
-                migrate.after = reply.next;
-                migrate.machine.clone()
-            }
-            (Command::Repair(repair), Reply::Repaired(reply)) if reply.cursor.is_some() => {
-                repair.cursor = reply.cursor;
-                repair.machine.clone()
-            }
-            _ => return,
-        };
-        self.continuations.insert((Kind::of(&command), machine), command);
+    pub(crate) fn on_reply(&mut self, command: Command, reply: Reply) {
+        if let (Command::Task(task), Reply::Task(TaskReply::Polled { leases, .. })) =
+            (command, reply)
+        {
+            let known = self.leases.entry(task.machine).or_default();
+            known.extend(leases);
+            known.drain(..known.len().saturating_sub(REMEMBERED_LEASES));
+        }
     }
 }
 
@@ -303,6 +284,8 @@ impl Draft<'_> {
             Kind::UpdateQueue => self.update_queue(),
             Kind::PauseTasks => self.pause_tasks(),
             Kind::RetryTasks => self.retry_tasks(),
+            Kind::RetryAllTasks => self.retry_all_tasks(),
+            Kind::CancelJob => self.cancel_job(),
             Kind::PauseCluster => Command::PauseCluster,
             Kind::AddPrincipal => Command::Access(self.add_principal()),
             Kind::RevokePrincipal => Command::Access(self.revoke_principal()),

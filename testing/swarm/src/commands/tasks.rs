@@ -113,8 +113,6 @@ impl Draft<'_> {
             remedy: Remedy::RetryWith(input.to_string()),
             ids: vec![incident.map_or(0, |it| it.id)],
             filter: IncidentFilter::default(),
-            dry_run: false,
-            cursor: None,
         }))
     }
 
@@ -140,14 +138,7 @@ impl Draft<'_> {
                 filter.code = self.maybe(300, |_| example.error.code.clone());
             }
         }
-        Command::Repair(Box::new(RepairCommand {
-            machine,
-            remedy: remedy(self),
-            ids,
-            filter,
-            dry_run: self.rng.chance(100),
-            cursor: None,
-        }))
+        Command::Repair(Box::new(RepairCommand { machine, remedy: remedy(self), ids, filter }))
     }
 
     pub(super) fn pause_tasks(&mut self) -> Command {
@@ -162,12 +153,14 @@ impl Draft<'_> {
             .map(|task| task.id)
             .chain([TaskId { number: 1, epoch: 0 }])
             .collect();
-        let operation = Operation::Retry {
-            task: self.maybe(300, |it| it.one_of(&TASKS).to_owned()),
-            ids: self.rng.chance(500).then_some(ids),
-            cursor: self.maybe(100, |it| it.one_of(&[3, u64::MAX])),
-        };
+        let operation =
+            Operation::Retry { task: self.maybe(300, |it| it.one_of(&TASKS).to_owned()), ids };
         self.task_command(operation)
+    }
+
+    pub(super) fn retry_all_tasks(&mut self) -> Command {
+        let task = self.maybe(300, |it| it.one_of(&TASKS).to_owned());
+        Command::RetryTasks { machine: self.subject.machine.to_owned(), task }
     }
 
     pub(super) fn update_queue(&mut self) -> Command {

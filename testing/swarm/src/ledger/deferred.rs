@@ -47,18 +47,16 @@ impl DeferredEvents {
                 self.count(&signed.parse().expect("it was accepted").proposal.machine, &it.event)
                     .len += 1
             }
-            (
-                Command::Bulk(BulkCommand {
-                    machine,
-                    action: BulkAction::Propose { trigger: Trigger::Event(event), .. },
-                    dry_run: false,
-                    ..
-                }),
-                Reply::Bulk(it),
-            ) => {
-                self.count(machine, event).len += it.counts.deferred;
-            }
             _ => {}
+        }
+    }
+
+    /// Notes that a bulk job has deferred its event for more instances.
+    pub(super) fn note_job(&mut self, command: &Command, instances: u64) {
+        if let Command::Bulk(BulkCommand { machine, action, .. }) = command
+            && let BulkAction::Propose { trigger: Trigger::Event(event), .. } = action
+        {
+            self.count(machine, event).len += instances;
         }
     }
 

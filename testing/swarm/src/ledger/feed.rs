@@ -61,8 +61,9 @@ impl Ledger {
         let mut position =
             self.position.or_else(|| Some(view.feed_start(all)?.log)).unwrap_or_default();
         let steps = command.map_or(&[][..], steps_of);
-        // A bulk command forces all its instances into the same state.
-        let mut forced = steps.iter().filter_map(forced_state).cycle();
+        // A bulk job forces all its instances into the same state.
+        let job = self.job.as_ref().map(|job| job.command.clone());
+        let mut forced = steps.iter().chain(&job).filter_map(forced_state).cycle();
         while position < end.log {
             let page =
                 view.feed_after(position, all, 1_000).expect("the feed keeps its newest events");
@@ -113,7 +114,7 @@ impl Ledger {
                 };
                 self.follow_revision(view, address, record, target)?;
                 if matches!(record.kind, HistoryKind::Migrated { .. })
-                    && matches!(command, Some(Command::Migrate(it)) if it.allow_data_loss)
+                    && matches!(&job, Some(Command::Migrate(it)) if it.allow_data_loss)
                 {
                     self.account(address).streams.allow_misfits();
                 }

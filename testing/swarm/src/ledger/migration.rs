@@ -9,7 +9,7 @@ use quorate_api::migration::MigrationCounts;
 use quorate_api::relations::{InvocationStatus, ItemStatus};
 use quorate_definition::invocation::{Invocation, InvocationId};
 use quorate_definition::meter::Meter;
-use quorate_machine::{Definition, MigrateCommand, Migrated, View};
+use quorate_machine::{BulkJob, Definition, MigrateCommand, View};
 
 use super::feed::Change;
 use super::items::outcome_of;
@@ -19,7 +19,7 @@ use crate::dry_run::EXACT;
 
 const KEEPS_WORK: &str = "a migration repeats or drops no work unless told to";
 
-/// The step of a migration that is being applied, and what it has been seen to do.
+/// The current migration, and what it has been seen to do.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Migration {
     restart: bool,
@@ -79,8 +79,7 @@ impl Renames {
 
 impl Ledger {
     pub(super) fn before_migration(&mut self, view: &View, command: &MigrateCommand) -> Check {
-        let MigrateCommand { restart, force, .. } = *command;
-        self.migration = Migration { restart, force, ..Migration::default() };
+        (self.migration.restart, self.migration.force) = (command.restart, command.force);
         let Ok(latest) = view.definition(&command.machine, None) else { return Ok(()) };
         // Items start and end without a revision of their parent, so take a fresh look at them.
         let old = self.instances.iter().filter(|(address, it)| {
@@ -206,14 +205,12 @@ impl Ledger {
         }
     }
 
-    /// Compares the reply to a migration with what the feed and the instances show.
-    pub(super) fn check_migrated(&mut self, command: &MigrateCommand, reply: &Migrated) -> Check {
-        if command.dry_run {
-            return Ok(());
-        }
-        let seen = std::mem::take(&mut self.migration);
+    /// Compares the counts of a migration with what the feed and the instances show.
+    pub(super) fn check_migrated(&mut self, command: &MigrateCommand, reply: &BulkJob) -> Check {
+        let seen = self.migration.clone();
         ensure!(
-            reply.moved == seen.moved && command.limit.is_none_or(|limit| seen.moved <= limit),
+            reply.counts.changed == seen.moved
+                && command.limit.is_none_or(|limit| seen.moved <= limit),
             EXACT,
             "a migration miscounts instances: {reply:?}, not {seen:?}"
         );

@@ -10,6 +10,7 @@
 //! | `runs`, `items` | invocations, and their tasks and children |
 //! | `steps` | timers and `invoke.stopped` |
 //! | `messages`, `deferred` | messages, and the deferred events of callers |
+//! | `jobs` | the steps of a bulk job |
 //! | `streams` | the records of streams, as a reader gets them |
 //! | `rest` | the reasons for waiting |
 //! | `migration`, `arguments` | what a migration does to runs; the inputs of their tasks |
@@ -24,6 +25,7 @@ mod cases;
 mod deferred;
 mod feed;
 mod items;
+mod jobs;
 mod messages;
 mod migration;
 mod rest;
@@ -35,18 +37,19 @@ mod types;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_api::incident::{Incident, IncidentFilter, WaitingWork, WorkKind};
+use quorate_api::incident::{Incident, IncidentFilter, WaitingWork};
 use quorate_api::instance::Instance;
 use quorate_api::stream::StreamCursor;
 use quorate_api::task::Lease;
 use quorate_definition::Handler;
-use quorate_machine::{Command, Definition, LogPosition, Registry, Remedy, Reply, StateId, View};
+use quorate_machine::{Command, Definition, LogPosition, Reply, StateId, View};
 use quorate_replica::state_machine::Context;
 use quorate_sim::check::Violation;
 use strum::{IntoStaticStr, VariantArray};
 
 pub(crate) use self::arguments::GIVEN_INPUT;
 pub(crate) use self::cases::Case;
+use crate::checked::starts_job;
 use crate::definitions::{MACHINES, journal};
 
 type Check = Result<(), Violation>;
@@ -86,8 +89,10 @@ pub(crate) struct Ledger {
     instances: BTreeMap<Address, Account>,
     /// The instances that the current step has changed.
     touched: BTreeSet<Address>,
-    /// The incidents that the current command could repair.
+    /// The incidents that the current step of a job could repair.
     repairable: Vec<Incident>,
+    /// The running bulk job.
+    job: Option<jobs::Job>,
     runs: Vec<runs::Run>,
     runs_by_number: BTreeMap<u64, RunId>,
     tasks: BTreeMap<u64, items::Task>,
@@ -219,31 +224,15 @@ fn parse_address(text: Option<&str>) -> Option<Address> {
 }
 
 impl Ledger {
-    pub(crate) fn before_command(&mut self, registry: &Registry, command: &Command) -> Check {
-        if let Command::Migrate(migrate) = command {
-            return self.before_migration(registry, migrate);
+    pub(crate) fn before_command(&mut self, view: &View, command: &Command) -> Check {
+        if starts_job(command) {
+            self.migration = migration::Migration::default();
+            self.before_job_step(view, command)
+        } else if matches!(command, Command::Clock(_)) {
+            self.before_wake(view)
+        } else {
+            Ok(())
         }
-        let Command::Repair(repair) = command else { return Ok(()) };
-        self.repairable = incidents(registry, &repair.machine, &repair.filter);
-        self.repairable
-            .retain(|it| !repair.dry_run && (repair.ids.is_empty() || repair.ids.contains(&it.id)));
-        for incident in self.repairable.clone() {
-            match incident.kind {
-                WorkKind::Message if matches!(repair.remedy, Remedy::Retry { .. }) => {
-                    self.messages.note_retry(&incident)
-                }
-                WorkKind::Task | WorkKind::Child => self.note_repair(&incident, &repair.remedy),
-                // Resolving a failed `onDone` replaces the output of its item.
-                WorkKind::Transition if matches!(repair.remedy, Remedy::Resolve(_)) => {
-                    self.note_repair(&incident, &repair.remedy)
-                }
-                WorkKind::Message
-                | WorkKind::Timer
-                | WorkKind::DeferredEvent
-                | WorkKind::Transition => {}
-            }
-        }
-        Ok(())
     }
 
     pub(crate) fn after_command(
@@ -257,6 +246,8 @@ impl Ledger {
         self.check_leases_of_appends(command, reply)?;
         self.note_reports(command, reply)?;
         self.deferred.note_reply(command, reply);
+        self.note_job_start(command, reply);
+        self.read_job(view);
         if let (Command::Abandon { machine, id }, Reply::Abandoned) = (command, reply) {
             self.note_child(&address(machine, id), |child| child.is_detached = true);
         }
@@ -268,18 +259,18 @@ impl Ledger {
 
         self.check_leases(view, command, reply)?;
         self.check_touched(view)?;
-        let (Command::Migrate(migrate), Reply::Migrated(migrated)) = (command, reply) else {
-            return Ok(());
-        };
-        self.check_migrated(migrate, migrated)
+        self.check_job()
     }
 
     pub(crate) fn after_wake(&mut self, view: &View, entry: &Context) -> Check {
         self.begin(entry);
-        self.follow_feed(view, None)?;
+        self.read_job(view);
+        let job = self.job.as_ref().map(|job| job.command.clone());
+        self.follow_feed(view, job.as_ref().filter(|it| matches!(it, Command::Bulk(_))))?;
         self.follow_streams(view)?;
 
-        self.check_touched(view)
+        self.check_touched(view)?;
+        self.check_job()
     }
 
     fn count(&mut self, counter: Counter) {

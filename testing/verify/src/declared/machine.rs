@@ -38,11 +38,7 @@ impl Settings {
             max_edges_per_machine: draw_limit(rng, 8, ordinary.max_edges_per_machine),
             max_edges: draw_limit(rng, 16, ordinary.max_edges),
             max_instances_per_timer_step: draw_limit(rng, 3, ordinary.max_instances_per_timer_step),
-            max_instances_per_migration_step: draw_limit(
-                rng,
-                3,
-                ordinary.max_instances_per_migration_step,
-            ),
+            max_instances_per_bulk_step: draw_limit(rng, 3, ordinary.max_instances_per_bulk_step),
             max_tasks_per_step: draw_limit(rng, 3, ordinary.max_tasks_per_step),
             task_budget: draw_limit(rng, 400, ordinary.task_budget),
             background_budget: draw_limit(rng, 1_000, ordinary.background_budget),

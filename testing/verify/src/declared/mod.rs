@@ -65,7 +65,7 @@ pub fn run_without_cluster(seed: u64) -> Result<BTreeMap<&'static str, u64>, Vio
             let command = machines.generated.next_command(&mut client);
             let mut encoded = Vec::new();
             command.encode(&mut encoded);
-            client.on_reply(&command, &decode(&machine.apply(&context, &encoded.into())));
+            client.on_reply(&decode(&machine.apply(&context, &encoded.into())));
         }
         machines.on_applied(&*machine)?;
     }
@@ -188,7 +188,7 @@ impl Extension for DeclaredMachines {
         let output = lifecycle::output(&reply);
         if !lifecycle::is_target_of(&command) {
             // The reference model has checked the reply when it was applied.
-            state.generated.on_reply(&command, &reply);
+            state.generated.on_reply(&reply);
         } else if append.client == SHARED {
             if let Output::Moved(instance) | Output::Rejected(Some(instance)) = &output {
                 state.shared_revision = instance.revision;

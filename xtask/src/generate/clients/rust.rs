@@ -17,8 +17,8 @@ pub(super) fn module(root: &Path, operations: &[Operation]) -> Result<String> {
         "// {HEADER}
 
         use quorate_api::{{
-            access::*, cluster::*, definition::*, incident::*, log::*, monitoring::*, statistics::*,
-            storage::*, task::*, time_zones::*,
+            access::*, bulk::*, cluster::*, definition::*, incident::*, log::*, monitoring::*,
+            statistics::*, storage::*, task::*, time_zones::*,
         }};
 
         use crate::http::Operation;

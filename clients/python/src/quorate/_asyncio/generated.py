@@ -300,6 +300,55 @@ class AsyncGenerated(AsyncBase):
         result = await self._call("GET", path("incidents"), query=query)
         return cast(types.IncidentSummary, result)
 
+    async def cancel_bulk_job(self, id: int) -> types.BulkJob:
+        """Cancels a bulk job.
+
+        Its changes remain. This has no effect on a job that has ended, and needs the role that
+        starts a job of its kind.
+
+        It needs the role `proposer`. An idempotency key makes its retries safe.
+
+        Args:
+            id: The id of the job.
+
+        Raises:
+            QuorateError: Fails with `job_not_found` if there is no such job, or if it ended long
+                ago.
+        """
+        result = await self._call("POST", path("bulk-jobs", id, "cancel"), key=random_id())
+        return cast(types.BulkJob, result)
+
+    async def get_bulk_job(self, id: int) -> types.BulkJob:
+        """Returns a bulk job.
+
+        It needs the role `reader`.
+
+        Args:
+            id: The id of the job.
+
+        Raises:
+            QuorateError: Fails with `job_not_found` if there is no such job, or if it ended long
+                ago.
+        """
+        query = {"consistency": self._consistency}
+        result = await self._call("GET", path("bulk-jobs", id), query=query)
+        return cast(types.BulkJob, result)
+
+    async def list_bulk_jobs(self, machine: AnyMachine | None = None) -> types.BulkJobList:
+        """Lists bulk jobs.
+
+        It needs the role `reader`.
+
+        Args:
+            machine: Only this machine. By default, all machines that the caller may read.
+        """
+        query = {
+            "machine": None if machine is None else name_of(machine),
+            "consistency": self._consistency,
+        }
+        result = await self._call("GET", path("bulk-jobs"), query=query)
+        return cast(types.BulkJobList, result)
+
     async def resume_machine(self, machine: AnyMachine) -> types.MachineResumed:
         """Resumes a machine that was suspended after a panic.
 
@@ -607,31 +656,26 @@ class AsyncGenerated(AsyncBase):
     async def retry_tasks(
         self,
         machine: AnyMachine,
+        ids: Sequence[types.TaskId],
         *,
-        all: bool | None = None,
-        cursor: str | None = None,
-        ids: Sequence[types.TaskId] | None = None,
         task: str | None = None,
     ) -> types.TasksRetried:
         """Runs tasks now that wait for a retry.
 
         This ends their delays, and lets suspects run together again. They keep their inputs and
-        their counts of attempts. With `all`, repeat the request until there is no `cursor`. To run
-        a failed task, retry its incident.
+        their counts of attempts. To run a failed task, retry its incident.
 
         It needs the role `operator`. An idempotency key makes its retries safe.
 
         Args:
             machine: The name of the machine.
-            all: Selects all tasks that wait for a retry.
-            cursor: With `all`, the `cursor` of the previous response.
             ids: The ids of up to 1,000 tasks.
             task: Selects only tasks with this name.
 
         Raises:
             QuorateError: Fails with `machine_not_found` or `task_not_found` if a name is unknown.
         """
-        body = {"all": all, "cursor": cursor, "ids": ids, "task": task}
+        body = {"ids": ids, "task": task}
         result = await self._call(
             "POST",
             path("machines", name_of(machine), "tasks", "retry"),

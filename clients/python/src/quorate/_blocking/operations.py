@@ -4,8 +4,7 @@
 import builtins
 import os
 import tempfile
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal, cast
 
@@ -52,9 +51,10 @@ from .stream import StreamReader
 _COMPLETION_PAUSE = 0.5
 #: A node writes its state to disk before it sends the first byte of a backup.
 _BACKUP_WAIT = 600.0
-_MAX_INPUT_CHANGES = 10
 #: The seconds of a follower's long poll. They are few, because a paused node looks idle.
 _FOLLOW_WAIT = 5.0
+#: The seconds between two reads of a running bulk job.
+_JOB_POLL_INTERVAL = 0.2
 
 
 class Operations(Generated):
@@ -70,8 +70,9 @@ class Operations(Generated):
         *,
         key: str | None = None,
         state: str | None = None,
-        imported: bool = False,
-        original_time_ms: int | None = None,
+        created_ms: int | None = None,
+        entered_ms: int | None = None,
+        allow_overdue: bool = False,
     ) -> types.OutcomeCreated:
         """Creates an instance.
 
@@ -81,8 +82,9 @@ class Operations(Generated):
             context: Its data.
             key: An idempotency key, if your application may repeat this call.
             state: For imports by an operator: the state in which it starts.
-            imported: Whether an operator imports this from another system. It sends no messages.
-            original_time_ms: For imports by an operator: when it was first created.
+            created_ms: With `state`: when it was created, in Unix milliseconds.
+            entered_ms: With `state`: when it entered that state. Its timers count from then.
+            allow_overdue: With `state`: whether to import it even if a timer fires immediately.
 
         Raises:
             AlreadyExistsError: The id is in use.
@@ -95,8 +97,9 @@ class Operations(Generated):
             id=id,
             context=context,
             state=state,
-            imported=imported or None,
-            original_time_ms=original_time_ms,
+            created_ms=created_ms,
+            entered_ms=entered_ms,
+            allow_overdue=allow_overdue or None,
         )
         write = Write(name_of(machine), None, body, key_or_random(key), self._headers)
         return cast(types.OutcomeCreated, self._sharing.send(write, self._timeout))
@@ -116,8 +119,6 @@ class Operations(Generated):
         context: NoInfer[InputT] | None = None,
         key: str | None = None,
         force: str | None = None,
-        imported: bool = False,
-        original_time_ms: int | None = None,
         explain: bool = False,
     ) -> Proposed:
         """Proposes an event to an instance, and returns once a quorum has it on disk.
@@ -135,8 +136,6 @@ class Operations(Generated):
             context: The context for `create`.
             key: An idempotency key, if your application may repeat this call.
             force: An operator's reason for setting `to` although no transition leads there.
-            imported: Whether an operator imports this from another system. It sends no messages.
-            original_time_ms: For imports by an operator: when the event happened.
             explain: Whether to trace the proposal through the cluster.
 
         Raises:
@@ -151,8 +150,6 @@ class Operations(Generated):
             create=create or None,
             context=context,
             force=force,
-            imported=imported or None,
-            original_time_ms=original_time_ms,
         )
         # A line cannot force or explain, and one without an event or a target is a creation.
         if force is not None or explain or (event is None and to is None):
@@ -174,8 +171,9 @@ class Operations(Generated):
         ignore_incidents: bool = False,
         key: str | None = None,
         state: str | None = None,
-        imported: bool = False,
-        original_time_ms: int | None = None,
+        created_ms: int | None = None,
+        entered_ms: int | None = None,
+        allow_overdue: bool = False,
     ) -> WriteAndWaitOutcome[StateT, ContextT, types.OutcomeCreated]:
         """Creates an instance, and waits until it is in one of `states`, or in a final state.
 
@@ -197,8 +195,6 @@ class Operations(Generated):
             context,
             key=key,
             state=state,
-            imported=imported,
-            original_time_ms=original_time_ms,
         )
         result = self._wait_after(write, machine, write["id"], goal, wait)
         return cast("WriteAndWaitOutcome[StateT, ContextT, types.OutcomeCreated]", result)
@@ -221,8 +217,6 @@ class Operations(Generated):
         context: NoInfer[InputT] | None = None,
         key: str | None = None,
         force: str | None = None,
-        imported: bool = False,
-        original_time_ms: int | None = None,
         explain: bool = False,
     ) -> WriteAndWaitOutcome[StateT, ContextT, Proposed]:
         """Proposes an event, and waits until the instance is in one of `states`, or a final state.
@@ -252,8 +246,6 @@ class Operations(Generated):
             context=context,
             key=key,
             force=force,
-            imported=imported,
-            original_time_ms=original_time_ms,
             explain=explain,
         )
         result = self._wait_after(write, machine, id, goal, wait)
@@ -535,60 +527,50 @@ class Operations(Generated):
         waiting = Wait(name_of(machine), id, goal, position, wait, self._timeout)
         return cast("types.WaitOutcome[StateT, ContextT]", self._sharing.wait(waiting))
 
-    def bulk(self, machine: AnyMachine, operation: types.Bulk) -> types.BulkOutcomeProcessed:
-        """Proposes an event to, or deletes, all matching instances. Returns the sum of all steps.
+    def bulk(
+        self,
+        machine: AnyMachine,
+        operation: types.Bulk,
+        *,
+        key: str | None = None,
+        wait: bool = True,
+    ) -> types.BulkJob:
+        """Starts a bulk job that proposes an event to, or deletes, all matching instances.
 
-        Rejections of single instances are counted, not raised, and the first few are listed. Check
-        `skipped` too: it counts the matches that were passed over because something else changed
-        them during the call. Cover them with another call, whose filter excludes the instances that
-        are done. If `restarted` is true, a restore has undone some steps, and the sum covers only
-        those since then.
-
-        To be able to resume after a crash or a later restore, first get a `cursor` from `bulk_step`
-        with a `limit` of 0, store it, and add it to the operation. If there is none, no instance
-        matches.
+        The cluster runs the job, so it continues if this call fails or is interrupted.
 
         Args:
             machine: The machine.
             operation: A filter and an action, such as `{"state": "Dead", "event": "redrive"}`.
+            key: An idempotency key. A call with the same key returns the job of the first.
+            wait: Whether to wait until the job has ended. The timeout applies to each request.
 
-        Raises:
-            QuorateError: A step has failed. If the error has a `cursor`, add it to the operation
-                when you repeat the call, so that no instance is changed twice.
+        Returns:
+            The job. Neither a rejected instance nor a cancellation raises an error: check `failed`
+            and `status`.
         """
-        if operation.get("limit") == 0:
-            raise ValueError("with a limit of 0 the operation would never end")
-        # The first step only fetches a cursor, so that there is one before anything changes.
-        with _after_earlier_steps(operation, is_resumable=True):
-            total = self.bulk_step(machine, {**operation, "limit": 0})
-        while cursor := total.get("cursor"):
-            operation = {**operation, "cursor": cursor}
-            with _after_earlier_steps(operation, is_resumable=True):
-                step = self.bulk_step(machine, operation)
-            if step["restarted"]:
-                total = step
-                continue
-            step["restarted"] = total["restarted"]
-            for name in (
-                "scanned",
-                "matched",
-                "committed",
-                "ignored",
-                "deferred",
-                "rejected",
-                "skipped",
-            ):
-                step[name] += total[name]
-            step["rejections"] = (total["rejections"] + step["rejections"])[:3]
-            total = step
-        return total
+        return self._run_job(_machine(machine, "bulk"), operation, key, wait)
 
-    def bulk_step(
-        self, machine: AnyMachine, operation: types.Bulk, *, key: str | None = None
-    ) -> types.BulkOutcomeProcessed:
-        """Carries out one step of `bulk`. Repeat it with the returned cursor while there is one."""
-        result = self._write("POST", _machine(machine, "bulk"), operation, key)
-        return cast(types.BulkOutcomeProcessed, result)
+    def wait_for_bulk_job(self, id: int) -> types.BulkJob:
+        """Returns a bulk job once it has ended. The timeout applies to each request."""
+        while (job := self.get_bulk_job(id))["status"] == "running":
+            sleep(_JOB_POLL_INTERVAL)
+        return job
+
+    def _run_job(
+        self, route: str, body: Mapping[str, Any], key: str | None, wait: bool
+    ) -> types.BulkJob:
+        job: types.BulkJob = self._write("POST", route, body, key)
+        # Only a dry run has a cursor.
+        while cursor := job.get("cursor"):
+            job = self._write("POST", route, {**body, "cursor": cursor})
+        if job["status"] != "running" or not wait:
+            return job
+        try:
+            return self.wait_for_bulk_job(job["id"])
+        except QuorateError as error:
+            hint = f"job {job['id']} continues; `wait_for_bulk_job` waits for it"
+            raise type(error)({**error.body, "applied": "yes", "hint": hint}) from None
 
     # Streams
 
@@ -821,11 +803,14 @@ class Operations(Generated):
         *,
         filter: types.IncidentFilter | None = None,
         rerun: bool = False,
+        input: Mapping[str, Any] | None = None,
         dry_run: bool = False,
-    ) -> types.TaskResponseRepairedOk:
+        key: str | None = None,
+        wait: bool = True,
+    ) -> types.BulkJob:
         """Tries the work of incidents again. A task gets a fresh set of attempts.
 
-        It needs an operator, and works in steps. The timeout applies to each.
+        It needs an operator, and starts a job as `bulk` does.
 
         Args:
             machine: The machine.
@@ -834,15 +819,16 @@ class Operations(Generated):
                 `{"name": "charge", "code": "timeout"}`. `{}` selects all incidents.
             rerun: Whether to repeat work that has been done: to run a handler again whose output
                 does not fit, or to replace a deleted child.
+            input: With one id, the input with which its task or child runs again.
             dry_run: Whether only to find out what would happen.
+            key: As in `bulk`.
+            wait: As in `bulk`.
 
         Returns:
-            The number of incidents that are `repaired`. The others are not raised, but listed in
-            `failed`, each with its `id` and `error`. `new_inputs` counts the tasks whose input a
-            migration has changed. A dry run shows the first ten in `input_changes`.
+            The job. An incident that cannot be repaired raises no error: check `failed`.
         """
         body = present(action="retry", ids=ids, filter=filter, rerun=rerun, dry_run=dry_run)
-        return self._repair(machine, body)
+        return self._run_job(_repairs(machine), body | present(input=input), key, wait)
 
     def resolve_incidents(
         self,
@@ -852,13 +838,15 @@ class Operations(Generated):
         filter: types.IncidentFilter | None = None,
         output: Mapping[str, Any] | None = None,
         dry_run: bool = False,
-    ) -> types.TaskResponseRepairedOk:
+        key: str | None = None,
+        wait: bool = True,
+    ) -> types.BulkJob:
         """Completes tasks or children with `output`, by default `{}`, without running them.
 
         The other arguments and the result are those of `retry_incidents`.
         """
         body = present(action="resolve", ids=ids, filter=filter, output=output, dry_run=dry_run)
-        return self._repair(machine, body)
+        return self._run_job(_repairs(machine), body, key, wait)
 
     def discard_incidents(
         self,
@@ -867,29 +855,31 @@ class Operations(Generated):
         *,
         filter: types.IncidentFilter | None = None,
         dry_run: bool = False,
-    ) -> types.TaskResponseRepairedOk:
+        key: str | None = None,
+        wait: bool = True,
+    ) -> types.BulkJob:
         """Gives up the work of incidents, except where an instance would then wait for ever.
 
         The arguments and the result are those of `retry_incidents`.
         """
         body = present(action="discard", ids=ids, filter=filter, dry_run=dry_run)
-        return self._repair(machine, body)
+        return self._run_job(_repairs(machine), body, key, wait)
 
-    def _repair(self, machine: AnyMachine, body: dict[str, Any]) -> types.TaskResponseRepairedOk:
-        route = _machine(machine, "incidents", "repair")
-        total: types.TaskResponseRepairedOk = self._write("POST", route, body)
-        cursor = total.pop("cursor", None)
-        while cursor:
-            body.update(cursor=cursor)
-            with _after_earlier_steps(body):
-                step = self._write("POST", route, body)
-            total["repaired"] += step["repaired"]
-            total["failed"] += step["failed"]
-            total["new_inputs"] += step["new_inputs"]
-            if changes := total.get("input_changes", []) + step.get("input_changes", []):
-                total["input_changes"] = changes[:_MAX_INPUT_CHANGES]
-            cursor = step.get("cursor")
-        return total
+    def retry_all_tasks(
+        self,
+        machine: AnyMachine,
+        *,
+        task: str | None = None,
+        dry_run: bool = False,
+        key: str | None = None,
+        wait: bool = True,
+    ) -> types.BulkJob:
+        """Runs all tasks now that wait for a retry, or those with the name `task`.
+
+        It needs an operator, and starts a job as `bulk` does.
+        """
+        body = present(task=task, dry_run=dry_run)
+        return self._run_job(_machine(machine, "tasks", "retry-all"), body, key, wait)
 
     # Machines
 
@@ -987,42 +977,37 @@ class Operations(Generated):
         force: bool = False,
         allow_data_loss: bool = False,
         dry_run: bool = False,
-    ) -> types.MigrationStep:
+        key: str | None = None,
+        wait: bool = True,
+    ) -> types.BulkJob:
         """Migrates instances to the latest version.
 
-        It needs a definer, and works in steps. The timeout applies to each.
+        It needs a definer, and starts a job as `bulk` does.
 
         Args:
             machine: The machine.
-            version: The version that must be the latest. By default, that of the first step.
+            version: The version that must be the latest.
             where: An expression that an instance must satisfy in its old version.
-            limit: The most instances to migrate. Unfinished ones come first.
+            limit: The most instances to migrate. With it, only unfinished ones are selected.
             restart: Whether an invocation that cannot continue may start again, which
                 repeats its work.
             force: Whether work that does not fit may be cancelled, or become an incident.
             allow_data_loss: Whether values of the context may be dropped or reset.
             dry_run: Whether only to find out what would happen.
+            key: As in `bulk`.
+            wait: As in `bulk`.
 
         Returns:
-            The sum of all steps. An instance that cannot migrate is not raised, but stays as it is
+            The job. An instance that cannot migrate raises no error, but stays as it is
             and counts as `failed`. Its entry in `rows` has a `refusal`.
 
         Raises:
-            ConflictError: `version` is not the latest. Earlier steps remain applied.
+            ConflictError: `version` is not the latest.
         """
         route = _machine(machine, "migration")
         body = present(version=version, where=where, limit=limit, dry_run=dry_run)
-        body.update(
-            restart=restart, force=force, allow_data_loss=allow_data_loss
-        )
-        total: types.MigrationStep = self._write("POST", route, body)
-        while (cursor := total.pop("cursor", None)) and total["moved"] != limit:
-            body.update(cursor=cursor, version=total["version"])
-            if limit is not None:
-                body["limit"] = limit - total["moved"]
-            with _after_earlier_steps(body):
-                total = _add_migration_step(total, self._write("POST", route, body))
-        return total
+        body.update(restart=restart, force=force, allow_data_loss=allow_data_loss)
+        return self._run_job(route, body, key, wait)
 
     # Access
 
@@ -1083,38 +1068,8 @@ class Operations(Generated):
         return cast(types.Health, self._json(Request("GET", "/readyz", query)))
 
 
-@contextmanager
-def _after_earlier_steps(
-    step: Mapping[str, Any], *, is_resumable: bool = False
-) -> Generator[None, None, None]:
-    """Turns the error of one step into that of an operation, whose earlier steps remain applied."""
-    try:
-        yield
-    except QuorateError as error:
-        if not step.get("cursor") or step.get("dry_run"):
-            raise
-        body = {**error.body, "applied": "unknown"}
-        if is_resumable and error.code not in ("compacted", "invalid_argument"):
-            body["cursor"] = step["cursor"]
-        raise type(error)(body) from None
-
-
-def _add_migration_step(
-    total: types.MigrationStep, step: types.MigrationStep
-) -> types.MigrationStep:
-    rows: dict[tuple[int, str, str | None], types.MigrationRow] = {}
-    for row in total["rows"] + step["rows"]:
-        first = rows.setdefault((row["version"], row["state"], row.get("to")), row)
-        if first is not row:
-            first["instances"] += row["instances"]
-            for count in ("kept", "changed", "cancelled", "started"):
-                first["items"][count] += row["items"][count]
-    return {
-        **step,
-        "moved": total["moved"] + step["moved"],
-        "failed": total["failed"] + step["failed"],
-        "rows": list(rows.values()),
-    }
+def _repairs(machine: AnyMachine) -> str:
+    return _machine(machine, "incidents", "repair")
 
 
 def _goal(states: Any, ignore_incidents: bool) -> bytes:

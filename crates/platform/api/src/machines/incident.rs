@@ -177,7 +177,7 @@ impl RepairAction {
     }
 }
 
-/// A request to repair incidents. It needs either `ids` or `filter`.
+/// Starts a bulk job that repairs incidents. It needs either `ids` or `filter`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -187,7 +187,7 @@ pub struct RepairIncidents {
     /// The ids of at most 1,000 incidents.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ids: Vec<u64>,
-    /// Selects the matching incidents that exist when the first request arrives. `{}` selects all.
+    /// Selects the matching incidents that exist when the job starts. `{}` selects all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<IncidentFilter>,
     /// For `resolve`, the output in the type of the instance's version. By default, `{}`.
@@ -201,37 +201,28 @@ pub struct RepairIncidents {
     /// not fit, or to replace a deleted child.
     #[serde(default)]
     pub rerun: bool,
-    /// Whether only to find out what would happen.
-    #[serde(default)]
+    /// Only finds out what would happen. This is a read, and starts no job.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// The `cursor` of the previous response.
+    /// With `dry_run`, the `cursor` of the previous response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// One step of repairing incidents.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct Repaired {
-    /// The number of incidents that are gone. A retried task may still fail again later.
-    pub repaired: u64,
-    /// The selected incidents that could not be repaired.
-    pub failed: Vec<FailedRepair>,
-    /// If present, send the request again with this `cursor` and a new idempotency key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cursor: Option<String>,
-}
-
-/// An incident that could not be repaired.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct FailedRepair {
-    /// The id of the incident.
-    pub id: u64,
-    /// Why not.
-    pub error: TaskError,
+impl RepairIncidents {
+    /// Returns a request that selects nothing yet.
+    pub fn new(action: RepairAction) -> RepairIncidents {
+        RepairIncidents {
+            action,
+            ids: Vec::new(),
+            filter: None,
+            output: None,
+            input: None,
+            rerun: false,
+            dry_run: false,
+            cursor: None,
+        }
+    }
 }
 
 /// What has happened to an incident.

@@ -5,20 +5,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::outcome::RejectionCode;
 
-/// A request for one step of a migration. `{}` starts to migrate all instances that can keep their
+/// Starts a bulk job that migrates instances. `{}` selects all instances that can keep their
 /// work.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Migrate {
-    /// Fail with `version_conflict` unless this is the latest version.
+    /// Is rejected with `conflict` unless this is the latest version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
     /// Only instances that satisfy this expression in their old version.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
-    /// The most instances to migrate in this step, at least 1. Unfinished ones come first, and
-    /// refused ones do not count.
+    /// The most instances to migrate, at least 1. With it, only unfinished instances are selected.
+    /// Refused ones do not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit: Option<u64>,
     /// Whether to cancel the runs that do not correspond to the new invocations or that have an
@@ -32,57 +32,12 @@ pub struct Migrate {
     /// Whether values of the context may be dropped or reset.
     #[serde(default)]
     pub allow_data_loss: bool,
-    /// Whether only to find out what would happen.
-    #[serde(default)]
+    /// Only finds out what would happen. This is a read, and starts no job.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// The `cursor` of the previous response.
+    /// With `dry_run`, the `cursor` of the previous response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-}
-
-/// What one step of a migration has done, or would do.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct MigrationStep {
-    /// The latest version of the machine.
-    pub version: u64,
-    /// The number of instances that were migrated.
-    pub moved: u64,
-    /// The number of instances that were refused. They are unchanged.
-    pub failed: u64,
-    /// All these instances, grouped by what has happened to them.
-    pub rows: Vec<MigrationRow>,
-    /// Present if instances are left to try. To go on, send the request again with this `cursor`
-    /// and a new idempotency key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cursor: Option<String>,
-    /// The log index of the step.
-    pub index: u64,
-    /// The term of the entry at `index`.
-    pub term: u64,
-}
-
-impl std::ops::AddAssign for MigrationStep {
-    /// Adds the next step of the same migration.
-    fn add_assign(&mut self, next: MigrationStep) {
-        self.moved += next.moved;
-        self.failed += next.failed;
-        self.cursor = next.cursor;
-        self.index = next.index;
-        self.term = next.term;
-        for row in next.rows {
-            let is_alike = |it: &&mut MigrationRow| {
-                it.version == row.version && it.state == row.state && it.to == row.to
-            };
-            if let Some(sum) = self.rows.iter_mut().find(is_alike) {
-                sum.instances += row.instances;
-                sum.items += row.items;
-            } else {
-                self.rows.push(row);
-            }
-        }
-    }
 }
 
 /// Instances that had the same version and state, and have the same new state or were all refused.

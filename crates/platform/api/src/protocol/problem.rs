@@ -89,6 +89,8 @@ pub enum ProblemCode {
     InstanceNotFound,
     /// The machine has no task with this name, or no open task with this id.
     TaskNotFound,
+    /// There is no bulk job with this id, or it ended long ago.
+    JobNotFound,
     /// The instance has no stream with this name.
     StreamNotFound,
     /// This version of the machine exists with another definition.
@@ -184,6 +186,7 @@ impl ProblemCode {
             ProblemCode::MachineNotFound
             | ProblemCode::InstanceNotFound
             | ProblemCode::StreamNotFound
+            | ProblemCode::JobNotFound
             | ProblemCode::TaskNotFound => of(404, Exit::NotFound),
             ProblemCode::VersionConflict | ProblemCode::IdempotencyConflict => {
                 of(409, Exit::Conflict)

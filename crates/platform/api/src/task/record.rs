@@ -228,15 +228,24 @@ pub const MAX_RETRIED_IDS: usize = 1_000;
 #[serde(deny_unknown_fields)]
 pub struct RetryTasks {
     /// The ids of up to 1,000 tasks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ids: Option<Vec<TaskId>>,
-    /// Selects all tasks that wait for a retry.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub all: bool,
+    pub ids: Vec<TaskId>,
     /// Selects only tasks with this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
-    /// With `all`, the `cursor` of the previous response.
+}
+
+/// Starts a bulk job that ends the delays of all tasks that wait for a retry.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RetryAllTasks {
+    /// Selects only tasks with this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<String>,
+    /// Only finds out what would happen. This is a read, and starts no job.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+    /// With `dry_run`, the `cursor` of the previous response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
@@ -250,9 +259,6 @@ pub struct TasksRetried {
     pub retried: u64,
     /// Those of the `ids` that did not wait for a retry.
     pub skipped: Vec<SkippedTask>,
-    /// With `all`, send this in another request to continue. Absent after the last step.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cursor: Option<String>,
 }
 
 /// A task that did not wait for a retry.

@@ -1,20 +1,15 @@
-//! Bodies of `POST /v1/machines/{machine}/bulk`: one step of an operation on all instances that
-//! match a filter.
+//! Bulk jobs, and the body of `POST /v1/machines/{machine}/bulk` (`docs/reference/bulk-jobs.md`).
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::outcome::{Rejection, RejectionCode};
+use crate::migration::MigrationRow;
+use crate::outcome::Rejection;
 use crate::status_codes::{Exit, StatusCodes, of};
+use crate::task::TaskError;
 
-/// The most instances that one step examines.
-pub const MAX_BULK_STEP: u32 = 1_000;
-
-/// One step of a bulk operation. It needs a filter or `all`, and one of `event`, `to` and `delete`.
-///
-/// Repeat the request with the `cursor` of each response until there is none. The operation covers
-/// the instances that have not changed since its first step, so it changes none of them twice. It is
-/// complete only if no step reports `skipped` instances.
+/// Starts a job that proposes an event to, or deletes, all instances that match a filter. It needs a
+/// filter or `all`, and one of `event`, `to` and `delete`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -25,7 +20,7 @@ pub struct Bulk {
     /// Only instances for which this expression is true, such as `ctx.tenant == 'acme'`.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
-    /// Only instances that had been in their state for at least this long at the first step, such
+    /// Only instances that had been in their state for at least this long when the job started, such
     /// as `1h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub older_than: Option<String>,
@@ -54,101 +49,151 @@ pub struct Bulk {
     /// The data of the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Map<String, Value>>,
-    /// Only counts what would happen. Each instance is judged as if it were the only one.
+    /// Only finds out what would happen. This is a read, and starts no job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// The most instances to examine in this step: at most 1,000, which is the default. With 0, the
-    /// step changes nothing and returns a cursor.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub limit: Option<u32>,
-    /// The `cursor` of an earlier step with the same filter and action.
+    /// With `dry_run`, the `cursor` of the previous response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// The response to a [`Bulk`] request.
+/// The response to a request that starts a bulk job, or makes its dry run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum BulkOutcome {
-    /// The step was carried out. Single instances may have been rejected.
-    Processed(BulkStep),
-    /// The step changed nothing, because a name, the condition or the cursor is not valid.
+    /// The job has started. A small one has already ended.
+    Accepted(BulkJob),
+    /// No job has started, for example because a name or the condition is not valid.
     Rejected(Rejection),
 }
 
-/// The result of one step.
+/// An operation on many instances, incidents or tasks of one machine, which the cluster runs by
+/// itself. The result of a dry run has the same form.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct BulkStep {
-    /// What happened to the instances in this step.
+pub struct BulkJob {
+    /// The id of the job, or 0 for a dry run.
+    pub id: u64,
+    /// The name of the machine.
+    pub machine: String,
+    /// What the job does.
+    pub kind: BulkKind,
+    /// Its action in words, such as `propose redrive`.
+    pub action: String,
+    /// The caller who has started it, if the request named one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<String>,
+    /// Whether it has ended, and how.
+    pub status: BulkStatus,
+    /// Why it has stopped, if its status is `failed`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<TaskError>,
+    /// When it started, in milliseconds since the Unix epoch.
+    pub started_ms: u64,
+    /// When it ended, if it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_ms: Option<u64>,
+    /// An upper bound on `scanned`, if one is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total: Option<u64>,
+    /// What it has done so far.
     #[serde(flatten)]
     pub counts: BulkCounts,
-    /// The first few rejections of this step.
-    pub rejections: Vec<BulkRejection>,
-    /// The number of instances in the filter's state, or in the machine, before this step. That of
-    /// the first step bounds the sum of `scanned`.
-    pub total: u64,
-    /// Whether the operation has gone back to its start, because a restore has undone some of its
-    /// steps. Discard the counts and rejections of all earlier steps. The changes that have survived
-    /// are neither repeated nor counted again.
-    pub restarted: bool,
-    /// The cursor for the next step; absent after the last one.
+    /// The first ten of the `failed`.
+    pub failures: Vec<BulkFailure>,
+    /// For a migration, the version to which the instances move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
+    /// For a migration, the instances by old version and state. At most 256 rows are listed.
+    pub rows: Vec<MigrationRow>,
+    /// Present while a dry run is incomplete. Repeat the request with it; each response includes the
+    /// results of the earlier ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// The log index of the step.
-    pub index: u64,
-    /// The term of the entry at `index`.
-    pub term: u64,
 }
 
-/// Numbers of instances. In a dry run, they say what would have happened.
+/// What a bulk job does.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+#[serde(rename_all = "snake_case")]
+pub enum BulkKind {
+    /// Proposes an event or a target state to instances.
+    Propose,
+    /// Deletes instances.
+    Delete,
+    /// Migrates instances to the latest version.
+    Migrate,
+    /// Retries, resolves or discards incidents.
+    Repair,
+    /// Ends the delays of tasks that wait for a retry.
+    RetryTasks,
+}
+
+/// The status of a bulk job.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+#[serde(rename_all = "snake_case")]
+pub enum BulkStatus {
+    /// It has more to do.
+    Running,
+    /// It has visited everything that it selects. Some of that may have `failed`.
+    Completed,
+    /// A caller has stopped it. Its changes remain.
+    Cancelled,
+    /// It could not continue, because a migration's version is no longer the latest. Its changes remain.
+    Failed,
+}
+
+/// Numbers of instances, incidents or tasks. In a dry run, they say what would have happened.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct BulkCounts {
-    /// The instances that were examined.
+    /// Those that were examined, whether or not they matched.
     pub scanned: u64,
-    /// Those that matched the filter: the sum of the following four.
-    pub matched: u64,
-    /// Those that made a transition or were deleted.
-    pub committed: u64,
+    /// Those that made a transition, or were deleted, migrated, repaired or retried.
+    pub changed: u64,
     /// Those whose state ignores the event.
     pub ignored: u64,
     /// Those that keep the event for a later state, which may still reject it.
     pub deferred: u64,
-    /// Those that rejected the event or the deletion.
-    pub rejected: u64,
-    /// The matching instances that a step has passed over, because something else changed them after
-    /// the operation began. They are not part of `matched`. This is an upper bound on those left out:
-    /// one that keeps changing may be counted more than once, and one that another bulk operation has
-    /// changed may be done. Cover them with a new operation whose filter excludes those that are done.
-    pub skipped: u64,
+    /// Those that matched, and were rejected or refused. They are unchanged.
+    pub failed: u64,
 }
 
-/// An instance that a bulk operation could not change.
+/// An instance or an incident that a bulk job could not change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct BulkRejection {
-    /// The instance id.
+pub struct BulkFailure {
+    /// The id of the instance or the incident.
     pub id: String,
-    /// The machine-readable reason.
-    pub code: RejectionCode,
-    /// The human-readable reason.
-    pub detail: String,
+    /// The reason.
+    pub error: TaskError,
 }
 
-impl std::ops::AddAssign for BulkCounts {
-    fn add_assign(&mut self, other: BulkCounts) {
-        self.scanned += other.scanned;
-        self.matched += other.matched;
-        self.committed += other.committed;
-        self.ignored += other.ignored;
-        self.deferred += other.deferred;
-        self.rejected += other.rejected;
-        self.skipped += other.skipped;
+/// The response to `GET /v1/bulk-jobs`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct BulkJobList {
+    /// The running jobs and the last 256 that have ended, newest first.
+    pub jobs: Vec<BulkJob>,
+}
+
+impl BulkStatus {
+    /// The name, as it appears in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            BulkStatus::Running => "running",
+            BulkStatus::Completed => "completed",
+            BulkStatus::Cancelled => "cancelled",
+            BulkStatus::Failed => "failed",
+        }
     }
 }
 
@@ -156,7 +201,7 @@ impl BulkOutcome {
     /// Returns the HTTP status and the CLI exit code for this outcome.
     pub const fn status_codes(&self) -> StatusCodes {
         match self {
-            BulkOutcome::Processed(_) => of(200, Exit::Ok),
+            BulkOutcome::Accepted(_) => of(200, Exit::Ok),
             BulkOutcome::Rejected(rejection) => rejection.code.status_codes(),
         }
     }

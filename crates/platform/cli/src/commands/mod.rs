@@ -156,7 +156,7 @@ pub(crate) enum Command {
     Delete(instance::delete::DeleteArgs),
     /// Let a child run on without its parent, which takes it as failed (operators only)
     Abandon(instance::children::AbandonArgs),
-    /// Propose an event to, or delete, all instances that match a filter (resumable)
+    /// Propose an event to, or delete, all instances that match a filter, and manage such jobs
     #[command(subcommand, arg_required_else_help = true)]
     Bulk(instance::bulk::BulkCommand),
     /// Import instances from a CSV or JSON Lines file (resumable)

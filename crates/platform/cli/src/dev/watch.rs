@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::deployment::DeployedMachine;
+use quorate_api::migration::Migrate;
 use quorate_client::{Client, ClientConfig, ErrorKind};
 use quorate_machine::Definition;
 use serde_json::{Value, json};
@@ -120,20 +121,24 @@ async fn renumber(
     }
     edited["version"] = own_version.max(current.version.saturating_add(1)).into();
     // Instances that could not follow an earlier edit skip it, so that undoing that edit helps them.
-    let left_behind =
-        client.migrate(machine).dry_run().await?.rows.iter().map(|row| row.version).min();
-    edited["migrate"] = section.unwrap_or_else(|| json!({}));
-    edited["migrate"]["from"] = left_behind.unwrap_or(current.version).into();
+    let plan = client.migrate(machine, &Migrate { dry_run: true, ..Migrate::default() }).await?;
+    let oldest = plan.rows.iter().map(|row| row.version).min().unwrap_or(current.version);
+    let section = section.and_then(|it| it.as_array().map_or(Some(&it), |all| all.last()).cloned());
+    let mut tables = vec![section.unwrap_or_else(|| json!({}))];
+    tables[0]["from"] = oldest.into();
+    tables.extend((oldest != current.version).then(|| json!({ "from": current.version })));
+    edited["migrate"] = tables.into();
     Ok(true)
 }
 
 /// Returns how many instances have moved. Those that are refused keep their old version.
 async fn migrate(client: &Client, machine: &str) -> Result<u64, CliError> {
-    let done = client.migrate(machine).allow_data_loss().await?;
-    warn_about_refusals(machine, &done);
-    if done.failed > 0 {
-        let instances = pluralize(done.failed, "instance keeps", "instances keep");
+    let done =
+        client.migrate(machine, &Migrate { allow_data_loss: true, ..Migrate::default() }).await?;
+    warn_about_refusals(&done);
+    if done.counts.failed > 0 {
+        let instances = pluralize(done.counts.failed, "instance keeps", "instances keep");
         warn(&format!("{instances} an older version; see `quorate migrate {machine} --dry-run`"));
     }
-    Ok(done.moved)
+    Ok(done.counts.changed)
 }

@@ -218,12 +218,10 @@ fn tokens_never_leak_into_files_or_output() {
     runs.push(Run::of(&open));
     runs[7].check(2, &["err:refusing to send the token unencrypted", "err:https"]);
     runs.push(ci(&["token", "revoke", "ci"]));
-    // Even without times, an import withholds messages, which a proposer must not do.
-    std::fs::write(at("log.csv"), "id,event,time\nb,start,2024-01-02T03:04:05Z\n").expect("a file");
-    let import = ["import", &at("log.csv"), "--machine", "lifecycle", "-o", "json"];
+    // An import bypasses guards, which a proposer must not do.
+    std::fs::write(at("table.csv"), "id,state\nb,Running\n").expect("a file");
+    let import = ["import", &at("table.csv"), "--machine", "lifecycle", "-o", "json"];
     ci(&import).check(1, &["err:requires the role operator"]);
-    ci(&[&import[..], &["--ignore", "time"]].concat())
-        .check(1, &["err:requires the role operator"]);
     with("ops", &import).check(0, &["out:\"committed\": 1"]);
 
     for run in &runs {

@@ -126,8 +126,8 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
     let delivered = get(&dev, "/v1/machines/shop_order/instances?state=Delivered&limit=1000");
     let delivered = delivered["instances"].as_array().expect("a list");
     assert!(delivered.len() > 200, "{}", delivered.len());
-    let time = |name: &str| delivered[0][name].as_u64().expect("a time");
-    assert!(time("changed_ms") - time("created_ms") > 60_000, "it has an original time");
+    let times = || delivered.iter().filter_map(|it| it["since_ms"].as_u64());
+    assert!(times().max() > times().min().map(|it| it + 3_600_000), "they have different ages");
     let open = get(&dev, "/v1/machines/support_ticket/instances?state=Open");
     assert!(open["instances"].as_array().expect("a list").iter().any(|it| it["version"] == 1));
 

@@ -67,7 +67,14 @@ fn a_table_from_psql_is_imported_and_survives_an_export() {
     define(&dev, dir.path(), "account");
     let file = write(dir.path(), "accounts.csv", PSQL);
     let import = |map: &str| {
-        let options = ["--rename", "account_id=id", "--time-zone", "+02:00", "--map", map];
+        let options = [
+            "--rename",
+            "account_id=id,updated_at=entered_at",
+            "--time-zone",
+            "+02:00",
+            "--map",
+            map,
+        ];
         dev.run(&[&["import", &file, "--machine", "account", "-o", "json"], &options[..]].concat())
     };
     let first = import("active=Active,closed=Closed");
@@ -340,12 +347,9 @@ fn open_work_is_neither_left_out_nor_repeated_without_a_flag() {
     assert_eq!(sh("quorate export busy --format jsonl").check(3, &["err:incidents: 1"]).stdout, "");
 
     sh("quorate export busy --state Spawning --leave-out all | sed s/^spawn/copy/ > table.csv");
-    write(dir.path(), "log.csv", "id,event\nlogged,spawn\n");
     write(dir.path(), "idle.csv", "id,state\nquiet,Idle\n");
     let import = |rest: &str| sh(&format!("quorate import --machine busy --tasks start {rest}"));
-    for file in ["table.csv", "log.csv"] {
-        import(file).check(2, &["err:new children (room)", "err:--start-children"]);
-    }
+    import("table.csv").check(2, &["err:new children (room)", "err:--start-children"]);
     sh("quorate get busy/copy").check(5, &[]);
     import("idle.csv").check(0, &[]);
     import("table.csv --start-children").check(0, &[]);

@@ -34,7 +34,7 @@ fn with_incident(dir: &Path) -> Dev {
 /// Proposes the events in `file`, checks that this succeeds, and returns the report.
 fn replay(dev: &Dev, file: &str, machine: &str) -> Value {
     let begin = Instant::now();
-    let run = dev.run(&["import", file, "--machine", machine, "-o", "json"]);
+    let run = dev.run(&["propose", machine, "--create", "--file", file, "-o", "json"]);
     // Regression test: a successful import wrongly printed a "no response" message. Such messages
     // are right once a response has taken a second, as it can on a busy host.
     let reports_stall = run.stderr.contains("waiting") || run.stderr.contains("no response");

@@ -46,7 +46,7 @@ fn a_refused_migration_changes_nothing_and_names_the_ways_forward() {
     let migrate = |flags: &str| payroll.run(&format!("migrate payroll {flags}"));
     let refusal = [
         "out:(refused)",
-        r#"err:payroll/a in Paying cannot go from version 1 to 2: the work of "pay""#,
+        r#"err:payroll/a in Paying cannot go from version 1 to 2: the invocation "pay""#,
         "err:nothing was changed",
         "err:--skip-refused",
         "err:--restart",
@@ -55,30 +55,37 @@ fn a_refused_migration_changes_nothing_and_names_the_ways_forward() {
         migrate(flags).check(3, &refusal);
     }
     migrate("--skip-refused --dry-run").check(0, &["out:Would migrate 3 instances"]);
-    migrate(r#"--where 'state == "Drafd"'"#).check(2, &[r#"err:did you mean "Draft""#]);
+    migrate(r#"--where 'state == "Drafd"'"#).check(3, &[r#"err:did you mean "Draft""#]);
     migrate(r#"--where 'state == "Draft"' --limit 1"#).check(0, &["out:Migrated 1 instance "]);
     migrate("--skip-refused").check(0, &["out:Migrated 2 instances", "err:payroll/a"]);
 
     let done = migrate("--restart -o json").check(0, &[]).json();
     let items = &done["rows"][0]["items"];
-    assert_eq!([&done["moved"], &items["cancelled"], &items["started"]], [1, 3, 4]);
+    assert_eq!([&done["changed"], &items["cancelled"], &items["started"]], [1, 3, 4]);
 }
 
 #[test]
-fn a_retry_shows_the_input_that_a_migration_has_corrected() {
+fn only_an_explicit_input_changes_a_failed_task() {
     let payroll = Payroll::start("task = 'pay', input.cents = '20'");
-    payroll.run("task run payroll/pay --max-tasks 1 -- sh -c 'exit 65'").check(0, &[]);
+    let fail = || {
+        payroll.run("task run payroll/pay --max-tasks 1 -- sh -c 'exit 65'").check(0, &[]);
+    };
+    fail();
     payroll.apply(2, "task = 'pay', input.cents = '2000'");
     payroll.run("migrate payroll").check(0, &[]);
-    let change = [
-        "out:1 task gets a new input",
-        r#"out:before: {"cents":20}"#,
-        r#"out:after:  {"cents":2000}"#,
-    ];
-    for (flags, version) in [("--dry-run", 1), ("", 2)] {
-        payroll.run(&format!("incident retry payroll --all {flags}")).check(0, &change);
-        assert_eq!(payroll.run("get payroll/a -o json").json()["tasks"][0]["version"], version);
-    }
+    let retry = |flags: &str, cents| {
+        let incident = payroll.run("get payroll/a -o json").json()["incidents"][0]["id"].take();
+        payroll.run(&format!("incident retry payroll {incident} {flags}")).check(0, &[]);
+        let task = payroll.run("task list payroll -o jsonl").json()["id"].take();
+        let task = task.as_str().expect("an id");
+        assert_eq!(
+            payroll.run(&format!("task get payroll {task} -o json")).json()["input"]["cents"],
+            cents
+        );
+    };
+    retry("", 20);
+    fail();
+    retry(r#"--input '{"cents":30}'"#, 30);
 }
 
 #[test]
@@ -92,7 +99,10 @@ fn going_back_over_a_field_that_has_a_value_needs_the_flag() {
     let rules = "out:Version 1 passes through the `migrate` rules of version 2.";
     payroll.run("migrate payroll").check(0, &[rules]);
 
-    payroll.run("apply payroll.toml --rollback").check(0, &[]);
+    payroll.run("apply payroll.toml --rollback").check(3, &["err:cannot migrate"]);
+    let back = first.replace("version = 1", "version = 3") + "\nmigrate.from = 2";
+    write(payroll.dir.path(), "back.toml", back);
+    payroll.run("apply back.toml --force").check(0, &[]);
     let refusal = [r#"err:2 to 3 would lose the value of "earned""#, "err:--allow-data-loss"];
     payroll.run("migrate payroll").check(3, &refusal);
     payroll.run("migrate payroll --allow-data-loss").check(0, &["out:Migrated 1 instance "]);

@@ -334,13 +334,13 @@ fn an_operator_retries_and_resolves_failed_tasks_and_learns_what_is_left() {
     job.sh(&format!("quorate incident retry job/a {second}")).check(5, &["err:has no incident"]);
     for (selection, count) in [("job --all", 4), (&format!("job/a {first}"), 1)] {
         let preview = job.sh(&format!("quorate incident retry {selection} --dry-run -o json"));
-        assert_eq!(preview.check(0, &["err:dry run"]).json()["repaired"], count);
+        assert_eq!(preview.check(0, &["err:dry run"]).json()["changed"], count);
     }
 
     job.sh("quorate incident retry job --code bad_a").check(0, &[]);
     let partly = job.sh(&format!("quorate incident retry job {first} {second} -o json"));
-    let errors = [&format!("err:incident {first}:"), "err:1 incident could not be retried"];
-    assert_eq!(partly.check(4, &errors).json()["repaired"], 1);
+    let errors = [&format!("err:{first}: "), "err:1 incident could not be retried"];
+    assert_eq!(partly.check(4, &errors).json()["changed"], 1);
     assert_eq!(job.sh("quorate task list job --status ready -o jsonl").stdout.lines().count(), 2);
 
     job.sh(r#"quorate incident resolve job --all --data '{"text":1}'"#)

@@ -1,8 +1,8 @@
 // Generated from the OpenAPI document by `cargo xtask generate`. Do not edit.
 
 use quorate_api::{
-    access::*, cluster::*, definition::*, incident::*, log::*, monitoring::*, statistics::*,
-    storage::*, task::*, time_zones::*,
+    access::*, bulk::*, cluster::*, definition::*, incident::*, log::*, monitoring::*,
+    statistics::*, storage::*, task::*, time_zones::*,
 };
 
 use crate::http::Operation;
@@ -287,6 +287,50 @@ impl Client {
     /// The [common errors](Client#errors).
     pub async fn incident_summary(&self) -> Result<IncidentSummary, ClientError> {
         let operation = Operation::get(&["v1", "incidents"]);
+        self.call(&operation).await
+    }
+
+    /// Cancels a bulk job.
+    ///
+    /// Its changes remain. This has no effect on a job that has ended, and needs the role that
+    /// starts a job of its kind.
+    ///
+    /// It needs the role `proposer`. An idempotency key makes its retries safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `job_not_found` if there is no such job, or if it ended long ago. See also the
+    /// [common errors](Client#errors).
+    pub async fn cancel_bulk_job(&self, id: u64) -> Result<BulkJob, ClientError> {
+        let operation =
+            Operation::post(&["v1", "bulk-jobs", &id.to_string(), "cancel"]).random_key()?;
+        self.call(&operation).await
+    }
+
+    /// Returns a bulk job.
+    ///
+    /// It needs the role `reader`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `job_not_found` if there is no such job, or if it ended long ago. See also the
+    /// [common errors](Client#errors).
+    pub async fn bulk_job(&self, id: u64) -> Result<BulkJob, ClientError> {
+        let operation = Operation::get(&["v1", "bulk-jobs", &id.to_string()]);
+        self.call(&operation).await
+    }
+
+    /// Lists bulk jobs.
+    ///
+    /// It needs the role `reader`.
+    ///
+    /// `machine`: Only this machine. By default, all machines that the caller may read.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors).
+    pub async fn bulk_jobs(&self, machine: Option<&str>) -> Result<BulkJobList, ClientError> {
+        let operation = Operation::get(&["v1", "bulk-jobs"]).query("machine", machine);
         self.call(&operation).await
     }
 
@@ -578,8 +622,7 @@ impl Client {
     /// Runs tasks now that wait for a retry.
     ///
     /// This ends their delays, and lets suspects run together again. They keep their inputs and
-    /// their counts of attempts. With `all`, repeat the request until there is no `cursor`. To run
-    /// a failed task, retry its incident.
+    /// their counts of attempts. To run a failed task, retry its incident.
     ///
     /// It needs the role `operator`. An idempotency key makes its retries safe.
     ///

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_api::cluster::NodeId;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
+use quorate_client::api::migration::Migrate;
 use quorate_client::{
     AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint, Write,
 };
@@ -465,25 +466,28 @@ async fn connections_are_reused_and_no_request_is_written_twice() {
     }
 }
 
-#[tokio::test]
-async fn a_migration_pins_its_version_counts_its_limit_down_and_sums_its_rows() {
-    let step = r#"{"version":7,"moved":2,"failed":0,"cursor":"c","index":1,"term":1,"rows":[{
-        "version":1,"rules":[],"state":"A","to":"B","instances":2,
-        "items":{"kept":3,"changed":0,"cancelled":0,"started":0}}]}"#;
-    let fake = FakeServer::start(vec![reply(200, step), reply(200, step)]).await;
-    let sum = client(&[&fake]).migrate("m").limit(4).await.expect("a sum");
-    assert_eq!([sum.moved, sum.rows[0].instances, sum.rows[0].items.kept], [4, 4, 6]);
-    for field in [r#""version":7"#, r#""limit":2"#, r#""cursor":"c""#] {
-        assert!(fake.seen()[1].contains(field), "{:?}", fake.seen());
-    }
+fn job(fields: &str) -> Step {
+    let rest = r#""outcome":"accepted","id":7,"machine":"m","kind":"migrate","action":"migrate",
+        "started_ms":1,"scanned":2,"changed":2,"ignored":0,"deferred":0,"failed":0,
+        "failures":[],"rows":[]"#;
+    reply(200, &format!("{{{fields},{rest}}}"))
 }
 
 #[tokio::test]
-async fn a_migration_that_fails_halfway_does_not_claim_that_nothing_was_applied() {
-    let step = r#"{"version":7,"moved":2,"failed":0,"cursor":"c","index":1,"term":1,"rows":[]}"#;
-    let script = vec![reply(200, step), reply(403, &problem("forbidden", "no"))];
+async fn a_dry_run_follows_its_cursor() {
+    let script = vec![job(r#""status":"running","cursor":"c""#), job(r#""status":"completed""#)];
     let fake = FakeServer::start(script).await;
-    let error = client(&[&fake]).migrate("m").await.expect_err("the second step fails");
+    let request = Migrate { dry_run: true, ..Migrate::default() };
+    client(&[&fake]).migrate("m", &request).await.expect("a result");
+    assert!(fake.seen()[1].contains(r#""cursor":"c""#), "{:?}", fake.seen());
+}
+
+#[tokio::test]
+async fn a_failed_wait_for_a_job_does_not_claim_that_nothing_was_applied() {
+    let script = vec![job(r#""status":"running""#), reply(403, &problem("forbidden", "no"))];
+    let fake = FakeServer::start(script).await;
+    let error =
+        client(&[&fake]).migrate("m", &Migrate::default()).await.expect_err("the read fails");
     assert_eq!(error.applied(), WasApplied::Unknown);
     assert_eq!(error.problem().map(|problem| problem.code), Some(ProblemCode::Forbidden));
 }

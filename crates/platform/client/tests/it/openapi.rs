@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_client::{Client, IncidentSelection, SigningKey, Write};
+use quorate_client::{Client, SigningKey, Write};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -34,7 +34,8 @@ async fn call_hand_written_methods(client: &Client) {
         client.apply_all([""]).force().dry_run().rollback(),
         client.machine("m"),
         client.delete_machine("m").force(),
-        client.migrate("m"),
+        client.migrate("m", &body(json!({}))),
+        client.retry_all_tasks("m", &body(json!({}))),
         client.create("m", ()),
         client.propose("m", "1", "e"),
         client.propose_all([client.create("m", ())]),
@@ -47,9 +48,9 @@ async fn call_hand_written_methods(client: &Client) {
         client.get_task("m", body(json!("t-00000000000000ab-9"))),
         client.list_incidents("m", &body(json!({}))).all(),
         client.list_waiting("m").all(),
-        client.repair_incidents("m", body(json!("retry")), IncidentSelection::Ids(vec![1])),
+        client.repair_incidents("m", &body(json!({ "action": "retry" }))),
         client.update_task_queue("m", "t", &body(json!({}))),
-        client.bulk("m", body(json!({}))).step(),
+        client.bulk("m", &body(json!({}))),
         client.delete("m", "1"),
         client.open_session(1),
         client.get("m", "1"),

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
 use quorate_api::bulk::Bulk;
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::WasApplied;
@@ -131,9 +130,8 @@ async fn lists_have_all_pages_and_watches_all_later_changes() {
     assert_eq!((listed.len(), &listed[0].context["amount"]), (120, &json!(121)));
     let mut paid = client.watch("order").state("Paid").await.unwrap();
     let before = paid.position().expect("a connected watch has a position");
-    let bulk = Bulk { all: true, event: Some("pay".into()), limit: Some(50), ..Bulk::default() };
-    let steps: Vec<_> = client.bulk("order", bulk).stream().try_collect().await.unwrap();
-    assert_eq!(steps.iter().map(|step| step.counts.committed).sum::<u64>(), 120);
+    let bulk = Bulk { all: true, event: Some("pay".into()), ..Bulk::default() };
+    assert_eq!(client.bulk("order", &bulk).await.unwrap().counts.changed, 120);
     assert_eq!(watch.next().await.unwrap(), paid.next().await.unwrap());
 
     let wait = || client.wait("order", "1").max_wait(Duration::ZERO);

@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::incident::{IncidentFilter, RepairAction};
+use quorate_api::incident::{IncidentFilter, RepairAction, RepairIncidents};
 use quorate_api::task::{
     self, LeaseStatus, Renewal, Report, ReportStatus, TaskStatus, UpdateTaskQueue,
 };
 use quorate_client::{
-    Client, ErrorKind, IncidentSelection, Task, TaskError, TaskType, TestCluster, WaitOutcome,
-    WorkerError, Write,
+    Client, ErrorKind, Task, TaskError, TaskType, TestCluster, WaitOutcome, WorkerError, Write,
 };
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -157,14 +156,17 @@ async fn polls_renewals_reports_and_repairs_are_split_to_fit_their_requests() {
 
     let filter = IncidentFilter { code: Some("broken".into()), ..IncidentFilter::default() };
     assert_eq!(client.list_incidents("job", &filter).all().await.unwrap().len(), JOBS);
-    let resolve = || {
-        let broken = IncidentSelection::Matching(filter.clone());
-        client.repair_incidents("job", RepairAction::Resolve, broken)
-    };
-    assert_eq!(resolve().await.unwrap().failed.len(), JOBS);
-    let output = json!({ "n": 1 });
-    assert_eq!(resolve().output(&output).dry_run().await.unwrap().repaired, JOBS as u64);
-    assert_eq!(resolve().output(&output).await.unwrap().repaired, JOBS as u64);
+    let mut resolve =
+        RepairIncidents { filter: Some(filter), ..RepairIncidents::new(RepairAction::Resolve) };
+    assert_eq!(client.repair_incidents("job", &resolve).await.unwrap().counts.failed, JOBS as u64);
+    resolve.output = Some(json!({ "n": 1 }));
+    for dry_run in [true, false] {
+        resolve.dry_run = dry_run;
+        assert_eq!(
+            client.repair_incidents("job", &resolve).await.unwrap().counts.changed,
+            JOBS as u64
+        );
+    }
     assert_eq!(client.count("job").await.unwrap().states["Done"], JOBS as u64);
 }
 
@@ -223,11 +225,11 @@ async fn a_task_can_be_driven_without_a_worker() {
     let waited = client.wait("job", "1").ignore_incidents().max_wait(Duration::ZERO).await.unwrap();
     assert!(matches!(waited, WaitOutcome::TimedOut { .. }), "{waited:?}");
     let incident = incidents[0].id;
-    let retry = || {
-        client.repair_incidents("job", RepairAction::Retry, IncidentSelection::Ids(vec![incident]))
-    };
-    assert_eq!(retry().await.unwrap().repaired, 1);
-    assert_eq!(retry().await.unwrap().failed[0].id, incident);
+    let request =
+        RepairIncidents { ids: vec![incident], ..RepairIncidents::new(RepairAction::Retry) };
+    let retry = || client.repair_incidents("job", &request);
+    assert_eq!(retry().await.unwrap().counts.changed, 1);
+    assert_eq!(retry().await.unwrap().failures[0].id, incident.to_string());
 
     let second = poll().await.unwrap().tasks.remove(0);
     let complete = |lease| {

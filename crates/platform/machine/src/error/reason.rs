@@ -154,8 +154,10 @@ pub enum Reason {
         /// The number of instances.
         instances: u64,
     },
-    /// The cursor of a bulk operation is from another cluster, or a restore has undone its start.
-    UnknownCursor,
+    /// The machine or the cluster already runs as many bulk jobs as it can.
+    TooManyJobs,
+    /// The machine has no bulk job with this id.
+    JobNotFound,
     /// The command needs more work than one log entry may take.
     OverBudget,
     /// A chain of `always` and `onDone` transitions is longer than
@@ -492,7 +494,8 @@ impl Reason {
             Reason::Conflict { .. }
             | Reason::EtagChanged
             | Reason::NotLatestVersion { .. }
-            | Reason::UnknownCursor
+            | Reason::TooManyJobs
+            | Reason::JobNotFound
             | Reason::NotFinal { .. }
             | Reason::NoParent
             | Reason::AwaitsInvocation { .. }
@@ -788,9 +791,8 @@ impl std::fmt::Display for Reason {
             Reason::NotLatestVersion { latest } => {
                 write!(f, "the migration is not to the latest version, which is {latest}")
             }
-            Reason::UnknownCursor => {
-                f.write_str("the cursor is not from the history of this cluster; start the operation again")
-            }
+            Reason::TooManyJobs => f.write_str("too many bulk jobs are running; wait for one to end, or cancel one"),
+            Reason::JobNotFound => f.write_str("the bulk job does not exist, or ended long ago"),
             Reason::OverBudget => f.write_str(
                 "command exceeds the cost limit: it examines too many events, instances or versions",
             ),

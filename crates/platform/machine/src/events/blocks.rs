@@ -29,8 +29,6 @@ const FRAME_HEADER_BYTES: usize = 6;
 pub(crate) struct EventId(pub(crate) u64);
 
 impl EventId {
-    pub(crate) const MAX: EventId = EventId(u64::MAX);
-
     fn new(block: u64, ordinal: u16) -> EventId {
         EventId(block << ORDINAL_BITS | u64::from(ordinal))
     }

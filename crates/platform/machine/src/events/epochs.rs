@@ -60,12 +60,8 @@ impl Epochs {
         self.past.get(at).or(self.current.as_ref())
     }
 
-    /// Returns an epoch and an index that [`contains`](Self::contains) accepts, for the last entry up
-    /// to `index`.
-    pub(super) fn up_to(&self, index: u64) -> (u64, u64) {
-        let mut newest_first = self.past.iter().chain(&self.current).rev();
-        let epoch = newest_first.find(|epoch| epoch.first <= index);
-        let index = epoch.map_or(index, |epoch| epoch.last.min(index));
-        (self.of(index), index)
+    /// The epoch and the index of the last entry.
+    pub(super) fn last(&self) -> (u64, u64) {
+        self.current.as_ref().map_or((0, 0), |epoch| (epoch.id, epoch.last))
     }
 }

@@ -69,11 +69,6 @@ impl History {
         self.created
     }
 
-    /// The event of the last change to the instance.
-    pub(crate) fn last(&self) -> EventId {
-        self.last
-    }
-
     pub(crate) fn oldest_revision(&self) -> u64 {
         self.oldest_revision
     }

@@ -88,7 +88,7 @@ impl EventLog {
     /// Takes note of the log entry that is about to be applied.
     pub(crate) fn begin(&mut self, entry: &Context) {
         if entry.timestamp_ms < self.now_ms {
-            self.time_resets.record(entry, self.blocks.next_id());
+            self.time_resets.record(entry);
             self.blocks.cap_time(entry.timestamp_ms);
             self.feed.cap_times(entry.timestamp_ms);
             self.purges.cap_times(entry.timestamp_ms);
@@ -114,6 +114,11 @@ impl EventLog {
         self.feed.end
     }
 
+    /// The epoch and the index of the last entry.
+    pub(crate) fn last_entry(&self) -> (u64, u64) {
+        self.epochs.last()
+    }
+
     /// Adds the epoch to a position that the log has reached.
     pub(crate) fn position(&self, log: LogPosition) -> Position {
         Position { epoch: self.epochs.of(log.index), log }
@@ -122,12 +127,6 @@ impl EventLog {
     /// Whether the entry at `index` was applied in `epoch`, and no restore has undone it.
     pub(crate) fn has_entry(&self, epoch: u64, index: u64) -> bool {
         self.epochs.contains(epoch, index)
-    }
-
-    /// The time that counts for an event that was recorded at `time_ms`. It is earlier if a restore
-    /// has set log time back since.
-    pub(crate) fn effective_ms(&self, event: EventId, time_ms: u64) -> u64 {
-        self.time_resets.of_event(event, time_ms)
     }
 
     /// The size of the events in the feed, in bytes.
@@ -189,10 +188,5 @@ impl EventLog {
         }
         self.feed.audit(storage, audit);
         self.audit_purges(storage, audit);
-    }
-
-    /// The epoch and the index of the last entry up to `index` whose epoch is known.
-    pub(crate) fn entry_up_to(&self, index: u64) -> (u64, u64) {
-        self.epochs.up_to(index)
     }
 }

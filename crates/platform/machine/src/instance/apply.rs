@@ -38,12 +38,6 @@ impl Apply<'_> {
         Apply { db: self.db, entry: self.entry, meter, on_step: self.on_step }
     }
 
-    /// Does the work of a dry run on a copy of the database, and discards the copy.
-    pub(crate) fn on_copy<T>(&self, work: impl FnOnce(&mut Apply<'_>) -> T) -> T {
-        let db = &mut self.db.clone();
-        work(&mut Apply { db, entry: self.entry, meter: self.meter, on_step: &|_| {} })
-    }
-
     /// Returns the entry without its actor, for work that a command only happens to find overdue.
     pub(crate) fn anonymous_entry(&self) -> Context {
         self.entry.clone().with_actor(None).with_request_id(None)

@@ -86,6 +86,20 @@ impl<'a> Condition<'a> {
         self.versions.get(&version)?.as_ref()
     }
 
+    /// The equalities that an index of `definition` can look up.
+    pub(crate) fn equalities<'b>(
+        &mut self,
+        definition: &'b Definition,
+        meter: &Meter,
+    ) -> Vec<(&'b str, Data)> {
+        let Some(text) = self.text else { return Vec::new() };
+        let parsed = self
+            .versions
+            .entry(definition.version())
+            .or_insert_with(|| read(text, definition, meter).ok());
+        parsed.as_ref().map(|it| it.equalities(definition.context())).unwrap_or_default()
+    }
+
     /// Whether the instance satisfies the condition. False if the expression cannot be evaluated
     /// for the instance.
     pub(crate) fn holds(

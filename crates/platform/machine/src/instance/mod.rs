@@ -50,7 +50,7 @@ pub(crate) use self::condition::Condition;
 pub(crate) use self::deferred::{Offer, audit_deferred, recount_deferred_work};
 use self::index::{DeadlineCache, IndexWork};
 use self::population::Counts;
-pub(crate) use self::population::{Leaf, Population};
+pub(crate) use self::population::Leaf;
 pub use self::query::{Filter, MAX_LIST_SCAN, StateUsage, Tally};
 pub(crate) use self::quota::Demand;
 use self::record::history_finder;

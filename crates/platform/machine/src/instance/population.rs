@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Database;
 use super::index::Indexes;
+use super::index::age::Entered;
 use crate::catalog::Machine;
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
-use crate::events::EventId;
 use crate::storage::audit::Audit;
 
 /// A leaf state of one version of a machine.
@@ -44,9 +44,11 @@ struct VersionCounts {
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Occupants {
     pub(crate) count: u64,
-    /// For a leaf: none of them entered it before this event. A search across many versions need
+    /// For a leaf: none of them entered it before this. A search across many versions need
     /// not read their index before it gets there.
-    pub(super) oldest: EventId,
+    pub(super) oldest: Entered,
+    /// Likewise, none entered it after this.
+    pub(super) newest: Entered,
 }
 
 impl Counts {
@@ -78,13 +80,15 @@ impl Counts {
         self.versions.contains_key(&machine.latest().version()) && self.versions.iter().all(fits)
     }
 
-    /// Counts an instance that entered `leaf` with the event `entered`.
-    pub(super) fn enter(&mut self, definition: &Definition, leaf: StateId, entered: EventId) {
+    /// Counts an instance that entered `leaf` at `entered`.
+    pub(super) fn enter(&mut self, definition: &Definition, leaf: StateId, entered: Entered) {
         let is_older = self.is_older(definition);
         let counts = self.versions.get_mut(&definition.version()).expect("the version is in use");
         let occupants = &mut counts.states[usize::from(leaf.0)];
         occupants.oldest =
             if occupants.count == 0 { entered } else { occupants.oldest.min(entered) };
+        occupants.newest =
+            if occupants.count == 0 { entered } else { occupants.newest.max(entered) };
         self.total += 1;
         counts.total += 1;
         for state in definition.ancestors(leaf) {
@@ -140,8 +144,13 @@ impl Counts {
             audit.compare("instances of a version", stored.total, recounted.total);
             for (stored, recounted) in stored.states.iter().zip(&recounted.states) {
                 audit.compare("instances in a state", stored.count, recounted.count);
-                let is_bound = stored.count == 0 || stored.oldest <= recounted.oldest;
-                audit.require("no instance is older than the oldest", is_bound, stored);
+                let is_bound = stored.count == 0
+                    || (stored.oldest <= recounted.oldest && stored.newest >= recounted.newest);
+                audit.require(
+                    "all instances are between the oldest and the newest",
+                    is_bound,
+                    stored,
+                );
             }
         }
     }

@@ -17,6 +17,7 @@ use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
 use super::Database;
+use super::index::age::Entered;
 use super::relations::Relations;
 use crate::catalog::{Catalog, DefinitionId, Machine, MachineId, Version};
 use crate::chart::{EvalContext, Timers, limit_cost};
@@ -48,8 +49,8 @@ pub(crate) struct InstanceRecord {
     pub(crate) revision: u64,
     pub(crate) created_ms: u64,
     /// When the instance entered its state.
-    pub(super) since_ms: u64,
-    /// The event with which it did. This orders the instances of a state.
+    pub(crate) since_ms: u64,
+    /// The event with which it did.
     pub(crate) entered: EventId,
     /// If the instance has ended, the log time from which its retention period counts. It differs
     /// from `since_ms` if a migration ended it.
@@ -60,8 +61,6 @@ pub(crate) struct InstanceRecord {
     /// When the instance was created or took its last transition, if that differs from
     /// `changed_ms`: because it was imported, or because a migration has followed.
     pub(super) traversed_ms: Option<u64>,
-    /// The last bulk operation that has changed the instance, as the log index of its first step.
-    pub(crate) bulk_operation: Option<u64>,
     /// What the instance has added to the storage quota, with its history.
     pub(super) bytes: u64,
     /// How many revisions in a row it has got while the quota was exceeded.
@@ -149,7 +148,9 @@ impl Stored {
 pub(super) struct IndexPosition {
     pub(super) definition_id: DefinitionId,
     pub(super) state: StateId,
-    pub(super) entered: EventId,
+    pub(super) entered: Entered,
+    /// The event of `entered`, which orders equal deadlines.
+    pub(super) event: EventId,
     /// When its first timer, `invoke.stopped` or its deferred events are due.
     pub(super) due_ms: Option<u64>,
 }
@@ -163,7 +164,13 @@ impl InstanceRecord {
         let due_ms =
             [timer_ms, self.runs.stopped_due_ms, self.relations().deferred.due_ms.and(Some(0))];
         let due_ms = due_ms.into_iter().flatten().min();
-        IndexPosition { definition_id, state: self.state, entered: self.entered, due_ms }
+        IndexPosition {
+            definition_id,
+            state: self.state,
+            entered: Entered::new(self.since_ms, self.entered),
+            event: self.entered,
+            due_ms,
+        }
     }
 }
 
@@ -366,11 +373,6 @@ impl Database {
     /// The token of an instance's last change.
     pub(crate) fn etag(&self, record: &InstanceRecord) -> Etag {
         Etag(self.events.position(record.position))
-    }
-
-    /// The time from which the age of an instance in its state counts.
-    pub(crate) fn since_ms(&self, record: &InstanceRecord) -> u64 {
-        self.events.effective_ms(record.entered, record.since_ms)
     }
 
     /// Returns the inputs for a decision about an instance, with the actor and the time of `entry`.

@@ -85,7 +85,6 @@ impl Apply<'_> {
             changed_ms: now_ms,
             position: LogPosition::default(),
             traversed_ms: (since_ms != now_ms).then_some(since_ms),
-            bulk_operation: None,
             bytes: 0,
             revisions_over_quota: 0,
             paced_ms: None,

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::blocked::Hold;
 use crate::cost::MACROSTEP_BUDGET;
 use quorate_api::migration::MigrationCounts;
 use quorate_definition::invocation::{Invocation, InvocationId, MAX_COLLECTED_ITEMS, OutcomeKind};
@@ -73,7 +74,10 @@ impl Apply<'_> {
         for active in active {
             self.meter.charge(route.cost() + unmatched.len());
             let run = self.known_run(instance.run_key(active.number));
-            if run.phase == Phase::Stopping || run.source != Source::None {
+            // If `onError` itself has failed, nothing is left to cancel, and a new version can fix it.
+            let is_cancelling =
+                run.phase == Phase::Stopping && !run.hold.is_some_and(Hold::is_incident);
+            if is_cancelling || run.source != Source::None {
                 hazards.push(Hazard::Stopping);
             }
             let earlier = old.invocation(active.id);

@@ -2,7 +2,7 @@
 
 use quorate_api::batch::Mutation;
 use quorate_api::history::MAX_TIME_MS;
-use quorate_api::incident::{Incident, IncidentFilter, Repaired};
+use quorate_api::incident::{Incident, IncidentFilter};
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_definition::quoted;
 use serde_json::{Map, Value};
@@ -188,13 +188,13 @@ impl Simulation {
             remedy,
             ids: vec![incident.id],
             filter: IncidentFilter::default(),
-            dry_run: false,
-            cursor: None,
         }));
         #[expect(clippy::wildcard_enum_match_arm, reason = "the command has no other replies")]
         match self.apply(command, None) {
-            Reply::Repaired(step) => match Repaired::from(step).failed.pop() {
-                Some(it) => Played::Rejected { code: it.error.code, detail: it.error.message },
+            Reply::Job(mut job) => match job.failures.pop() {
+                Some((_, it)) => {
+                    Played::Rejected { code: it.code().to_owned(), detail: it.message() }
+                }
                 None => Played::Done,
             },
             Reply::Rejected(rejected) => self.registry.describe(rejected).into(),

@@ -6,12 +6,12 @@ use quorate_api::definition::HOUSEKEEPING;
 use quorate_api::storage::StorageChange;
 use quorate_api::stream::Append;
 use quorate_api::token::Etag;
-use quorate_definition::{BUILT_IN, Definition};
+use quorate_definition::{BUILT_IN, Definition, MAX_NAME_BYTES};
 use quorate_replica::state_machine::Codec;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessChange, Requester, SignedProposal};
-use crate::bulk::BulkCommand;
+use crate::bulk::{BulkCommand, BulkOperation};
 use crate::catalog::MAX_DEFINITION_BYTES;
 use crate::deployment::DefineCommand;
 use crate::error::{CheckError, at_most, check_instance, check_json, check_machine, malformed};
@@ -65,7 +65,7 @@ pub enum Command {
         /// Rejects the command unless the instance has this etag.
         etag: Option<Etag>,
     },
-    /// Proposes an event to, or deletes, some of the instances that match a filter.
+    /// Starts a bulk job that proposes an event to, or deletes, the instances that match a filter.
     Bulk(BulkCommand),
     /// Deletes a machine without instances, with all its versions.
     Drop {
@@ -74,7 +74,7 @@ pub enum Command {
         /// Whether to delete it even if other machines name it, or its messages are on their way.
         force: bool,
     },
-    /// Moves some instances of older versions to the newest version.
+    /// Starts a bulk job that moves instances of older versions to the newest version.
     Migrate(MigrateCommand),
     /// Changes the principals without an authorization check, for applications that embed the
     /// registry.
@@ -126,7 +126,7 @@ pub enum Command {
         /// The name of a machine, which may have been deleted, or [`HOUSEKEEPING`].
         machine: String,
     },
-    /// Retries, resolves or discards incidents.
+    /// Starts a bulk job that retries, resolves or discards incidents.
     Repair(Box<RepairCommand>),
     /// Records where the continuous backup is, so that every leader notices if it has vanished.
     SetBackupLocation {
@@ -143,6 +143,20 @@ pub enum Command {
     Append(AppendCommand),
     /// Starts or moves the test clock.
     Clock(ClockCommand),
+    /// Starts a bulk job that ends the delays of all tasks that wait for a retry.
+    RetryTasks {
+        /// The machine's name.
+        machine: String,
+        /// Selects only the tasks with this name.
+        task: Option<String>,
+    },
+    /// Stops a bulk job, unless it has ended. Its changes remain.
+    CancelJob {
+        /// The machine's name.
+        machine: String,
+        /// The id of the job.
+        id: u64,
+    },
 }
 
 /// The stored form of a change. Its JSON leaves out fields, which a format without names cannot.
@@ -224,7 +238,13 @@ impl Command {
                 detail: format!("cannot delete the built-in machine {BUILT_IN:?}"),
             }),
             Command::Resume { machine } if machine == HOUSEKEEPING => Ok(()),
-            Command::Drop { machine, .. } | Command::Resume { machine } => check_machine(machine),
+            Command::Drop { machine, .. }
+            | Command::Resume { machine }
+            | Command::CancelJob { machine, .. } => check_machine(machine),
+            Command::RetryTasks { machine, task } => {
+                at_most("task", task.as_ref().map_or(0, String::len), MAX_NAME_BYTES)?;
+                check_machine(machine)
+            }
             Command::Migrate(migrate) => migrate.check(),
             Command::Signed(signed) => signed.parse().map(|_| ()),
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
@@ -249,6 +269,7 @@ impl Command {
             )
             | Command::Append(AppendCommand { machine, .. })
             | Command::Migrate(MigrateCommand { machine, .. })
+            | Command::RetryTasks { machine, .. }
             | Command::Abandon { machine, .. } => Some(machine),
             Command::Propose(proposal) => Some(&proposal.machine),
             Command::Bulk(bulk) => Some(&bulk.machine),
@@ -275,12 +296,27 @@ impl Command {
             | Command::Configure(_)
             | Command::UpdateTimeZones(_)
             | Command::Clock(_)
+            | Command::CancelJob { .. }
             | Command::Compact
             | Command::Watermark { .. }
             | Command::SetBackupLocation { .. }
             | Command::PauseCluster
             | Command::ResumeCluster
             | Command::Resume { .. } => None,
+        }
+    }
+
+    /// The request of the bulk job that the command starts, if it starts one.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most commands start no job")]
+    pub(super) fn into_bulk_operation(self) -> Option<BulkOperation> {
+        match self {
+            Command::Bulk(bulk) => Some(BulkOperation::Instances(bulk)),
+            Command::Migrate(migrate) => Some(BulkOperation::Migrate(migrate)),
+            Command::Repair(repair) => Some(BulkOperation::Repair(repair)),
+            Command::RetryTasks { machine, task } => {
+                Some(BulkOperation::RetryTasks { machine, task })
+            }
+            _ => None,
         }
     }
 

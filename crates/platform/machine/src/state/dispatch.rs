@@ -58,12 +58,19 @@ impl Registry {
             Command::Abandon { machine, id } => self.with_apply(entry, meter, |apply| {
                 apply.abandon(&machine, &id).map(|()| Reply::Abandoned).into()
             }),
-            Command::Repair(repair) => self.with_apply(entry, meter, |apply| {
-                apply.repair(&repair).map(Reply::Repaired).into()
-            }),
-            Command::Bulk(bulk) => self.with_apply(entry, meter, |apply| apply.bulk(&bulk).into()),
-            Command::Migrate(migrate) => {
-                self.with_apply(entry, meter, |apply| apply.migrate(&migrate).into())
+            Command::Bulk(_)
+            | Command::Migrate(_)
+            | Command::Repair(_)
+            | Command::RetryTasks { .. } => {
+                let operation = command.into_bulk_operation().expect("these commands start jobs");
+                let mut jobs = self.scheduler.bulk_jobs.clone();
+                let started = self.with_apply(entry, meter, |apply| jobs.start(apply, operation));
+                self.view.scheduler.bulk_jobs = jobs;
+                started.into()
+            }
+            Command::CancelJob { machine, id } => {
+                let job = self.view.scheduler.bulk_jobs.cancel(&machine, id, entry.timestamp_ms);
+                job.ok_or_else(|| Rejected::new(entry, &machine, Reason::JobNotFound)).into()
             }
             Command::Define(command) => {
                 let author = entry.actor.as_deref().map(principal_of);
@@ -151,6 +158,7 @@ impl Registry {
         }
         let machine = self.view.db.drop_machine(entry, name);
         self.view.db.tasks.drop_machine(name);
+        self.view.scheduler.bulk_jobs.drop_machine(name);
         self.with_apply(entry, &Meter::default(), |apply| apply.erase_incidents_later(name, None));
         self.dropped.extend(machine.versions().map(|version| Arc::clone(&version.definition)));
         Ok(Reply::Dropped { index: entry.entry.index.0, term: entry.entry.term.0 })
@@ -193,6 +201,8 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         | Command::Abandon { .. }
         | Command::Repair(_)
         | Command::Bulk(_)
+        | Command::RetryTasks { .. }
+        | Command::CancelJob { .. }
         | Command::Drop { .. }
         | Command::Migrate(_) => Reply::Rejected(*Rejected::new(entry, "", Reason::invalid(error))),
     }

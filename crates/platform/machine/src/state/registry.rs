@@ -249,7 +249,7 @@ impl Registry {
         let must_upgrade =
             self.upgrade.pending(self.migrations).is_some() && !suspensions.contains(HOUSEKEEPING);
         let all = [
-            Scheduler::wake_at_ms(&self.db),
+            self.scheduler.wake_at_ms(&self.db),
             self.db.housekeeping_at_ms(),
             must_upgrade.then_some(self.db.now_ms()),
         ];

@@ -4,12 +4,10 @@
 use quorate_api::stream::Appended;
 use serde::{Deserialize, Serialize};
 
-use crate::bulk::BulkReply;
+use crate::bulk::BulkJob;
 use crate::deployment::Defined;
 use crate::error::{Applied, Failure, Rejected, TableOutcome};
 use crate::instance::{Accepted, Committed, Created, Deferred, Deleted, Ignored};
-use crate::migration::Migrated;
-use crate::repair::Repaired;
 use crate::task::TaskReply;
 use crate::worker::TaskApplied;
 
@@ -39,18 +37,14 @@ pub enum Reply {
         /// The term of the log entry at `index`.
         term: u64,
     },
-    /// The reply to `Migrate`.
-    Migrated(Migrated),
-    /// The reply to `Bulk`.
-    Bulk(BulkReply),
+    /// Reply to the commands that start or cancel a bulk job: the job after that entry.
+    Job(Box<BulkJob>),
     /// The reply to `Task`.
     Task(TaskReply),
     /// Reply to `Propose`: the current state defers the event.
     Deferred(Deferred),
     /// Reply to `Abandon`: the parent no longer waits for the child.
     Abandoned,
-    /// The reply to `Repair`.
-    Repaired(Repaired),
     /// Reply to `Append`, and to an import of records: they are stored.
     Appended(Appended),
 }
@@ -90,14 +84,8 @@ impl Reply {
         match self {
             Reply::Rejected(rejected) if rejected.index < purged => rejected.reason.redact(),
             Reply::Transacted(all) => all.replies.iter_mut().for_each(|it| it.redact(purged)),
-            Reply::Bulk(bulk) if bulk.index < purged => {
-                bulk.rejections.iter_mut().for_each(|(_, reason)| reason.redact());
-            }
             Reply::Task(TaskReply::Polled { results, index, .. }) if *index < purged => {
                 results.iter_mut().flat_map(|it| &mut it.error).for_each(Failure::redact);
-            }
-            Reply::Repaired(step) => {
-                step.failed.iter_mut().for_each(|(_, failure)| failure.redact())
             }
             _ => {}
         }
@@ -141,14 +129,8 @@ impl From<Deleted> for Reply {
     }
 }
 
-impl From<Migrated> for Reply {
-    fn from(reply: Migrated) -> Reply {
-        Reply::Migrated(reply)
-    }
-}
-
-impl From<BulkReply> for Reply {
-    fn from(reply: BulkReply) -> Reply {
-        Reply::Bulk(reply)
+impl From<BulkJob> for Reply {
+    fn from(reply: BulkJob) -> Reply {
+        Reply::Job(Box::new(reply))
     }
 }

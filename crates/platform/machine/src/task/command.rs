@@ -70,10 +70,8 @@ pub enum Operation {
     Retry {
         /// Selects only the tasks with this name.
         task: Option<String>,
-        /// At most [`api::MAX_RETRIED_IDS`] tasks. `None` selects all that wait.
-        ids: Option<Vec<TaskId>>,
-        /// Without `ids`, the cursor of the previous step.
-        cursor: Option<u64>,
+        /// At most [`api::MAX_RETRIED_IDS`] tasks.
+        ids: Vec<TaskId>,
     },
 }
 
@@ -183,9 +181,9 @@ impl TaskCommand {
                 check_task(task)?;
                 overrides.iter().try_for_each(FlowLimits::check)
             }
-            Operation::Retry { task, ids, .. } => {
+            Operation::Retry { task, ids } => {
                 task.iter().try_for_each(|task| check_task(task))?;
-                check_count("ids", ids.as_ref().map_or(0, Vec::len), 0, api::MAX_RETRIED_IDS)
+                check_count("ids", ids.len(), 0, api::MAX_RETRIED_IDS)
             }
             Operation::Pause(_) => Ok(()),
         }

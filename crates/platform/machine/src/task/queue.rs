@@ -333,6 +333,11 @@ impl Tasks {
         queue
     }
 
+    /// The number of the newest task.
+    pub(crate) fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
     pub(crate) fn find(&self, machine: &str, task: &str) -> Result<QueueId, Reason> {
         let id = self.by_machine.get(machine).and_then(|queues| queues.get(task));
         id.copied().ok_or_else(|| Reason::TaskNotFound { task: task.to_owned() })

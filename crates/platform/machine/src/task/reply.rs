@@ -36,8 +36,6 @@ pub struct RetryStep {
     pub retried: u64,
     /// The index of each id whose task did not wait, with its status if the task is open.
     pub skipped: Vec<(usize, Option<TaskStatus>)>,
-    /// Where the next step continues, unless this was the last.
-    pub cursor: Option<u64>,
 }
 
 /// What became of a report.

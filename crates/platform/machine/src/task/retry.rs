@@ -1,5 +1,8 @@
 //! Ends the wait of a retry, because an operator wants it to run now.
 
+use std::ops::Range;
+
+use quorate_api::bulk::BulkCounts;
 use quorate_api::task::TaskId;
 
 use super::keys::QueueId;
@@ -42,34 +45,35 @@ impl TaskWriter<'_> {
         step
     }
 
-    /// Does one step of retrying all tasks that wait, from the number `from`. Going by number
-    /// visits each task once, even if it fails again between two steps.
+    /// Does one step of retrying the waiting tasks with these numbers, and returns where the next step
+    /// continues. Going by number visits each task once, even if it fails again between two steps.
     pub(crate) fn retry_all(
         &mut self,
         machine: &str,
         only: Option<QueueId>,
-        from: u64,
-    ) -> RetryStep {
+        numbers: Range<u64>,
+        counts: &mut BulkCounts,
+    ) -> Option<u64> {
         let max_tasks = self.storage.limits.max_tasks_per_step;
         let prefix = keys::retries(machine);
-        let entries = self.storage.scan_from(&prefix, &prefix.clone().number(from));
-        let numbers: Vec<u64> =
-            entries.take(max_tasks + 1).map(|(entry, _)| last_number(&entry)).collect();
-        self.meter.charge(SEEK_COST + numbers.len());
+        let entries = self.storage.scan_from(&prefix, &prefix.clone().number(numbers.start));
+        let found =
+            entries.map(|(entry, _)| last_number(&entry)).take_while(|it| *it < numbers.end);
+        let found: Vec<u64> = found.take(max_tasks + 1).collect();
+        self.meter.charge(SEEK_COST + found.len());
 
-        let mut step = RetryStep::default();
-        for (index, number) in numbers.into_iter().enumerate() {
+        for (index, number) in found.into_iter().enumerate() {
             if index == max_tasks || (index > 0 && self.meter.is_exhausted()) {
-                step.cursor = Some(number);
-                break;
+                return Some(number);
             }
+            counts.scanned += 1;
             let task = self.read().task_of(machine, number);
             if let Some(task) = task.filter(|it| only.is_none_or(|only| only == it.queue)) {
                 self.end_wait(&task);
-                step.retried += 1;
+                counts.changed += 1;
             }
         }
-        step
+        None
     }
 
     fn end_wait(&mut self, old: &Task) {

@@ -42,15 +42,11 @@ impl Apply<'_> {
                 self.db.tasks.pause_machine(machine, is_paused);
                 Ok(TaskReply::Done)
             }
-            Operation::Retry { task, ids, cursor } => {
+            Operation::Retry { task, ids } => {
                 let only = task.map(|task| self.db.tasks.find(machine, &task)).transpose();
-                let meter = self.task_meter();
-                let mut apply = self.with_meter(&meter);
-                let step = only.map(|only| match ids {
-                    Some(ids) => apply.tasks_mut().retry_listed(machine, only, &ids),
-                    None => apply.tasks_mut().retry_all(machine, only, cursor.unwrap_or(0)),
-                });
-                step.map(TaskReply::Retried)
+                only.map(|only| {
+                    TaskReply::Retried(self.tasks_mut().retry_listed(machine, only, &ids))
+                })
             }
             Operation::Renew(renewals) => {
                 // No worker can report meanwhile, so its lease must outlast even its timeout.

@@ -246,7 +246,7 @@ fn a_migration_fails_rather_than_lose_a_value_that_is_too_large_as_json() {
     "#;
     driver.define(&machine("m", body).replace("version = 1", "version = 2"));
     let reply = driver.apply(&Command::Migrate(MigrateCommand::new("m")));
-    assert!(matches!(&reply, Reply::Migrated(it) if it.failed == 1), "{reply:?}");
+    assert!(matches!(&reply, Reply::Job(it) if it.counts.failed == 1), "{reply:?}");
 }
 
 /// Each entry used to fire both timers once, and to run out of budget before it paused the loop.

@@ -2,20 +2,20 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_api::bulk::BulkCounts;
+use quorate_api::bulk::{BulkCounts, BulkKind, BulkStatus};
 use quorate_api::incident::{IncidentFilter, WorkKind};
 use quorate_api::migration::MigrationCounts;
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::proposal::Expect;
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use quorate_machine::{
-    AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, Committed, Created,
+    AccessChange, BulkAction, BulkCommand, BulkJob, CheckError, Command, Committed, Created,
     DefineCommand, DefineOutcome, Defined, Definition, Deleted, Etag, EvalError, EvalErrorKind,
     FieldError, FieldErrorKind, FieldSource, Hash, Ignored, Import, InstanceState, Kind,
     LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, MigrateCommand,
-    Migrated, MigratedGroup, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected,
-    Remedy, RepairCommand, Repaired, Reply, Requester, SignatureError, SignedProposal,
-    TableChanged, TableOutcome, TimeZones, Transacted, Trigger, task,
+    MigratedGroup, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, Remedy,
+    RepairCommand, Reply, Requester, SignatureError, SignedProposal, TableChanged, TableOutcome,
+    TimeZones, Transacted, Trigger, task,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -60,9 +60,7 @@ fn commands() -> Vec<Command> {
             condition: Some("true".into()),
             min_age_ms: 5,
             action,
-            dry_run: true,
-            limit: 9,
-            cursor: Some("c".into()),
+            prefix: "p".into(),
         })
     };
     let position = LogPosition { index: 3, sub: 1 };
@@ -111,6 +109,8 @@ fn commands() -> Vec<Command> {
         Command::Clock(quorate_machine::ClockCommand::Start { time_ms: 5 }),
         Command::Clock(quorate_machine::ClockCommand::Step { until_ms: 9, waits_for_tasks: true }),
         Command::Resume { machine: "order".into() },
+        Command::RetryTasks { machine: "job".into(), task: Some("work".into()) },
+        Command::CancelJob { machine: "job".into(), id: 7 },
         bulk(BulkAction::Purge { force: true }),
         Command::Configure(quorate_machine::StorageChange {
             quota_bytes: Some(0),
@@ -129,7 +129,7 @@ fn commands() -> Vec<Command> {
         }),
         Command::Drop { machine: "job".into(), force: true },
         Command::Migrate(MigrateCommand {
-            after: Some("0-0-1-2-0".into()),
+            limit: Some(3),
             ..MigrateCommand::new("job")
         }),
         Command::AccessBy {
@@ -198,8 +198,7 @@ fn task_commands() -> impl Iterator<Item = Command> {
         Operation::Pause(true),
         Operation::Retry {
             task: Some("work".into()),
-            ids: Some(vec![quorate_api::task::TaskId { number: 1, epoch: 2 }]),
-            cursor: Some(3),
+            ids: vec![quorate_api::task::TaskId { number: 1, epoch: 2 }],
         },
     ];
     let command = |operation| task::TaskCommand { machine: "job".into(), operation };
@@ -224,8 +223,6 @@ fn repair_commands() -> impl Iterator<Item = Command> {
             remedy,
             ids: vec![815],
             filter,
-            dry_run: true,
-            cursor: Some(3..9),
         }))
     })
 }
@@ -248,11 +245,30 @@ fn repair_reply() -> Reply {
         Reason::CannotRetry.into(),
         Reason::CannotDiscard.into(),
     ];
-    Reply::Repaired(Repaired {
-        repaired: 2,
-        failed: (1..).zip(failures).collect(),
-        cursor: Some(3..9),
-    })
+    Reply::Job(Box::new(BulkJob {
+        failures: failures.map(|it| ("7".to_owned(), it)).into(),
+        ..job()
+    }))
+}
+
+fn job() -> BulkJob {
+    BulkJob {
+        id: 7,
+        machine: "job".into(),
+        kind: BulkKind::Migrate,
+        action: "migrate".into(),
+        actor: Some("ann".into()),
+        status: BulkStatus::Failed,
+        error: Some(Reason::NotLatestVersion { latest: 3 }),
+        started_ms: 4,
+        ended_ms: Some(5),
+        total: Some(13),
+        counts: BulkCounts { scanned: 12, changed: 3, ignored: 2, deferred: 5, failed: 1 },
+        failures: Vec::new(),
+        version: Some(2),
+        groups: Vec::new(),
+        position: Default::default(),
+    }
 }
 
 /// The enums of the API are stored by the numbers of their variants, so all of those are pinned.
@@ -286,7 +302,6 @@ fn task_replies() -> [Reply; 4] {
         TaskReply::Retried(task::RetryStep {
             retried: 1,
             skipped: vec![(2, Some(quorate_api::task::TaskStatus::Failed))],
-            cursor: Some(3),
         }),
     ];
     replies.map(Reply::Task)
@@ -513,10 +528,7 @@ fn replies() -> Vec<Reply> {
             term,
         }),
         Reply::Dropped { index, term },
-        Reply::Migrated(Migrated {
-            version,
-            moved: 5,
-            failed: 1,
+        Reply::Job(Box::new(BulkJob {
             groups: [Ok(text("B")), Err((text("7"), failure.reason))]
                 .map(|outcome| MigratedGroup {
                     rules: vec![2],
@@ -527,10 +539,8 @@ fn replies() -> Vec<Reply> {
                     items: MigrationCounts { kept: 4, cancelled: 3, started: 2, timers: 1 },
                 })
                 .into(),
-            next: Some(text("1 ")),
-            index,
-            term,
-        }),
+            ..job()
+        })),
     ]);
     let outcomes = [
         TableOutcome::Done,
@@ -543,22 +553,6 @@ fn replies() -> Vec<Reply> {
         TableOutcome::Lockout,
     ];
     replies.extend(outcomes.map(|outcome| Reply::Table(TableChanged { outcome, index, term })));
-    replies.push(Reply::Bulk(BulkReply {
-        counts: BulkCounts {
-            scanned: 12,
-            matched: 11,
-            committed: 3,
-            ignored: 2,
-            deferred: 5,
-            rejected: 1,
-            skipped: 4,
-        },
-        rejections: vec![(text("7"), Reason::UnknownCursor)],
-        total: 9,
-        cursor: Some(text("c")),
-        index,
-        term,
-    }));
     replies.extend(task_replies());
     replies.push(repair_reply());
     let invalid = Reason::InvalidSchedule { expression: text("ctx.cron"), schedule: text("* *") };

@@ -4,12 +4,10 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_api::incident::Repaired;
 use quorate_api::proposal::Expect;
 use quorate_machine::{
-    Command, DefineOutcome, Definition, Format, Limits, MigrateCommand, Migrated, MigratedGroup,
-    ProposeCommand, Reason, Registry, RepairCommand, Reply, StorageChange, Transacted, Trigger,
-    parse,
+    BulkJob, Command, DefineOutcome, Definition, Format, Limits, MigrateCommand, MigratedGroup,
+    ProposeCommand, Registry, RepairCommand, Reply, StorageChange, Transacted, Trigger, parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::request::RequestId;
@@ -55,25 +53,41 @@ impl Driver {
     }
 
     /// Carries out one step of a migration.
-    pub(crate) fn migrate(&mut self, command: MigrateCommand) -> Migrated {
-        match self.apply(&Command::Migrate(command)) {
-            Reply::Migrated(migrated) => migrated,
+    pub(crate) fn migrate(&mut self, command: MigrateCommand) -> BulkJob {
+        self.start_job(&Command::Migrate(command))
+    }
+
+    /// Starts a bulk job, which takes only its first step.
+    pub(crate) fn start_job(&mut self, command: &Command) -> BulkJob {
+        match self.apply(command) {
+            Reply::Job(job) => *job,
             other => panic!("{other:?}"),
         }
     }
 
-    /// Returns the groups of all steps of a dry run.
-    pub(crate) fn plan_migration(&mut self, machine: &str) -> Vec<MigratedGroup> {
-        let mut command = MigrateCommand { dry_run: true, ..MigrateCommand::new(machine) };
-        let mut groups = Vec::new();
+    /// Applies timer entries until a job has ended.
+    pub(crate) fn finish_job(&mut self, id: u64) -> BulkJob {
+        while self.registry.bulk_job(id).unwrap().is_running() {
+            self.wake();
+        }
+        self.registry.bulk_job(id).unwrap().clone()
+    }
+
+    /// Takes all steps of a dry run.
+    pub(crate) fn dry_run(&self, command: &Command) -> BulkJob {
+        let mut earlier = None;
         loop {
-            let step = self.migrate(command.clone());
-            groups.extend(step.groups);
-            command.after = step.next;
-            if command.after.is_none() {
-                return groups;
+            let now_ms = self.now_ms() + self.tick_ms;
+            match self.registry.dry_run(command, self.actor.as_deref(), now_ms, earlier).unwrap() {
+                Reply::Job(job) if job.is_running() => earlier = Some(*job),
+                Reply::Job(job) => return *job,
+                other => panic!("{other:?}"),
             }
         }
+    }
+
+    pub(crate) fn plan_migration(&self, machine: &str) -> Vec<MigratedGroup> {
+        self.dry_run(&Command::Migrate(MigrateCommand::new(machine))).groups
     }
 
     /// Handles all expired timeouts by calling `wake` repeatedly, as a node does. Returns the
@@ -101,12 +115,11 @@ impl Driver {
     }
 
     /// Applies one step of a repair. `request` is the JSON of the HTTP API.
-    pub(crate) fn repair(&mut self, machine: &str, request: serde_json::Value) -> Repaired {
+    pub(crate) fn repair(&mut self, machine: &str, request: serde_json::Value) -> BulkJob {
+        let is_dry_run = request["dry_run"] == true;
         let command = RepairCommand::new(machine.into(), serde_json::from_value(request).unwrap());
-        match self.apply(&Command::Repair(command.unwrap().into())) {
-            Reply::Repaired(step) => step.into(),
-            other => panic!("{}", summary(&other)),
-        }
+        let command = &Command::Repair(command.unwrap().into());
+        if is_dry_run { self.dry_run(command) } else { self.start_job(command) }
     }
 
     /// The time of the last entry.
@@ -253,16 +266,14 @@ pub(crate) fn summary(reply: &Reply) -> String {
         }
         Reply::Appended(it) => format!("appended at {}, length {}", it.offset, it.length),
         Reply::Abandoned => "abandoned".to_owned(),
-        Reply::Repaired(step) => format!("{step:?}"),
         Reply::Table(changed) => format!("{:?}", changed.outcome),
         Reply::Task(reply) => format!("{reply:?}"),
-        Reply::Bulk(bulk) => format!("{:?}", bulk.counts),
         Reply::Dropped { .. } => "dropped".to_owned(),
-        Reply::Migrated(migrated) => {
-            let why = |(id, reason): &(String, Reason)| format!("; {id}: {reason}");
-            let Migrated { version, moved, failed, .. } = migrated;
-            let why = migrated.failure().map(why).unwrap_or_default();
-            format!("{moved} in version {version}, {failed} not{why}")
+        Reply::Job(job) => {
+            let Some(version) = job.version else { return format!("{:?}", job.counts) };
+            let why =
+                job.refusal().map(|(id, reason)| format!("; {id}: {reason}")).unwrap_or_default();
+            format!("{} in version {version}, {} not{why}", job.counts.changed, job.counts.failed)
         }
         Reply::Transacted(Transacted { replies, failed, .. }) => {
             let replies = replies.iter().map(summary).collect::<Vec<_>>().join("; ");

@@ -1,23 +1,16 @@
 //! Incidents and waiting work.
 
 use axum::extract::State;
-use axum::response::Response;
-use quorate_api::incident::{
-    IncidentFilter, IncidentList, IncidentSummary, RepairIncidents, Repaired, WaitingList, WorkKind,
-};
-use quorate_api::task::TaskResponse;
+use quorate_api::incident::{IncidentFilter, IncidentList, IncidentSummary, WaitingList, WorkKind};
 use serde::Deserialize;
 
-#[cfg(feature = "schemas")]
-use super::annotations::Rejections;
-use super::extract::common::{ReadParams, Timeout, WriteHeaders};
-use super::extract::{Json, MachinePath, PageParams, Path, Query};
+use super::extract::common::ReadParams;
+use super::extract::{MachinePath, PageParams, Path, Query};
 use super::openapi::resource;
-use super::response;
 use crate::error::Result;
 use crate::service::{Read, RequestContext, Service};
 
-resource![incident_summary, list_incidents, repair_incidents, list_waiting];
+resource![incident_summary, list_incidents, list_waiting];
 
 /// Count the incidents and the waiting work of all machines
 ///
@@ -66,25 +59,6 @@ async fn list_incidents(
     let IncidentParams { instance, kind, state, name, code } = query;
     let filter = IncidentFilter { instance, kind, state, name, code };
     service.list_incidents(&context, path.machine, filter, page.into()).await
-}
-
-/// Retry, resolve or discard incidents
-///
-/// Each request is one step. Repeat it until there is no `cursor`.
-#[cfg_attr(feature = "schemas", utoipa::path(
-    post, path = "/v1/machines/{machine}/incidents/repair", tag = "incidents",
-    params(MachinePath, Timeout, WriteHeaders), request_body = RepairIncidents,
-    responses((status = 200, description = "The result of this step.", body = TaskResponse<Repaired>), Rejections),
-    extensions(("x-role" = json!("operator"))),
-))]
-async fn repair_incidents(
-    State(service): State<Service>,
-    context: RequestContext,
-    Path(path): Path<MachinePath>,
-    Json(request): Json<RepairIncidents>,
-) -> Result<Response> {
-    let outcome = service.repair_incidents(&context, path.machine, request).await?;
-    Ok(response::outcome(outcome.status_codes(), &outcome))
 }
 
 /// List the waiting work of a machine

@@ -2,7 +2,6 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use quorate_api::bulk::{Bulk, BulkOutcome};
 use quorate_api::deletion::{Deleted, Deletion};
 use quorate_api::history::{HistoryList, HistoryPage};
 use quorate_api::instance::{Count, CreateInstance, Instance, ListOrder, ListPage};
@@ -32,7 +31,6 @@ resource![
     list_children,
     abandon,
     wait,
-    bulk,
     count_instances
 ];
 
@@ -340,23 +338,4 @@ async fn wait(
     let InstancePath { machine, id } = path;
     let goal = InstanceWait { machine, id, states, from, ignore_incidents, trace: None };
     service.wait(context, goal, wait.as_deref()).await.map(Json)
-}
-
-/// Propose an event to, or delete, all instances that match a filter
-///
-/// Examines up to 1,000 instances. Repeat the request with each `cursor` until there is none.
-#[cfg_attr(feature = "schemas", utoipa::path(
-    post, path = "/v1/machines/{machine}/bulk", tag = "instances", params(MachinePath, Timeout, WriteHeaders),
-    request_body = Bulk,
-    responses((status = 200, description = "The outcome is `processed`.", body = BulkOutcome), Rejections),
-    extensions(("x-role" = json!("proposer"))),
-))]
-async fn bulk(
-    State(service): State<Service>,
-    context: RequestContext,
-    Path(path): Path<MachinePath>,
-    Json(request): Json<Bulk>,
-) -> Result<Response> {
-    let outcome = service.bulk(&context, path.machine, request).await?;
-    Ok(response::outcome(outcome.status_codes(), &outcome))
 }

@@ -6,7 +6,6 @@ use axum::response::Response;
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList, MachineResumed};
 use quorate_api::deletion::{DeletedMachine, Deletion};
 use quorate_api::deployment::{ApplyDefinitions, Deployment};
-use quorate_api::migration::{Migrate, MigrationStep};
 use quorate_api::simulation::{Simulate, Simulated};
 use quorate_api::statistics::Statistics;
 use quorate_machine::Format;
@@ -31,7 +30,6 @@ resource![
     resume_machine,
     simulate,
     get_statistics,
-    migrate
 ];
 
 /// List machines
@@ -196,24 +194,4 @@ async fn get_statistics(
     Path(path): Path<MachinePath>,
 ) -> Result<Read<Statistics>> {
     service.get_statistics(&context, path.machine).await
-}
-
-/// Migrate instances to the latest version
-///
-/// Each request is one step of up to 1,000 instances. Repeat it until there is no `cursor`. An
-/// instance whose work would be repeated or dropped is refused, and the others migrate. To find
-/// such instances beforehand, make a dry run.
-#[cfg_attr(feature = "schemas", utoipa::path(
-    post, path = "/v1/machines/{machine}/migration", tag = "machines",
-    params(MachinePath, Timeout, WriteHeaders), request_body = Migrate,
-    responses((status = 200, description = "The result of this step.", body = MigrationStep)),
-    extensions(("x-role" = json!("definer"))),
-))]
-async fn migrate(
-    State(service): State<Service>,
-    context: RequestContext,
-    Path(path): Path<MachinePath>,
-    Json(request): Json<Migrate>,
-) -> Result<Json<MigrationStep>> {
-    service.migrate(&context, path.machine, request).await.map(Json)
 }

@@ -16,6 +16,7 @@ mod admin;
 #[cfg(feature = "schemas")]
 mod annotations;
 mod batch;
+mod bulk;
 mod console;
 mod extract;
 mod incidents;
@@ -44,7 +45,7 @@ use crate::service::Service;
 /// The media type of batches.
 pub(crate) const NDJSON: &str = "application/x-ndjson";
 
-const RESOURCES: [Resource; 18] = [
+const RESOURCES: [Resource; 19] = [
     machines::RESOURCE,
     instances::RESOURCE,
     proposals::RESOURCE,
@@ -53,6 +54,7 @@ const RESOURCES: [Resource; 18] = [
     streams::RESOURCE,
     tasks::RESOURCE,
     incidents::RESOURCE,
+    bulk::RESOURCE,
     watch::RESOURCE,
     admin::cluster::RESOURCE,
     admin::node::RESOURCE,

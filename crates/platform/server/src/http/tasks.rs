@@ -173,9 +173,9 @@ async fn get_task(
 
 #[derive(Deserialize)]
 #[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-struct MachineFilter {
+pub(super) struct MachineFilter {
     /// Only this machine. By default, all machines that the caller may read.
-    machine: Option<String>,
+    pub(super) machine: Option<String>,
 }
 
 /// List task queues with their counts, limits and statistics
@@ -261,14 +261,14 @@ async fn resume_tasks(
 /// Run tasks now that wait for a retry
 ///
 /// This ends their delays, and lets suspects run together again. They keep their inputs and their
-/// counts of attempts. With `all`, repeat the request until there is no `cursor`. To run a failed
+/// counts of attempts. To run a failed
 /// task, retry its incident.
 ///
 /// Fails with `machine_not_found` or `task_not_found` if a name is unknown.
 #[cfg_attr(feature = "schemas", utoipa::path(
     post, path = "/v1/machines/{machine}/tasks/retry", tag = "tasks",
     params(MachinePath, Timeout, WriteHeaders), request_body = RetryTasks,
-    responses((status = 200, description = "The result of this step.", body = TasksRetried)),
+    responses((status = 200, description = "How many tasks were retried.", body = TasksRetried)),
     extensions(("x-role" = json!("operator")), ("x-method" = json!("tasks.retry"))),
 ))]
 async fn retry_tasks(

@@ -3,15 +3,14 @@
 use quorate_api::access::Role;
 use quorate_api::incident::{
     BlockedCounts, CauseExample, Incident, IncidentCause, IncidentFilter, IncidentList,
-    IncidentSummary, MAX_SUMMARY_CAUSES, MachineIncidents, RepairIncidents, Repaired, WaitingList,
-    WorkProblems,
+    IncidentSummary, MAX_SUMMARY_CAUSES, MachineIncidents, WaitingList, WorkProblems,
 };
-use quorate_api::task::{TaskError, TaskResponse, error_code};
-use quorate_machine::{Command, QueryError, RepairCommand, Reply, View};
+use quorate_api::task::{TaskError, error_code};
+use quorate_machine::{QueryError, View};
 
 use super::request::read::{decode_cursor, encode_cursor, page_len};
 use super::{Page, Read, RequestContext, Service};
-use crate::error::{ApiError, Result};
+use crate::error::Result;
 use crate::query;
 
 /// The most causes of one machine that get a finding of their own.
@@ -70,34 +69,6 @@ impl Service {
         let read =
             self.scan(context, move |view, _| view.waiting_work(&machine, limit, from.as_deref()));
         Ok(read.await?.map(|list| WaitingList { cursor: encode_cursor(list.cursor), ..list }))
-    }
-
-    /// Retries, resolves or discards as many incidents as one log entry allows.
-    pub(crate) async fn repair_incidents(
-        &self,
-        context: &RequestContext,
-        machine: String,
-        mut request: RepairIncidents,
-    ) -> Result<TaskResponse<Repaired>> {
-        self.authorize_machine(context, Role::Operator, &machine)?;
-        let context = &mut context.clone();
-        request.cursor = self.decode_step_cursor(context, request.cursor).await?;
-        let command = RepairCommand::new(machine, request).map_err(|error| {
-            let hint = r#"send a body such as {"action": "retry", "filter": {"code": "timeout"}}"#;
-            ApiError::invalid_argument(error.to_string(), hint)
-        })?;
-        let command = Command::Repair(Box::new(command));
-        let options = context.write_options()?;
-        let proposed = match self.execute(options, command).await? {
-            Ok(proposed) => proposed,
-            Err(rejection) => return Ok(TaskResponse::Rejected(rejection)),
-        };
-        let Reply::Repaired(step) = proposed.reply else {
-            return Err(ApiError::unexpected_reply());
-        };
-        let mut response = Repaired::from(step);
-        response.cursor = self.encode_step_cursor(proposed.index, response.cursor).await?;
-        Ok(TaskResponse::Ok(response))
     }
 
     /// The problems of the machines that the caller may monitor, as far as this node has applied

@@ -11,6 +11,7 @@
 //! - `request`: what all of these share
 
 mod admin;
+mod bulk;
 mod feed;
 mod incidents;
 mod instances;

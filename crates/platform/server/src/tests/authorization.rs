@@ -319,3 +319,23 @@ async fn a_transition_with_a_role_admits_only_callers_that_have_it_for_the_machi
         assert_eq!(status, expected, "{grant}: {body}");
     }
 }
+
+#[tokio::test]
+async fn a_bulk_job_is_visible_to_the_readers_of_its_machine_and_cancelled_with_the_role_of_its_kind()
+ {
+    let cluster =
+        Cluster::with_principals(&["definer", "proposer:lifecycle", "proposer:door"]).await;
+    let send = async |token: &str, method, path: &str, body: &str| {
+        let token = format!("Bearer {token}");
+        cluster.send(method, path, &[("authorization", &token)], body).await
+    };
+    assert_eq!(send("p0", "POST", "/v1/machines/lifecycle/migration", "{}").await.0, 200);
+    for (token, read, cancel) in [("p1", 200, 403), ("p2", 404, 404), ("p0", 200, 200)] {
+        assert_eq!(send(token, "GET", "/v1/bulk-jobs/1", "").await.0, read, "{token}");
+        assert_eq!(
+            send(token, "GET", "/v1/bulk-jobs", "").await.1.contains("migrate"),
+            read == 200
+        );
+        assert_eq!(send(token, "POST", "/v1/bulk-jobs/1/cancel", "").await.0, cancel, "{token}");
+    }
+}

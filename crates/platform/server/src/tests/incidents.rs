@@ -79,12 +79,12 @@ async fn incidents_are_listed_reported_and_repaired_by_cause() {
 
     for (dry_run, left) in [(true, 3), (false, 1)] {
         let body = json!({ "action": "retry", "filter": { "code": "denied" }, "dry_run": dry_run });
-        assert_eq!(repair(&cluster, body).await["repaired"], 2);
+        assert_eq!(repair(&cluster, body).await["changed"], 2);
         assert_eq!(list("").await["total"], left);
     }
     let ids = [first["incidents"][0]["id"].as_u64().unwrap(), 999];
-    let step = repair(&cluster, json!({ "action": "resolve", "ids": ids })).await;
-    assert_eq!(column(&step["failed"], "/id"), [999]);
+    let job = repair(&cluster, json!({ "action": "resolve", "ids": ids })).await;
+    assert_eq!(column(&job["failures"], "/id"), ["999"]);
     assert_eq!(cluster.get("/v1/machines/mail/instances/a").await.1["state"], "Sent");
     assert_eq!(cluster.get("/v1/incidents").await.1["machines"], json!([]));
 }

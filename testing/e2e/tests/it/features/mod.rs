@@ -1,4 +1,5 @@
 //! Guarantees of declared machines that take several processes to test.
 
+mod bulk_jobs;
 mod job_queue;
 mod refunds;

@@ -2,10 +2,7 @@
 
 use std::process::Command;
 
-use quorate_e2e::process::Daemon;
-use quorate_e2e::{free_address, http, wait_until};
-
-use super::tools::{documented, python, run, single_node};
+use super::tools::{documented, run};
 
 #[test]
 #[ignore = "needs promtool"]

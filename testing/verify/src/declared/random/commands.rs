@@ -15,7 +15,7 @@ use quorate_machine::{
 use quorate_sim::rng::Rng;
 
 use super::chart::{CANCEL, Chart, FINISH, STREAM, TASKS, lineage};
-use super::data::{CONDITIONS, Context, DECLINED, Field, Guard, MAX_TRIES};
+use super::data::{CONDITIONS, Context, DECLINED, Field, MAX_TRIES};
 use super::generate::{DONE, FAILED, SENT_EVENTS, Version, flow_limits};
 use super::model::Model;
 use super::observe::WORKERS;
@@ -43,39 +43,18 @@ fn plain_proposal(key: Key, trigger: Trigger) -> ProposeCommand {
 pub(in crate::declared) struct Client {
     rng: Rng,
     leases: VecDeque<Lease>,
-    /// The next step of a bulk operation, a repair or a migration. It may be sent several times.
-    continuation: Option<Command>,
 }
 
 impl Client {
     pub(in crate::declared) fn new(rng: Rng) -> Client {
-        Client { rng, leases: VecDeque::new(), continuation: None }
+        Client { rng, leases: VecDeque::new() }
     }
 
-    /// Keeps the leases and cursors in a reply, for later commands.
-    pub(in crate::declared) fn on_reply(&mut self, command: &Command, reply: &Reply) {
-        match (command, reply) {
-            (Command::Repair(repair), Reply::Repaired(step)) if step.cursor.is_some() => {
-                let cursor = step.cursor.clone();
-                self.continuation =
-                    Some(Command::Repair(RepairCommand { cursor, ..(**repair).clone() }.into()));
-            }
-            (_, Reply::Task(TaskReply::Polled { leases, .. })) => {
-                self.leases.extend(leases);
-                self.leases.drain(..self.leases.len().saturating_sub(MAX_LEASES));
-            }
-            (Command::Bulk(bulk), Reply::Bulk(step)) if step.cursor.is_some() => {
-                let cursor = step.cursor.clone();
-                let limit = self.bulk_limit();
-                self.continuation =
-                    Some(Command::Bulk(BulkCommand { cursor, limit, ..bulk.clone() }));
-            }
-            (Command::Migrate(migration), Reply::Migrated(step)) if step.next.is_some() => {
-                let after = step.next.clone();
-                self.continuation =
-                    Some(Command::Migrate(MigrateCommand { after, ..migration.clone() }));
-            }
-            _ => {}
+    /// Keeps the leases in a reply, for later commands.
+    pub(in crate::declared) fn on_reply(&mut self, reply: &Reply) {
+        if let Reply::Task(TaskReply::Polled { leases, .. }) = reply {
+            self.leases.extend(leases);
+            self.leases.drain(..self.leases.len().saturating_sub(MAX_LEASES));
         }
     }
 
@@ -84,11 +63,10 @@ impl Client {
         if let Some(command) = self.deployment_step(machine, catalog, model) {
             return command;
         }
-        if let Some(continuation) = self.continuation.clone()
-            && self.rng.chance(300)
+        if let Some((id, machine)) = model.running_jobs().next()
+            && self.rng.chance(200)
         {
-            self.continuation.take_if(|_| self.rng.chance(700));
-            return continuation;
+            return Command::CancelJob { machine: machine.to_owned(), id };
         }
         let blocked =
             model.blocked_summaries().into_iter().filter(|it| it.instance.machine == machine);
@@ -286,15 +264,10 @@ impl Client {
             BulkAction::Propose { trigger, data: None, roles: None }
         };
         Command::Bulk(BulkCommand {
-            machine: machine.to_owned(),
             state: self.rng.chance(500).then(|| self.state(key, model)),
-            // Not an equality: with an index, the instances that a step scans would depend on it.
-            condition: self.rng.chance(200).then(|| Guard::Below(Field::Tries, 1).text()),
+            condition: self.rng.chance(200).then(|| pick(&mut self.rng, &CONDITIONS).text()),
             min_age_ms: if self.rng.chance(200) { 100 } else { 0 },
-            action,
-            dry_run: self.rng.chance(150),
-            limit: self.bulk_limit(),
-            cursor: None,
+            ..BulkCommand::new(machine, action)
         })
     }
 
@@ -309,13 +282,8 @@ impl Client {
             restart: rng.chance(400),
             force: rng.chance(400),
             allow_data_loss: rng.chance(400),
-            dry_run: rng.chance(200),
             ..MigrateCommand::new(machine)
         })
-    }
-
-    fn bulk_limit(&mut self) -> u32 {
-        pick(&mut self.rng, &[0, 1, 2, 1_000])
     }
 }
 
@@ -370,11 +338,11 @@ impl Client {
             30..33 => {
                 let ids = model.task_summaries().into_iter().map(|task| task.id);
                 let ids = ids.filter(|_| self.rng.chance(500)).collect();
-                Operation::Retry {
-                    task: self.rng.chance(300).then(|| pick(&mut self.rng, &TASKS).to_owned()),
-                    ids: self.rng.chance(500).then_some(ids),
-                    cursor: None,
+                let task = self.rng.chance(300).then(|| pick(&mut self.rng, &TASKS).to_owned());
+                if self.rng.chance(500) {
+                    return Command::RetryTasks { machine: machine.to_owned(), task };
                 }
+                Operation::Retry { task, ids }
             }
             _ => Operation::Poll {
                 reports: leases.into_iter().map(|lease| self.report(lease)).collect(),
@@ -473,8 +441,6 @@ impl Client {
             remedy,
             ids,
             filter,
-            dry_run: self.rng.chance(100),
-            cursor: None,
         }))
     }
 }

@@ -155,6 +155,7 @@ impl Generated {
         self.model.adopt_incident_ids(&entry.blocked);
         let difference = wrong_reply
             .or_else(|| difference(&entry.instances, &self.model.summaries()))
+            .or_else(|| difference(&entry.jobs, &self.model.job_summaries()))
             .or_else(|| difference(&entry.tasks, &self.model.task_summaries()))
             .or_else(|| difference(&entry.blocked, &self.model.blocked_summaries()));
         if let Some(what) = difference {

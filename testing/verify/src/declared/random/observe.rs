@@ -10,15 +10,16 @@ use quorate_api::stream::StreamRecord;
 use quorate_api::task::{Lease, TaskId, TaskStatus};
 use quorate_machine::task::LeaseRequest;
 use quorate_machine::{
-    Choice, Command, EventFilter, Filter, HistoryKind, InstanceChoice, InstanceName, LogPosition,
-    MessageName, QueryError, Registry, Reply, RunChoice, StateObserver, StreamStart, View,
+    BulkChoice, Choice, Command, EventFilter, Filter, HistoryKind, InstanceChoice, InstanceName,
+    LogPosition, MessageName, QueryError, Registry, Reply, RunChoice, StateObserver, StreamStart,
+    View,
 };
 use quorate_replica::state_machine::{self, StateMachine};
 use quorate_sim::check::Violation;
 
 use super::chart::{STREAM, TASKS};
 use super::data::{CONDITIONS, Context, Field, parse_payload};
-use super::model::QueueName;
+use super::model::{QueueName, text};
 use super::{Catalog, IDS, Key, MACHINES};
 
 /// Every node audits its indexes and reads its whole feed after this many entries that it observes.
@@ -120,6 +121,16 @@ pub(super) enum Step {
     Consider(u64),
     Start(Lease),
     Repair(u64),
+    BeginJob(u64),
+    /// With the position at which the job pauses, unless it has ended.
+    LeaveJob(Option<JobPosition>),
+}
+
+/// The fields are those of [`BulkChoice::Pause`].
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) struct JobPosition {
+    pub(super) after: Option<&'static str>,
+    pub(super) next: u64,
 }
 
 /// A transition that an instance takes by itself.
@@ -196,6 +207,12 @@ impl StateObserver for StepSender {
             Choice::Consider(number) => Step::Consider(number),
             Choice::Start(lease) => Step::Start(lease),
             Choice::Repair(id) => Step::Repair(id),
+            Choice::Bulk(id, BulkChoice::Begin) => Step::BeginJob(id),
+            Choice::Bulk(_, BulkChoice::Pause { after, next }) => {
+                let after = after.map(|id| Key::new(MACHINES[0].0, id).id);
+                Step::LeaveJob(Some(JobPosition { after, next }))
+            }
+            Choice::Bulk(_, BulkChoice::End) => Step::LeaveJob(None),
         };
         self.0.send(step).expect("the observer lives as long as the registry");
     }
@@ -263,6 +280,8 @@ pub(super) struct Entry {
     pub(super) steps: Vec<Step>,
     pub(super) tasks: Vec<TaskSummary>,
     pub(super) blocked: Vec<BlockedSummary>,
+    /// The bulk jobs that have taken a step, as text.
+    pub(super) jobs: Vec<(u64, String)>,
     /// The ids whose purges the registry still lists.
     pub(super) purged: Vec<Key>,
     /// The queues for which the registry would wake a poll of the first worker.
@@ -318,7 +337,7 @@ impl Observer {
         feed_before: LogPosition,
     ) {
         let index = context.entry.index.0;
-        let steps = self.steps.try_iter().collect();
+        let steps: Vec<_> = self.steps.try_iter().collect();
         if index > self.compared.load(Ordering::Relaxed) {
             let entry = read_instances(registry).and_then(|instances| {
                 Ok(Entry {
@@ -328,6 +347,7 @@ impl Observer {
                     instances,
                     wake_at_ms: registry.wake_at_ms(),
                     epoch: context.epoch,
+                    jobs: read_jobs(registry, &steps),
                     steps,
                     tasks: read_tasks(registry)?,
                     blocked: read_blocked(registry)?,
@@ -464,6 +484,14 @@ fn read_tasks(registry: &Registry) -> Result<Vec<TaskSummary>, QueryError> {
     }
     summaries.sort_by_key(|task| task.id.number);
     Ok(summaries)
+}
+
+fn read_jobs(registry: &Registry, steps: &[Step]) -> Vec<(u64, String)> {
+    let read = |step: &Step| {
+        let Step::BeginJob(id) = *step else { return None };
+        Some((id, text::of_job(registry.bulk_job(id)?)))
+    };
+    steps.iter().filter_map(read).collect::<BTreeMap<_, _>>().into_iter().collect()
 }
 
 fn read_blocked(registry: &Registry) -> Result<Vec<BlockedSummary>, QueryError> {

@@ -1,21 +1,18 @@
-//! `quorate bulk`: proposes an event to, or deletes, all instances that match a filter.
+//! `quorate bulk`: proposes an event to, or deletes, all instances that match a filter, and manages bulk
+//! jobs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_api::bulk::{Bulk, BulkCounts, BulkRejection, BulkStep, MAX_BULK_STEP};
+use quorate_api::bulk::{Bulk, BulkJob};
 use quorate_api::status_codes::Exit;
-use quorate_client::ClientError;
-use serde::Serialize;
 
 use crate::context::{Context, all_definitions};
 use crate::error::CliError;
+use crate::job::{self, JobArgs};
 use crate::options::{duration, json_object};
 use crate::output::stderr::note;
-use crate::output::{number, pluralize};
-use crate::signals::Signals;
-
-const MAX_SHOWN_REJECTIONS: usize = 10;
+use crate::output::{OutputFormat, number, timestamp};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum BulkCommand {
@@ -54,6 +51,21 @@ pub(crate) enum BulkCommand {
         #[arg(long)]
         purge: bool,
     },
+    /// List the running and recent jobs, including migrations and repairs
+    List {
+        /// Only the jobs of this machine
+        machine: Option<String>,
+    },
+    /// Wait until a job has ended, and show its result
+    Wait {
+        /// The id of the job
+        job: u64,
+    },
+    /// Stop a job; its changes so far remain
+    Cancel {
+        /// The id of the job
+        job: u64,
+    },
 }
 
 #[derive(clap::Args, Debug)]
@@ -72,117 +84,81 @@ pub(crate) struct BulkArgs {
     /// Every instance of the machine; required if there is no filter
     #[arg(long, conflicts_with_all = ["state", "condition", "older_than"])]
     all: bool,
-    /// Only count what would happen
-    #[arg(long)]
-    dry_run: bool,
-    /// Resume an interrupted operation from a cursor that it has printed
-    #[arg(long)]
-    cursor: Option<String>,
-    /// Maximum number of instances per log entry
-    #[arg(long, value_name = "N", default_value_t = MAX_BULK_STEP)]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_BULK_STEP)))]
-    step_size: u32,
-    /// The user you are acting for, recorded in each history
-    #[arg(long, value_name = "NAME")]
-    actor: Option<String>,
-}
-
-/// The sum of the steps that this process has seen.
-#[derive(Default, Serialize)]
-struct Summary {
-    dry_run: bool,
-    #[serde(flatten)]
-    counts: BulkCounts,
-    rejections: Vec<BulkRejection>,
-    /// Whether a restore has taken the operation back to its start. The sum begins there.
-    restarted: bool,
-    /// Set if the operation is not complete.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cursor: Option<String>,
-}
-
-impl Summary {
-    fn add(&mut self, step: BulkStep) {
-        if step.restarted {
-            *self = Summary { dry_run: self.dry_run, restarted: true, ..Summary::default() };
-        }
-        self.counts += step.counts;
-        self.rejections.extend(step.rejections);
-        self.rejections.truncate(MAX_SHOWN_REJECTIONS);
-        self.cursor = step.cursor;
-    }
-
-    fn may_have_changed_instances(&self) -> bool {
-        self.restarted || self.counts.committed > 0 || self.counts.deferred > 0
-    }
+    #[command(flatten)]
+    job: JobArgs,
 }
 
 pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<Exit, CliError> {
-    let (args, action) = match command {
+    match command {
         BulkCommand::Propose { args, event, to, data, reason, .. } => {
             let data = data.as_deref().map(|text| json_object("--data", text)).transpose()?;
-            (args, Bulk { event, to, data, force: reason, ..Bulk::default() })
+            start(context, args, Bulk { event, to, data, force: reason, ..Bulk::default() }).await
         }
         BulkCommand::Delete { args, reason, purge, .. } => {
-            (args, Bulk { delete: true, purge, force: reason, ..Bulk::default() })
+            start(context, args, Bulk { delete: true, purge, force: reason, ..Bulk::default() })
+                .await
         }
-    };
-    let BulkArgs { machine, state, condition, older_than, all, dry_run, cursor, .. } = args;
+        BulkCommand::List { machine } => list(context, machine.as_deref()).await,
+        BulkCommand::Wait { job } => {
+            let job = job::wait(context, context.client.bulk_job(job).await?).await?;
+            report(context, &job)
+        }
+        BulkCommand::Cancel { job } => {
+            let job = context.client.cancel_bulk_job(job).await.map_err(CliError::from_write)?;
+            note(&format!("job {} is {}", job.id, job.status.as_str()));
+            job::show(context, &job).map(|()| Exit::Ok)
+        }
+    }
+}
+
+async fn start(context: &mut Context, args: BulkArgs, action: Bulk) -> Result<Exit, CliError> {
+    let BulkArgs { machine, state, condition, older_than, all, job } = args;
     if !all && state.is_none() && condition.is_none() && older_than.is_none() {
         let hint = format!("add --state, --where or --older-than, or --all for all of {machine}");
         return Err(CliError::usage("no filter was given").hint(hint));
     }
     let older_than = older_than.map(|age| format!("{}ms", age.as_millis()));
-    let limit = Some(args.step_size);
-    let bulk = Bulk { state, condition, older_than, all, dry_run, limit, ..action };
-
+    let bulk = Bulk { state, condition, older_than, all, dry_run: job.dry_run, ..action };
     if bulk.force.is_some()
         && let Some(state) = &bulk.to
     {
         note_forced_tasks(context, &machine, state).await?;
     }
-    let mut summary = Summary { dry_run, cursor, ..Summary::default() };
-    let mut signals = Signals::new()?;
-    // A step that is abandoned may still be applied, but resuming will not repeat its changes.
-    let result = tokio::select! {
-        result = run_steps(context, &machine, bulk, args.actor.as_deref(), &mut summary) => match result {
-            Ok(()) => Ok(()),
-            Err(error) => match CliError::from_refused_cursor(&error) {
-                // There is nothing to resume, and the counts no longer hold.
-                Some(refusal) => return Err(refusal),
-                None => Err(error.into()),
-            },
-        },
-        () = signals.stop_or_hang_up() => Err(CliError::new(Exit::Error, "interrupted")),
-    };
-    if summary.restarted {
-        note(
-            "the cluster was restored, so the operation has gone back to its start; earlier counts \
-             no longer hold, and the changes that survived are neither repeated nor counted",
-        );
-    }
-    if result.is_ok() || summary.counts.scanned > 0 {
-        show(context, &summary)?;
-    }
-    match (result, &summary.cursor) {
-        (Ok(()), _) if summary.counts.skipped > 0 && !dry_run => Err(incomplete(summary.counts)),
-        (Ok(()), _) => Ok(if summary.counts.rejected == 0 { Exit::Ok } else { Exit::Rejected }),
-        // Without the cursor, the command would change instances again once the cause is gone.
-        (Err(failure), Some(cursor)) if failure.exit != Exit::Usage => {
-            // The other exit codes would say that nothing was changed.
-            let exit =
-                if summary.may_have_changed_instances() { Exit::Error } else { failure.exit };
-            if summary.counts.skipped > 0 && !dry_run {
-                // The resumed command will not count these again.
-                incomplete(summary.counts).report();
-            }
-            let remedy = failure.hint.as_deref().filter(|_| failure.exit != Exit::Unknown);
-            let remedy = remedy.map(|hint| format!("{hint}; ")).unwrap_or_default();
-            let hint = format!("{remedy}to resume, repeat the command with --cursor {cursor}");
-            Err(CliError { exit, ..failure }.hint(hint))
+    let operation = context.client.bulk(&machine, &bulk);
+    job.run(context, operation).await?.map_or(Ok(Exit::Ok), |job| report(context, &job))
+}
+
+fn report(context: &mut Context, job: &BulkJob) -> Result<Exit, CliError> {
+    job::show(context, job)?;
+    job::check_completed(job)?;
+    Ok(if job.counts.failed == 0 { Exit::Ok } else { Exit::Rejected })
+}
+
+async fn list(context: &mut Context, machine: Option<&str>) -> Result<Exit, CliError> {
+    let list = context.client.bulk_jobs(machine).await?;
+    let output = &mut context.output;
+    match output.format {
+        OutputFormat::Json => output.value(&list)?,
+        OutputFormat::Jsonl => list.jobs.iter().try_for_each(|job| output.value(job))?,
+        OutputFormat::Table => {
+            let row = |job: BulkJob| {
+                vec![
+                    job.id.to_string(),
+                    job.machine,
+                    job.action,
+                    job.status.as_str().to_owned(),
+                    timestamp(job.started_ms),
+                    number(job.counts.changed),
+                    number(job.counts.failed),
+                    job.actor.unwrap_or_default(),
+                ]
+            };
+            let head =
+                ["JOB", "MACHINE", "ACTION", "STATUS", "STARTED", "CHANGED", "FAILED", "ACTOR"];
+            output.table(&head, list.jobs.into_iter().map(row).collect())?;
         }
-        (Err(failure), _) => Err(failure),
     }
+    Ok(Exit::Ok)
 }
 
 /// Says which tasks are invoked in `state`, in any version, before instances are forced into it.
@@ -201,89 +177,4 @@ async fn note_forced_tasks(context: &Context, machine: &str, state: &str) -> Res
         note(&format!("entering {state} starts the task {task} for each instance"));
     }
     Ok(())
-}
-
-/// The error of an operation that has passed over some matches.
-fn incomplete(counts: BulkCounts) -> CliError {
-    let instances = pluralize(counts.skipped, "matching instance", "matching instances");
-    let what = format!("may have left out {instances} that changed while the operation ran");
-    CliError::new(Exit::Conflict, what).hint(
-        "to finish, run the command again without --cursor, with a filter that excludes the \
-         instances that are done; if workers keep changing the others, stop them first",
-    )
-}
-
-async fn run_steps(
-    context: &Context,
-    machine: &str,
-    mut bulk: Bulk,
-    actor: Option<&str>,
-    summary: &mut Summary,
-) -> Result<(), ClientError> {
-    let step_size = bulk.limit;
-    let mut total = None;
-    loop {
-        // The first step only fetches a cursor, so that there is one before anything changes.
-        bulk.limit = if summary.cursor.is_some() { step_size } else { Some(0) };
-        bulk.cursor.clone_from(&summary.cursor);
-        let mut operation = context.client.bulk(machine, bulk.clone());
-        if let Some(actor) = actor {
-            operation = operation.actor(actor);
-        }
-        let step = operation.step().await?;
-        if step.restarted {
-            total = None;
-        }
-        let total = *total.get_or_insert(step.total);
-        summary.add(step);
-        let Some(cursor) = &summary.cursor else { return Ok(()) };
-        let BulkCounts { scanned, matched, .. } = summary.counts;
-        if scanned > 0 {
-            let [scanned, total, matched] = [scanned, total, matched].map(number);
-            note(&format!(
-                "scanned {scanned} of up to {total}, matched {matched}; cursor {cursor}"
-            ));
-        }
-    }
-}
-
-fn show(context: &mut Context, summary: &Summary) -> Result<(), CliError> {
-    if !context.output.is_table() {
-        return context.output.value(summary);
-    }
-    let BulkCounts { scanned, matched, committed, ignored, deferred, rejected, skipped } =
-        summary.counts;
-    let head = ["SCANNED", "MATCHED", "COMMITTED", "IGNORED", "DEFERRED", "REJECTED", "SKIPPED"];
-    let row =
-        [scanned, matched, committed, ignored, deferred, rejected, skipped].map(number).to_vec();
-    context.output.table(&head, vec![row])?;
-    for BulkRejection { id, code, detail } in &summary.rejections {
-        note(&format!("{id}: {}: {detail}", code.as_str()));
-    }
-    if summary.dry_run {
-        note("this was a dry run; nothing was changed");
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_restart_discards_the_earlier_steps() {
-        let mut summary = Summary::default();
-        for (committed, restarted) in [(5, false), (0, true), (2, false)] {
-            let step = json!({
-                "scanned": committed, "matched": committed, "committed": committed,
-                "ignored": 0, "deferred": 0, "rejected": 0, "skipped": 0, "rejections": [],
-                "total": 5, "restarted": restarted, "index": 1, "term": 1,
-            });
-            summary.add(serde_json::from_value(step).unwrap());
-            assert!(summary.may_have_changed_instances());
-        }
-        assert_eq!((summary.counts.committed, summary.restarted), (2, true));
-    }
 }

@@ -2,4 +2,3 @@
 
 pub(crate) mod definitions;
 pub(crate) mod deployment;
-pub(crate) mod migration;

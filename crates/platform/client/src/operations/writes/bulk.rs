@@ -1,22 +1,24 @@
-//! Operations on all instances that match a filter.
+//! Starts bulk jobs, and waits for them.
 
-use futures_util::stream;
-use quorate_api::bulk::{Bulk, BulkOutcome, BulkStep};
-use quorate_api::header::QUORATE_ACTOR;
+use std::time::Duration;
+
+use quorate_api::bulk::{Bulk, BulkJob, BulkOutcome, BulkStatus};
+use quorate_api::incident::RepairIncidents;
+use quorate_api::migration::Migrate;
+use quorate_api::task::RetryAllTasks;
+use serde::Serialize;
+use serde_json::{Map, Value};
 
 use crate::http::Operation;
-use crate::operations::draft::Draft;
-use crate::{Client, ClientError, Items, Machine};
+use crate::operations::draft::{Draft, ResponseFuture};
+use crate::{Client, ClientError, Machine};
 
-/// Bulk operations.
+/// The interval between two reads of a running job.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Bulk jobs. [`BulkOperation`] has the errors of all of them.
 impl Client {
-    /// Proposes an event to, or deletes, all instances that match a filter, in steps. To resume
-    /// after an error, pass the `cursor` of the last step: no instance is changed twice. If you sum
-    /// the counts, begin again at a step that has [`restarted`](BulkStep::restarted).
-    ///
-    /// # Errors
-    ///
-    /// See [`BulkOperation::step`].
+    /// Proposes an event to, or deletes, all instances that match a filter.
     ///
     /// # Examples
     ///
@@ -26,60 +28,124 @@ impl Client {
     ///
     /// # client.create("lifecycle", ()).await?;
     /// let start = Bulk { all: true, event: Some("start".into()), ..Bulk::default() };
-    /// let mut steps = client.bulk("lifecycle", start).stream();
-    /// while let Some(step) = steps.try_next().await? {
-    ///     println!("started {}; {} were rejected", step.counts.committed, step.counts.rejected);
-    ///     // Something else has changed these meanwhile.
-    ///     println!("{} may have been left out", step.counts.skipped);
-    /// }
+    /// let job = client.bulk("lifecycle", &start).await?;
+    /// println!("started {}; {} were rejected", job.counts.changed, job.counts.failed);
     /// assert_eq!(client.count("lifecycle").await?.states["Init"], 0);
     /// # Ok(()) }
     /// ```
-    pub fn bulk(&self, machine: impl Machine, bulk: Bulk) -> BulkOperation {
-        BulkOperation { draft: Draft::new(self, machine.name()), bulk }
-    }
-}
-
-/// A bulk operation; see [`Client::bulk`].
-#[derive(Debug)]
-#[must_use = "call `stream` or `step` to carry out the operation"]
-pub struct BulkOperation {
-    draft: Draft,
-    bulk: Bulk,
-}
-
-impl BulkOperation {
-    /// Sets the user on whose behalf the operation is made, for the histories.
-    pub fn actor(mut self, actor: impl Into<String>) -> Self {
-        self.draft.headers.insert(QUORATE_ACTOR, actor.into());
-        self
+    pub fn bulk(&self, machine: impl Machine, request: &Bulk) -> BulkOperation {
+        BulkOperation::new(self, machine.name(), &["bulk"], request)
     }
 
-    /// Carries out one step. The operation is complete if the result has no `cursor`.
+    /// Migrates instances to the latest version. It needs the role `definer`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    #[doc = connect!()]
+    /// use quorate_client::api::migration::Migrate;
+    ///
+    /// let plan = client.migrate("lifecycle", &Migrate { dry_run: true, ..Migrate::default() }).await?;
+    /// if plan.counts.failed == 0 {
+    ///     client.migrate("lifecycle", &Migrate { version: plan.version, ..Migrate::default() }).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn migrate(&self, machine: impl Machine, request: &Migrate) -> BulkOperation {
+        BulkOperation::new(self, machine.name(), &["migration"], request)
+    }
+
+    /// Retries, resolves or discards incidents. It needs the role `operator`.
+    pub fn repair_incidents(
+        &self,
+        machine: impl Machine,
+        request: &RepairIncidents,
+    ) -> BulkOperation {
+        BulkOperation::new(self, machine.name(), &["incidents", "repair"], request)
+    }
+
+    /// Runs all tasks now that wait for a retry. It needs the role `operator`.
+    pub fn retry_all_tasks(&self, machine: impl Machine, request: &RetryAllTasks) -> BulkOperation {
+        BulkOperation::new(self, machine.name(), &["tasks", "retry-all"], request)
+    }
+
+    /// Waits until a job has ended, and calls `on_progress` each time that it is still running.
     ///
     /// # Errors
     ///
-    /// Refused with `invalid_argument` unless there is a filter and exactly one action. Rejected if
-    /// the machine, a name, the condition or the cursor is invalid. Fails with `compacted` if the
-    /// operation cannot go on after a restore. After an unknown outcome, repeat a step that has a
-    /// cursor. See also the [common errors](Client#errors). The rejections of single instances are not
-    /// errors; the step counts them.
-    pub async fn step(&self) -> Result<BulkStep, ClientError> {
-        let operation = Operation::post(&["v1", "machines", &self.draft.machine, "bulk"]);
-        match self.draft.send(operation.json(&self.bulk)?).await? {
-            BulkOutcome::Processed(step) => Ok(step),
-            BulkOutcome::Rejected(rejection) => Err(rejection.into()),
+    /// Those of [`Client::bulk_job`]. The timeout applies to each read, and the job continues after an error.
+    pub async fn wait_for_bulk_job(
+        &self,
+        mut job: BulkJob,
+        mut on_progress: impl FnMut(&BulkJob),
+    ) -> Result<BulkJob, ClientError> {
+        while job.status == BulkStatus::Running {
+            on_progress(&job);
+            tokio::time::sleep(POLL_INTERVAL).await;
+            job = self.bulk_job(job.id).await?;
         }
+        Ok(job)
+    }
+}
+
+/// A request that starts a bulk job, or makes its dry run. Awaiting it also waits for the job to end.
+///
+/// The job runs in the cluster, so it continues if the future is dropped or fails. An instance that the job
+/// cannot change is not an error, and neither is a cancellation: check `counts.failed` and `status`.
+///
+/// # Errors
+///
+/// Refused with `invalid_argument` if the fields contradict each other. Rejected if the machine, a name
+/// or the condition is invalid, or if too many jobs are running. See also the
+/// [common errors](Client#errors).
+#[derive(Debug)]
+#[must_use = "a request does nothing until it is awaited"]
+pub struct BulkOperation {
+    draft: Draft,
+    path: &'static [&'static str],
+    body: Map<String, Value>,
+}
+
+impl BulkOperation {
+    fn new(
+        client: &Client,
+        machine: &str,
+        path: &'static [&'static str],
+        request: impl Serialize,
+    ) -> Self {
+        let mut draft = Draft::new(client, machine);
+        BulkOperation { body: draft.encode("request", request), draft, path }
     }
 
-    /// Returns all steps, and carries out each one when it is read.
-    pub fn stream(self) -> Items<BulkStep> {
-        Items::new(stream::try_unfold(Some(self), |operation| async move {
-            let Some(mut operation) = operation else { return Ok(None) };
-            let step = operation.step().await?;
-            operation.bulk.cursor.clone_from(&step.cursor);
-            let rest = step.cursor.is_some().then_some(operation);
-            Ok(Some((step, rest)))
-        }))
+    write_options!();
+
+    /// Starts the job without waiting for it. A dry run is always carried to its end.
+    ///
+    /// # Errors
+    ///
+    /// See [`BulkOperation`].
+    pub async fn start(mut self) -> Result<BulkJob, ClientError> {
+        let path = [&["v1", "machines", &self.draft.machine], self.path].concat();
+        loop {
+            let mut job = match self.draft.send(Operation::post(&path).json(&self.body)?).await? {
+                BulkOutcome::Accepted(job) => job,
+                BulkOutcome::Rejected(rejection) => return Err(rejection.into()),
+            };
+            let Some(cursor) = job.cursor.take() else { return Ok(job) };
+            self.body.insert("cursor".to_owned(), cursor.into());
+        }
+    }
+}
+
+impl IntoFuture for BulkOperation {
+    type Output = Result<BulkJob, ClientError>;
+    type IntoFuture = ResponseFuture<BulkJob>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let client = self.draft.client.clone();
+            let job = self.start().await?;
+            client.wait_for_bulk_job(job, |_| {}).await.map_err(ClientError::after_start)
+        })
     }
 }

@@ -1,4 +1,4 @@
-//! The instances of each state, in the order in which they entered it.
+//! The instances of each state, by the time at which they entered it.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -7,6 +7,7 @@ use std::iter;
 use quorate_definition::StateId;
 use quorate_definition::meter::Meter;
 use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
 
 use super::Reindexing;
 use crate::catalog::{DefinitionId, Machine};
@@ -16,17 +17,37 @@ use crate::instance::Database;
 use crate::instance::population::{Counts, Leaf, Population};
 use crate::instance::record::IndexPosition;
 use crate::storage::Storage;
-use crate::storage::key::{kind, last_number, text_of};
+use crate::storage::key::{kind, text_of};
 
 /// The most entries that are read at once in order to reverse them.
 const MAX_WINDOW_LEN: usize = 64;
 
-fn age_key(definition: DefinitionId, state: StateId, entered: EventId) -> Slice {
-    // Every transition builds two of these keys, so they take a shortcut past `Key`.
-    let mut key = [kind::AGE; 15];
+/// When an instance entered its state: 48 bits of Unix time in milliseconds, and then 56 bits of the
+/// event's id, which makes it unique. The event alone would not do, because an import sets the time.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Entered(pub(crate) u128);
+
+impl Entered {
+    const BYTES: usize = 13;
+    const MAX: Entered = Entered((1 << (8 * Entered::BYTES)) - 1);
+
+    pub(crate) fn new(time_ms: u64, event: EventId) -> Entered {
+        Entered((u128::from(time_ms.min((1 << 48) - 1)) << 56) | u128::from(event.0))
+    }
+
+    fn of_key(key: &[u8]) -> Entered {
+        let bytes = &key[key.len() - Entered::BYTES..];
+        Entered(bytes.iter().fold(0, |number, byte| (number << 8) | u128::from(*byte)))
+    }
+}
+
+fn age_key(definition: DefinitionId, state: StateId, entered: Entered) -> Slice {
+    // Every transition builds two of these keys, so they take a shortcut past `Key`. At 20 bytes they
+    // need no allocation.
+    let mut key = [kind::AGE; 20];
     key[1..5].copy_from_slice(&definition.to_be_bytes());
     key[5..7].copy_from_slice(&state.0.to_be_bytes());
-    key[7..].copy_from_slice(&entered.0.to_be_bytes());
+    key[7..].copy_from_slice(&entered.min(Entered::MAX).0.to_be_bytes()[16 - Entered::BYTES..]);
     Slice::new(&key)
 }
 
@@ -50,15 +71,15 @@ pub(super) fn update(storage: &mut Storage, counts: &mut Counts, change: &Reinde
 
 impl Database {
     /// Iterates over the instances in `leaves`, starting with the one that has been in its state
-    /// for the longest time. With `after`, starts after the instance that entered with that event.
+    /// for the longest time. With `after`, starts after the instance that entered then.
     pub(crate) fn by_age<'a>(
         &'a self,
         population: Population<'a>,
         leaves: &[Leaf],
-        after: Option<EventId>,
+        after: Option<Entered>,
         meter: &'a Meter,
     ) -> ByAge<'a> {
-        let from = after.map_or(EventId::default(), |after| EventId(after.0.saturating_add(1)));
+        let from = after.map_or(Entered::default(), |after| Entered(after.0.saturating_add(1)));
         let start = |(number, leaf)| Reverse((from.max(population.occupants(leaf).oldest), number));
         ByAge {
             storage: &self.storage,
@@ -74,15 +95,16 @@ impl Database {
         &'a self,
         population: Population<'a>,
         leaves: &[Leaf],
-        before: Option<EventId>,
-    ) -> impl Iterator<Item = (EventId, String)> + use<'a> {
-        let end = before.unwrap_or(EventId::MAX).min(self.events.next_id());
+        before: Option<Entered>,
+    ) -> impl Iterator<Item = (Entered, String)> + use<'a> {
+        let end = before.unwrap_or(Entered::MAX);
         let open = |leaf: &Leaf| Backward {
             storage: &self.storage,
             definition: population.machine.known_version(leaf.version).id,
             state: leaf.state,
-            unread: population.occupants(*leaf).oldest.0..end.0,
-            width: MAX_WINDOW_LEN as u64,
+            unread: population.occupants(*leaf).oldest.0
+                ..end.0.min(population.occupants(*leaf).newest.0 + 1),
+            width: MAX_WINDOW_LEN as u128,
             window: Vec::new(),
         };
         let mut cursors: Vec<_> = leaves.iter().map(open).collect();
@@ -96,24 +118,24 @@ impl Database {
     }
 }
 
-/// Merges the age indexes of several leaves. Yields the event with which an instance entered its
+/// Merges the age indexes of several leaves. Yields when an instance entered its
 /// state, and its id.
 pub(crate) struct ByAge<'a> {
     storage: &'a Storage,
     machine: &'a Machine,
     meter: &'a Meter,
     /// For each cursor that has not ended: its next event, or a lower bound if it is not open yet.
-    order: BinaryHeap<Reverse<(EventId, usize)>>,
+    order: BinaryHeap<Reverse<(Entered, usize)>>,
     /// Opening a cursor reads the disk, so each is opened only when its turn comes.
     cursors: Vec<(Leaf, Option<Cursor<'a>>)>,
 }
 
-type Cursor<'a> = std::iter::Peekable<Box<dyn Iterator<Item = (EventId, String)> + 'a>>;
+type Cursor<'a> = std::iter::Peekable<Box<dyn Iterator<Item = (Entered, String)> + 'a>>;
 
 impl Iterator for ByAge<'_> {
-    type Item = (EventId, String);
+    type Item = (Entered, String);
 
-    fn next(&mut self) -> Option<(EventId, String)> {
+    fn next(&mut self) -> Option<(Entered, String)> {
         loop {
             let Reverse((from, number)) = self.order.pop()?;
             let (leaf, cursor) = &mut self.cursors[number];
@@ -122,9 +144,9 @@ impl Iterator for ByAge<'_> {
                 self.meter.charge(SEEK_COST);
                 let definition = self.machine.known_version(leaf.version).id;
                 let key = |event| age_key(definition, leaf.state, event);
-                let entries = self.storage.range(&key(from), &key(EventId::MAX));
+                let entries = self.storage.range(&key(from), &key(Entered::MAX));
                 let entries =
-                    entries.map(|(key, id)| (EventId(last_number(&key)), text_of(&id).to_owned()));
+                    entries.map(|(key, id)| (Entered::of_key(&key), text_of(&id).to_owned()));
                 (Box::new(entries) as Box<dyn Iterator<Item = _>>).peekable()
             });
             match open.peek() {
@@ -139,34 +161,33 @@ impl Iterator for ByAge<'_> {
 }
 
 /// Reads the age index of one leaf backward. The table can only be read forward, so this reads a
-/// window of event ids at the end and reverses it. The window widens where there are few entries.
+/// window at the end and reverses it. The window widens where there are few entries.
 struct Backward<'a> {
     storage: &'a Storage,
     definition: DefinitionId,
     state: StateId,
-    unread: std::ops::Range<u64>,
-    width: u64,
+    unread: std::ops::Range<u128>,
+    width: u128,
     /// The entries after `unread` that have not been returned, oldest first.
-    window: Vec<(EventId, String)>,
+    window: Vec<(Entered, String)>,
 }
 
 impl Iterator for Backward<'_> {
-    type Item = (EventId, String);
+    type Item = (Entered, String);
 
-    fn next(&mut self) -> Option<(EventId, String)> {
+    fn next(&mut self) -> Option<(Entered, String)> {
         while self.window.is_empty() && !self.unread.is_empty() {
             let start = self.unread.end.saturating_sub(self.width).max(self.unread.start);
-            let key = |event| age_key(self.definition, self.state, EventId(event));
+            let key = |event| age_key(self.definition, self.state, Entered(event));
             let entries = self.storage.range(&key(start), &key(self.unread.end));
-            let entries =
-                entries.map(|(key, id)| (EventId(last_number(&key)), text_of(&id).to_owned()));
+            let entries = entries.map(|(key, id)| (Entered::of_key(&key), text_of(&id).to_owned()));
             let window: Vec<_> = entries.take(MAX_WINDOW_LEN + 1).collect();
             if window.len() > MAX_WINDOW_LEN {
                 self.width = (self.unread.end - start) / 2;
             } else {
                 self.window = window;
                 self.unread.end = start;
-                self.width = self.width.saturating_mul(2);
+                self.width = self.width.saturating_mul(if self.window.is_empty() { 16 } else { 2 });
             }
         }
         self.window.pop()

@@ -1,7 +1,7 @@
 //! Replaces the declared indexes of a machine when a new version changes them.
 //!
-//! The new generation is built in timer entries, in the order in which the instances entered their
-//! states. Until it is complete, commands update both generations and queries use the old one,
+//! The new generation is built in timer entries, in id order.
+//! Until it is complete, commands update both generations and queries use the old one,
 //! which is then removed in timer entries too.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -14,8 +14,8 @@ use super::keys::Generation;
 use super::set::IndexSet;
 use super::{Indexed, Reindexing};
 use crate::cost::LOOKUP_COST;
-use crate::events::EventId;
 use crate::instance::Database;
+use crate::instance::record::id_of;
 use crate::quota::Quota;
 use crate::storage::Storage;
 use crate::storage::audit::Audit;
@@ -31,9 +31,8 @@ pub(in crate::instance) struct Indexes {
     /// Covers all instances.
     pub(super) active: Option<IndexSet>,
     pending: Option<IndexSet>,
-    /// The pending set lacks the instances that entered their state after `built` and before `end`.
-    built: Option<EventId>,
-    end: EventId,
+    /// The pending set has the instances up to this id.
+    built: Option<Arc<str>>,
 }
 
 impl Indexes {
@@ -52,14 +51,10 @@ impl Indexes {
         if let Some(active) = &mut self.active {
             active.update(storage, quota, change, meter);
         }
-        if let Some(pending) = &mut self.pending {
-            let is_covered = |instance: &Indexed<'_>| {
-                let entered = instance.position.entered;
-                Some(entered) <= self.built || entered >= self.end
-            };
-            let old = change.old.filter(is_covered);
-            let new = change.new.filter(is_covered);
-            pending.update(storage, quota, &Reindexing { old, new, ..*change }, meter);
+        if let Some(pending) = &mut self.pending
+            && Some(change.id) <= self.built.as_deref()
+        {
+            pending.update(storage, quota, change, meter);
         }
     }
 
@@ -126,11 +121,9 @@ impl Database {
 
         let generation = Generation(self.index_work_mut().next_generation);
         self.index_work_mut().next_generation += 1;
-        let end = self.events.next_id();
         let indexes = self.indexes_mut(name);
         indexes.pending = Some(IndexSet { generation, fields, bytes: 0 });
         indexes.built = None;
-        indexes.end = end;
         if !self.suspensions.contains(name) {
             self.build_step(name, &Meter::new(BUILD_BUDGET));
         }
@@ -170,14 +163,12 @@ impl Database {
         let machine = self.catalog.known(name);
         let population = self.population(machine);
         let max = self.limits().max_instances_per_build_step;
-        let Indexes { built, end, .. } = population.counts.indexes;
-        // Opening the age indexes does not count, or a step might end before its first instance.
-        let seeks = Meter::default();
-        let missing = self.by_age(population, &population.occupied(None), built, &seeks);
-        let missing = missing.take_while(|(entered, _)| *entered < end);
-        let missing: Vec<_> = missing.take(max.saturating_add(1)).collect();
+        let missing =
+            self.records_by_id(machine.id(), "", population.counts.indexes.built.as_deref());
+        let missing: Vec<_> =
+            missing.map(|(key, _)| id_of(&key).to_owned()).take(max.saturating_add(1)).collect();
 
-        for (number, (entered, id)) in missing.into_iter().enumerate() {
+        for (number, id) in missing.into_iter().enumerate() {
             if number == max || meter.is_exhausted() {
                 return;
             }
@@ -188,7 +179,7 @@ impl Database {
             let indexes = &mut self.instances.counts_mut(machine.id()).indexes;
             let pending = indexes.pending.as_mut().expect("a build is in progress");
             pending.update(&mut self.storage, &mut self.quota, &change, meter);
-            indexes.built = Some(entered);
+            indexes.built = Some(id.into());
         }
         let indexes = self.indexes_mut(name);
         let replaced = std::mem::replace(&mut indexes.active, indexes.pending.take());

@@ -99,7 +99,7 @@ impl DeadlineCache {
     /// Updates the index and the cache.
     pub(super) fn update(&mut self, storage: &mut Storage, change: &Reindexing<'_>) {
         let entry =
-            |instance: Indexed<'_>| Some((instance.position.due_ms?, instance.position.entered));
+            |instance: Indexed<'_>| Some((instance.position.due_ms?, instance.position.event));
         let old = change.old.and_then(entry);
         let new = change.new.and_then(entry);
         let Some(instance) = change.new.or(change.old).filter(|_| old != new) else { return };

@@ -7,7 +7,7 @@
 //! | `occupancy` | `OCCUPANCY` machine, state, value | the number of instances, for `limit.per` |
 //! | `keys`, `set`, `build` | `INDEX` generation, … | nothing; the *declared* `indexes` of a machine (ADR 48) |
 
-mod age;
+pub(super) mod age;
 mod audit;
 mod build;
 mod deadline;

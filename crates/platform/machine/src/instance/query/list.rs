@@ -6,9 +6,9 @@ use quorate_definition::meter::Meter;
 use quorate_definition::{field, is_within_path};
 
 use crate::error::QueryError;
-use crate::events::EventId;
 use crate::instance::Database;
 use crate::instance::condition::Condition;
+use crate::instance::index::age::Entered;
 use crate::instance::population::Population;
 use crate::instance::record::{Instance, id_of};
 
@@ -143,25 +143,38 @@ impl Database {
         after: Option<&str>,
         mut accept: impl FnMut(&Instance<'_>) -> bool,
     ) -> Option<String> {
-        let meter = selection.meter;
-        let prefix = selection.prefix;
+        let Selection { prefix, state, meter, .. } = *selection;
+        let equalities = selection.equalities.clone();
+        let offer = |instance: &Instance<'_>| selection.offer(instance, &mut accept);
+        self.scan_by_id(population, (prefix, state), &equalities, after, meter, offer)
+    }
+
+    /// Passes instances to `visit` in id order, until it returns false. These include all that have the
+    /// prefix, the state and the equalities. Returns the last id if more instances follow.
+    pub(crate) fn scan_by_id(
+        &self,
+        population: Population<'_>,
+        (prefix, state): (&str, Option<&str>),
+        equalities: &[(&str, Data)],
+        after: Option<&str>,
+        meter: &Meter,
+        mut visit: impl FnMut(&Instance<'_>) -> bool,
+    ) -> Option<String> {
         let start = just_before(prefix);
         let start = after.max(start.as_deref());
-        if let Some(found) =
-            self.find_equal(population, &selection.equalities, selection.state, start)
-        {
+        if let Some(found) = self.find_equal(population, equalities, state, start) {
             let mut found =
                 found.take_while(|(id, _)| id.as_str() < prefix || id.starts_with(prefix));
             let (last, _) = found.find(|(id, _)| {
                 meter.charge(RANDOM_READ_COST);
-                !selection.offer(&self.load_indexed(population.machine, id, meter), &mut accept)
+                !visit(&self.load_indexed(population.machine, id, meter))
             })?;
             return found.next().map(|_| last);
         }
         let mut all = self.records_by_id(population.machine.id(), prefix, after);
         let (last, _) = all.find(|(key, record)| {
             let instance = self.decode(population.machine, id_of(key), record, meter);
-            !selection.offer(&instance, &mut accept)
+            !visit(&instance)
         })?;
         all.next().map(|_| id_of(&last).to_owned())
     }
@@ -176,7 +189,7 @@ impl Database {
         mut accept: impl FnMut(&Instance<'_>) -> bool,
     ) -> Option<String> {
         let leaves = population.occupied(selection.state);
-        let after = after.and_then(|cursor| cursor.parse().ok()).map(EventId);
+        let after = after.and_then(|cursor| cursor.parse().ok()).map(Entered);
         // Opening the indexes does not count, or a page might end before its first instance.
         let seeks = Meter::default();
         let mut next = None;
@@ -185,7 +198,7 @@ impl Database {
         let few = few.into_iter().flatten().filter(|(entered, _)| Some(*entered) > after);
         for (entered, id) in few.chain(all.into_iter().flatten()) {
             let instance = self.load_indexed(population.machine, &id, selection.meter);
-            if self.since_ms(&instance.record) > before_ms {
+            if instance.record.since_ms > before_ms {
                 break;
             }
             if next.is_some() {
@@ -207,7 +220,7 @@ impl Database {
         mut accept: impl FnMut(&Instance<'_>) -> bool,
     ) -> Option<String> {
         let leaves = population.occupied(selection.state);
-        let end = after.and_then(|cursor| cursor.parse().ok()).map(EventId);
+        let end = after.and_then(|cursor| cursor.parse().ok()).map(Entered);
         let few = self.few_by_age(population, selection.prefix);
         let all = few.is_none().then(|| self.newest_first(population, &leaves, end));
         let few = few.into_iter().flatten().rev();
@@ -216,7 +229,7 @@ impl Database {
         let (last, _) = found.find(|(_, id)| {
             let instance = self.load_indexed(population.machine, id, selection.meter);
             selection.meter.charge(RANDOM_READ_COST);
-            let is_too_new = self.since_ms(&instance.record) > before_ms;
+            let is_too_new = instance.record.since_ms > before_ms;
             !selection.offer(&instance, |instance| is_too_new || accept(instance))
         })?;
         found.next().map(|_| last.0.to_string())
@@ -227,7 +240,7 @@ impl Database {
         &self,
         population: Population<'_>,
         prefix: &str,
-    ) -> Option<Vec<(EventId, String)>> {
+    ) -> Option<Vec<(Entered, String)>> {
         if prefix.is_empty() {
             return None;
         }
@@ -236,7 +249,12 @@ impl Database {
             self.records_by_id(population.machine.id(), prefix, None).map(|(key, record)| {
                 meter.charge(1);
                 let instance = self.decode(population.machine, id_of(&key), &record, &meter);
-                (!meter.is_exhausted()).then(|| (instance.record.entered, instance.id.to_owned()))
+                (!meter.is_exhausted()).then(|| {
+                    (
+                        Entered::new(instance.record.since_ms, instance.record.entered),
+                        instance.id.to_owned(),
+                    )
+                })
             });
         let mut found: Vec<_> = with_age.collect::<Option<_>>()?;
         found.sort_unstable();

@@ -68,7 +68,7 @@ impl Database {
             for (state, PathUsage { instances, open }) in states.into_iter().take(room) {
                 rest -= instances;
                 let oldest = self.oldest(population, &open, &meter);
-                let oldest_since_ms = oldest.map(|record| self.since_ms(&record));
+                let oldest_since_ms = oldest.map(|record| record.since_ms);
                 usage.push(StateUsage {
                     machine: Arc::clone(&name),
                     state,
@@ -94,7 +94,7 @@ impl Database {
             StateStatistics {
                 state: state.to_string(),
                 instances: usage.instances,
-                oldest_since_ms: oldest.as_ref().map(|record| self.since_ms(record)),
+                oldest_since_ms: oldest.as_ref().map(|record| record.since_ms),
                 oldest_version: oldest.map(|record| record.version),
             }
         });

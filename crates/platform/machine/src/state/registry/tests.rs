@@ -98,7 +98,7 @@ fn costs_are_stable() {
         Command::Delete { machine: "m".into(), id: "1".into(), force: true, etag: None },
     ]
     .map(|command| apply(registry, command).1);
-    assert_eq!(costs, [55, 107, 40, 214, 218, 222]);
+    assert_eq!(costs, [55, 107, 40, 214, 235, 222]);
 }
 
 /// An unused kind of key, whose values a pretended release wants in upper case.
@@ -110,7 +110,7 @@ const TO_UPPER_CASE: &[StoreMigration] = &[StoreMigration {
 }];
 
 fn new_binary() -> Registry {
-    let limits = Limits { max_instances_per_migration_step: 2, ..Limits::default() };
+    let limits = Limits { max_instances_per_bulk_step: 2, ..Limits::default() };
     Registry { migrations: TO_UPPER_CASE, ..Registry::with_limits(limits) }
 }
 

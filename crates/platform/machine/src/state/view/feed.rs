@@ -148,17 +148,4 @@ impl View {
     ) -> Result<u64, QueryError> {
         reading(|| Ok(self.db.feed().len_after(after, filter)))
     }
-
-    /// Returns the epoch and the index of the last log entry up to `index` whose epoch is known, to
-    /// pass to [`has_entry`](Self::has_entry) later. That may be an earlier entry, because the registry
-    /// does not see all of them: a retry, for one, is answered from a cache.
-    pub fn entry_up_to(&self, index: u64) -> (u64, u64) {
-        self.db.events.entry_up_to(index)
-    }
-
-    /// Whether the log entry at `index` was applied in `epoch`, and no restore has undone it. `false`
-    /// is final only if the view comes from a linearizable read.
-    pub fn has_entry(&self, epoch: u64, index: u64) -> bool {
-        self.db.events.has_entry(epoch, index)
-    }
 }

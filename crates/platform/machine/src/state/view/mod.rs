@@ -2,6 +2,7 @@
 
 mod audit;
 mod blocked;
+mod bulk;
 mod feed;
 mod instances;
 mod open_work;

@@ -37,8 +37,9 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
     let response = driver.line("propose heavy/1 go");
     assert!(response.starts_with("cost_exceeded: expression exceeds the cost limit"), "{response}");
     let bulk = BulkCommand { machine: "heavy".into(), ..super::bulk::propose("go") };
-    let Reply::Bulk(step) = driver.apply(&Command::Bulk(bulk)) else { panic!() };
+    let Reply::Job(step) = driver.apply(&Command::Bulk(bulk)) else { panic!() };
     assert!((1..20).contains(&step.counts.scanned), "{step:?}");
+    driver.finish_job(step.id);
     driver.clock_offset_ms += 60 * MINUTE_MS;
     let entries = driver.fire_timeouts();
     assert!((5..20).contains(&entries), "100 timeouts took {entries} entries");

@@ -1,7 +1,7 @@
 //! Changes outside of normal transitions: migrations, forced states and the deletion of machines.
 
 use quorate_api::history::HistoryKind;
-use quorate_machine::{Command, Filter, MAX_ID_BYTES, MigrateCommand, QueryError, Registry, Reply};
+use quorate_machine::{Command, Filter, MAX_ID_BYTES, MigrateCommand, QueryError, Registry};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::contexts::{MINUTE_MS, ORDER, create, delete, driver, inspect};
@@ -198,16 +198,10 @@ fn the_next_batch_continues_after_the_instances_that_failed() {
     driver.line(&format!("propose t/{} go", id(1_000)));
     let without_n = "format = 1\nmachine = \"t\"\nversion = 2\ninitial = \"A\"\n[states.A]";
     assert_eq!(driver.define(without_n), "t 2: new");
-    let mut migrate = |after| match driver
-        .apply(&Command::Migrate(MigrateCommand { after, ..MigrateCommand::new("t") }))
-    {
-        Reply::Migrated(migrated) => migrated,
-        other => panic!("{other:?}"),
-    };
-    let first = migrate(None);
-    assert_eq!((first.moved, first.failed), (0, 1_000));
-    let second = migrate(first.next);
-    assert_eq!((second.moved, second.failed, second.next), (1, 0, None));
+    let first = driver.migrate(MigrateCommand::new("t"));
+    assert!(first.is_running() && first.counts.changed == 0, "{first:?}");
+    let counts = driver.finish_job(first.id).counts;
+    assert_eq!((counts.changed, counts.failed), (1, 1_000));
 }
 
 #[test]

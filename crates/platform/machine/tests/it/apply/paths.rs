@@ -191,8 +191,8 @@ fn preconditions_the_feed_and_bulk_operations_accept_a_parent() {
     assert_eq!(jobs.send("late", "retry state=Running"), "conflict");
 
     let bulk = BulkCommand { state: Some("Running".into()), ..bulk::propose("log.disk full") };
-    let Reply::Bulk(reply) = jobs.driver.apply(&Command::Bulk(bulk)) else { panic!() };
-    assert_eq!((reply.total, reply.counts.committed, reply.counts.rejected), (4, 3, 1));
+    let Reply::Job(reply) = jobs.driver.apply(&Command::Bulk(bulk)) else { panic!() };
+    assert_eq!((reply.counts.changed, reply.counts.failed), (3, 1));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use quorate_api::history::HistoryKind;
-use quorate_machine::{BulkCommand, Command, Filter, Limits, Registry, Reply};
+use quorate_machine::{Command, Filter, Limits, Registry};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::bulk;
@@ -113,7 +113,7 @@ proptest! {
         for driver in [&mut one, &mut other] {
             driver.define(&format!("format = 1\nmachine = \"job\"\nversion = 1\nhistory = 4\ninitial = \"A\"\n{STATES}"));
         }
-        let mut operations = [bulk::propose("stay"), bulk::propose("go"), bulk::delete(true)];
+        let operations = [bulk::propose("stay"), bulk::propose("go"), bulk::delete(true)];
         let restart = restart.index(commands.len());
         for (place, (verb, id, rest)) in commands.into_iter().enumerate() {
             if place == restart {
@@ -123,13 +123,8 @@ proptest! {
                 other.registry.restore(&mut &bytes[..]).unwrap();
             }
             if verb == 6 {
-                // The steps of several operations interleave, each with its own cursor.
-                let number = usize::from(rest) % operations.len();
-                let step = BulkCommand { limit: id.into(), ..operations[number].clone() };
-                let reply = one.apply(&Command::Bulk(step.clone()));
-                prop_assert_eq!(&reply, &other.apply(&Command::Bulk(step)));
-                let Reply::Bulk(reply) = reply else { panic!("{reply:?}") };
-                operations[number].cursor = reply.cursor;
+                let command = Command::Bulk(operations[usize::from(rest) % operations.len()].clone());
+                prop_assert_eq!(one.apply(&command), other.apply(&command));
             } else {
                 let line = line(verb, id, rest);
                 prop_assert_eq!(one.line(&line), other.line(&line));

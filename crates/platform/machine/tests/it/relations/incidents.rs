@@ -315,10 +315,8 @@ fn a_filter_selects_the_same_incidents_for_a_list_and_for_a_repair_in_steps() {
         );
 
         for action in ["retry", "resolve"] {
-            let mut request = json!({ "action": action, "filter": filter });
-            while let Some(cursor) = machines.driver.repair("m", request.clone()).cursor {
-                request["cursor"] = cursor.into();
-            }
+            let job = machines.driver.repair("m", json!({ "action": action, "filter": filter }));
+            machines.driver.finish_job(job.id);
         }
         assert_eq!(list(&machines).incidents, []);
         assert_eq!(list(&machines).total, (KINDS.len() - expected.len()) as u64);
@@ -505,7 +503,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "98608ca5ed1f49d28ccdd8aece0725b6f88e0b17bb3d078a771325693010d707",
+        "f9761015ff42fa5b60ac98952f0424acef24934ffbc5a348c0bb85a7fd9eb47c",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

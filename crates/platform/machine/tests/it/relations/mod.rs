@@ -171,8 +171,8 @@ impl Machines {
     fn repair(&mut self, machine: &str, request: Value) -> String {
         let step = self.driver.repair(machine, request);
         self.wait(0);
-        let mut parts = vec![format!("{} repaired", step.repaired)];
-        parts.extend(step.failed.into_iter().map(|failed| failed.error.code));
+        let mut parts = vec![format!("{} repaired", step.counts.changed)];
+        parts.extend(step.failures.iter().map(|(_, it)| it.code().to_owned()));
         parts.join(", ")
     }
 

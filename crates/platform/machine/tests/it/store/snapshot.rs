@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "feb0b290520ab325239b09a56e5487f9e8afa7b77f64b3e90f3df07c59ad17bd",
+        "0f251df85316192668957e43b455994e6ec941f4e7415240c1f29d217904e59e",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -1,10 +1,9 @@
 //! The state after a restore has set log time back, so that it holds times that are still to come.
 
 use quorate_api::feed::EventFilter;
-use quorate_machine::{BulkCommand, Command, Filter, Limits, QueryError, Registry, Reply};
+use quorate_machine::{Limits, QueryError, Registry};
 use quorate_replica::state_machine::StateMachine;
 
-use crate::apply::bulk;
 use crate::store::snapshot::snapshot_bytes;
 use crate::support::Driver;
 
@@ -54,19 +53,6 @@ fn retention_counts_from_the_reset() {
     driver.line("create lifecycle/last");
     assert_eq!(events_since(&driver.registry, DAY_MS), Err(QueryError::Gone));
     assert_eq!(events_since(&driver.registry, 2 * DAY_MS).unwrap(), ["late", "last"]);
-}
-
-#[test]
-fn ages_count_from_the_reset() {
-    let mut driver = reset(1 << 20);
-    let filter = Filter { before_ms: Some(DAY_MS + DAY_MS / 2), ..Filter::default() };
-    let (rows, _) = driver.registry.list("lifecycle", &filter, 100, None).unwrap();
-    assert_eq!(rows.len(), 6, "all but `late`");
-
-    let machine = "lifecycle".to_owned();
-    let delete = BulkCommand { machine, min_age_ms: DAY_MS / 2, ..bulk::delete(true) };
-    let Reply::Bulk(reply) = driver.apply(&Command::Bulk(delete)) else { panic!("refused") };
-    assert_eq!(reply.counts.matched, 6);
 }
 
 #[test]

@@ -244,7 +244,7 @@ fn defaults_replace_a_missing_output_but_never_an_unreadable_one() {
     }
     let lease = jobs.start();
     assert_eq!(jobs.report(lease, success(json!(null))), "completed");
-    assert_eq!(jobs.repair(json!({ "action": "retry", "filter": {} })).failed.len(), 3);
+    assert_eq!(jobs.repair(json!({ "action": "retry", "filter": {} })).failures.len(), 3);
     assert_eq!(jobs.poll(9), []);
 }
 
@@ -274,10 +274,10 @@ fn a_success_that_cannot_be_applied_waits_and_never_runs_again() {
 
     jobs.propose("f++ bump");
     let step = jobs.repair(json!({ "action": "retry", "filter": {} }));
-    assert_eq!(step.failed.len(), 5);
+    assert_eq!(step.failures.len(), 5);
     assert_eq!(jobs.get("f++").context["note"], "xx");
     let given = json!({ "action": "resolve", "filter": {}, "output": { "id": "manual" } });
-    assert_eq!(jobs.repair(given).repaired, 5);
+    assert_eq!(jobs.repair(given).counts.changed, 5);
     assert_eq!(jobs.get("a").context["note"], "manual");
     // The history must not pass the operator's output off as that of the worker.
     let ended = json!(jobs.history("a").into_iter().flat_map(|it| it.tasks).next());
@@ -296,10 +296,10 @@ fn a_task_that_cannot_be_created_is_failed_and_holds_up_only_its_key() {
     let incident = jobs.get("a-").incidents.remove(0);
     assert!(incident.error.message.contains("100 / (ctx.n + 1)"), "{incident:?}");
     let retry = json!({ "action": "retry", "ids": [incident.id], "input": { "share": 1 } });
-    assert_eq!(jobs.repair(retry.clone()).repaired, 1);
+    assert_eq!(jobs.repair(retry.clone()).counts.changed, 1);
     assert_eq!(instances(&jobs.poll(9)), "a-");
     assert_eq!(
-        jobs.repair(retry).failed[0].error.message,
+        jobs.repair(retry).failures[0].1.message(),
         "the incident does not exist, or is over"
     );
 }

@@ -15,7 +15,7 @@ mod test_clock;
 use quorate_api::history::HistoryRecord;
 use quorate_api::task::{self as api, Lease, LeasedTask, TaskQueue};
 use quorate_machine::task::{Operation, TaskCommand, TaskReply};
-use quorate_machine::{Command, Limits, MigrateCommand, Migrated, Reply};
+use quorate_machine::{BulkJob, Command, Limits, MigrateCommand, Reply};
 use quorate_replica::state_machine::StateMachine;
 use quorate_store::Table;
 use serde::de::DeserializeOwned;
@@ -124,7 +124,7 @@ impl Jobs {
     }
 
     /// Migrates all instances, whatever becomes of their tasks.
-    fn migrate(&mut self) -> Migrated {
+    fn migrate(&mut self) -> BulkJob {
         self.driver.migrate(MigrateCommand {
             restart: true,
             force: true,
@@ -198,7 +198,7 @@ impl Jobs {
         format!("{} {}", results[0].status.as_str(), results[0].expires_in_ms)
     }
 
-    fn repair(&mut self, body: Value) -> quorate_api::incident::Repaired {
+    fn repair(&mut self, body: Value) -> quorate_machine::BulkJob {
         self.driver.repair("m", body)
     }
 

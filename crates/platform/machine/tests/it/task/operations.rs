@@ -42,18 +42,20 @@ fn a_bulk_retry_ends_although_the_tasks_keep_failing() {
     jobs.add("a b c d e");
     let lease = jobs.start();
     jobs.report(lease, permanent("other"));
-    let mut cursor = None;
-    for expected in [1, 2, 1] {
+    let fail_all = |jobs: &mut Jobs| {
         for task in jobs.poll(9) {
             assert_eq!(task.attempt, 1);
             jobs.report(task.lease, permanent("down"));
         }
-        let step = jobs
-            .repair(json!({ "action": "retry", "filter": { "code": "down" }, "cursor": cursor }));
-        assert_eq!(step.repaired, expected);
-        cursor = step.cursor;
+    };
+    fail_all(&mut jobs);
+    let id = jobs.repair(json!({ "action": "retry", "filter": { "code": "down" } })).id;
+    for expected in [(3, true), (4, false)] {
+        fail_all(&mut jobs);
+        jobs.driver.wake();
+        let job = jobs.driver.registry.bulk_job(id).unwrap();
+        assert_eq!((job.counts.changed, job.is_running()), expected);
     }
-    assert_eq!(cursor, None);
 }
 
 #[test]
@@ -270,7 +272,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "a07a977b8736f8d1f0eadecdde56bdab9791211665a86d6de478ea6a2651372c",
+        "3412802eaa7f4d6c8fac26142d5a2f836ee4c97f0c5a999b9ae2fe13cca2e3a6",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

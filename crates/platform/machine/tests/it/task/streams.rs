@@ -318,7 +318,7 @@ fn a_migration_keeps_a_removed_stream_and_refuses_another_type() {
         "streams.log = { items = 'int', retention.maxItems = 2 }
          states.A.always = { guard = 'streams.log.length == 2', target = 'Done', append.log = '7' }",
     ));
-    assert!(summary(&Reply::Migrated(jobs.migrate())).contains("may not fit its new type"));
+    assert!(summary(&Reply::Job(jobs.migrate().into())).contains("may not fit its new type"));
     jobs.driver.migrate(MigrateCommand { allow_data_loss: true, ..MigrateCommand::new("m") });
     assert_eq!(jobs.log(), "y 7 [Final Done]");
 }
@@ -333,9 +333,9 @@ fn a_new_member_of_stored_items_must_be_optional() {
     jobs.add("a");
     jobs.audited(&append(json!({ "items": [{ "a": 1 }] })));
     jobs.define(&with(", b = { type = 'int', default = 0 }"));
-    assert_eq!(jobs.migrate().moved, 0);
+    assert_eq!(jobs.migrate().counts.changed, 0);
     jobs.define(&with(", b = { type = 'int', optional = true }"));
-    assert_eq!(jobs.migrate().moved, 1);
+    assert_eq!(jobs.migrate().counts.changed, 1);
 }
 
 #[test]
@@ -344,9 +344,9 @@ fn a_migration_does_not_remove_a_stream_while_an_attempt_appends_to_it() {
     let lease = jobs.start();
     jobs.append("x", Some(lease));
     jobs.define(&chart("").replace(".log", ".renamed"));
-    assert!(summary(&Reply::Migrated(jobs.migrate())).contains("is appending"));
+    assert!(summary(&Reply::Job(jobs.migrate().into())).contains("is appending"));
     jobs.complete(lease);
-    assert_eq!(jobs.migrate().moved, 1);
+    assert_eq!(jobs.migrate().counts.changed, 1);
 }
 
 #[test]

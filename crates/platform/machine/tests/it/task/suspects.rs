@@ -1,8 +1,8 @@
 //! Tasks that have lost their lease, and operators who end the wait for a retry.
 
 use quorate_api::task::{TaskId, TaskStatus};
-use quorate_machine::Limits;
-use quorate_machine::task::{Operation, RetryStep, TaskReply};
+use quorate_machine::task::{Operation, TaskReply};
+use quorate_machine::{BulkJob, Command, Limits};
 use serde_json::json;
 
 use super::{Jobs, failure, instances, permanent, queue};
@@ -16,10 +16,8 @@ fn after_crash(ids: &str) -> Jobs {
     jobs
 }
 
-fn retry(jobs: &mut Jobs, ids: Option<Vec<TaskId>>, cursor: Option<u64>) -> RetryStep {
-    let reply = jobs.send(Operation::Retry { task: None, ids, cursor });
-    let TaskReply::Retried(step) = reply else { panic!("{reply:?}") };
-    step
+fn retry_all(jobs: &mut Jobs) -> BulkJob {
+    jobs.driver.start_job(&Command::RetryTasks { machine: "m".into(), task: None })
 }
 
 #[test]
@@ -41,7 +39,7 @@ fn each_worker_gets_one_suspect_and_the_other_tasks_pass_the_rest() {
 fn an_operator_can_let_suspects_run_together() {
     let mut jobs = after_crash("a b c");
     assert!(jobs.queue().has_suspects);
-    assert_eq!(retry(&mut jobs, None, None).retried, 3);
+    assert_eq!(retry_all(&mut jobs).counts.changed, 3);
     assert_eq!(instances(&jobs.poll(9)), "a b c");
 }
 
@@ -54,18 +52,20 @@ fn a_retry_of_all_tasks_takes_steps_and_visits_each_task_once() {
     for (task, report) in tasks.iter().zip([failure("x"), failure("x"), permanent("x")]) {
         jobs.report(task.lease, report);
     }
-    let mut cursor = None;
+    let job = retry_all(&mut jobs).id;
     for expected in ["a", "b"] {
-        cursor = retry(&mut jobs, None, cursor).cursor;
         let again = jobs.poll(9);
         assert_eq!(instances(&again), expected);
         assert_eq!(again[0].attempt, 2);
         jobs.report(again[0].lease, failure("x"));
+        jobs.driver.wake();
     }
-    assert_eq!(cursor, None);
+    assert_eq!(jobs.driver.finish_job(job).counts.changed, 2);
 
     let ids = vec![TaskId { epoch: 0, ..tasks[0].id }, tasks[1].id, tasks[2].id];
-    let step = retry(&mut jobs, Some(ids), None);
+    let TaskReply::Retried(step) = jobs.send(Operation::Retry { task: None, ids }) else {
+        panic!()
+    };
     assert_eq!(step.skipped, [(0, None), (2, Some(TaskStatus::Failed))]);
     assert_eq!(jobs.drain(9), "b");
 }

@@ -8,7 +8,6 @@
 //! - `wait`: waiting until an instance reaches a state
 
 pub(super) mod batch;
-pub(super) mod bulk;
 mod children;
 pub(super) mod proposals;
 mod reads;

@@ -3,7 +3,6 @@
 
 mod deploy;
 mod links;
-mod migration;
 
 use std::time::{Duration, Instant};
 

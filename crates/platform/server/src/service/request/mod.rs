@@ -3,7 +3,6 @@
 //! - `context`: the caller and the options of a request, and the role checks
 //! - `read`, `read_rounds`: reading the state
 //! - `write`: proposing commands
-//! - `step_cursor`: keeping an operation of several writes within one cluster
 //! - `apply_time`: each principal's share of the thread that applies commands
 //! - `interrupt`: ending requests that wait or stream
 
@@ -12,5 +11,4 @@ pub(super) mod context;
 pub(super) mod interrupt;
 pub(super) mod read;
 pub(super) mod read_rounds;
-pub(super) mod step_cursor;
 pub(super) mod write;

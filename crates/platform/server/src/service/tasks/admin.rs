@@ -84,26 +84,16 @@ impl Service {
         request: RetryTasks,
     ) -> Result<TasksRetried> {
         self.authorize_machine(context, Role::Operator, machine)?;
-        let RetryTasks { ids, all, task, cursor } = request;
-        if ids.is_some() == all {
-            return Err(ApiError::invalid_argument(
-                "a retry needs either `ids` or `all`",
-                "list the ids of the tasks, or set `all` to true",
-            ));
-        }
-        let context = &mut context.clone();
-        let cursor = self.decode_step_cursor(context, cursor).await?;
-        let command = task_command(machine, Operation::Retry { task, ids: ids.clone(), cursor });
+        let RetryTasks { ids, task } = request;
+        let command = task_command(machine, Operation::Retry { task, ids: ids.clone() });
         let result = self.execute(context.write_options()?, command).await?;
         let proposed = result.map_err(|rejection| into_error(rejection.into()))?;
         let Reply::Task(TaskReply::Retried(step)) = proposed.reply else {
             return Err(ApiError::unexpected_reply());
         };
-        let ids = ids.unwrap_or_default();
         let describe = |(index, status)| ids.get(index).map(|&id| SkippedTask { id, status });
         let skipped = step.skipped.into_iter().filter_map(describe).collect();
-        let cursor = self.encode_step_cursor(proposed.index, step.cursor).await?;
-        Ok(TasksRetried { retried: step.retried, skipped, cursor })
+        Ok(TasksRetried { retried: step.retried, skipped })
     }
 
     /// Lists the queues of one machine, or of all that the caller may read.
@@ -173,7 +163,11 @@ impl Service {
         Ok(queues)
     }
 
-    fn authorize_reader(&self, context: &RequestContext, machine: Option<&str>) -> Result<()> {
+    pub(in crate::service) fn authorize_reader(
+        &self,
+        context: &RequestContext,
+        machine: Option<&str>,
+    ) -> Result<()> {
         match machine {
             Some(machine) => self.authorize_machine(context, Role::Reader, machine),
             None => self.authorize(context, Role::Reader),

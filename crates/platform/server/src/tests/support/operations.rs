@@ -29,9 +29,13 @@ pub(crate) fn operations() -> impl Iterator<Item = Operation> {
 }
 
 impl Operation {
-    /// A path for a request. A node is 0, and any other parameter has its name as its value.
+    /// A path for a request. A node or a job is 0, and any other parameter has its name as its value.
     pub(crate) fn path_for(&self, machine: &str) -> String {
-        self.path.replace("{machine}", machine).replace("{node}", "0").replace(['{', '}'], "")
+        self.path
+            .replace("{machine}", machine)
+            .replace("{node}", "0")
+            .replace("jobs/{id}", "jobs/0")
+            .replace(['{', '}'], "")
     }
 
     pub(crate) fn body_schema(&self) -> &'static Value {

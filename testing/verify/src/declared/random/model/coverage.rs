@@ -12,8 +12,10 @@ pub const COUNTERS: [&str; 107] = [
     APPEND_FENCED,
     ASSIGNMENT_FAILED,
     ATTEMPT_TIMED_OUT,
-    BULK_RESUMED,
-    BULK_SKIPPED,
+    JOB_CANCELLED,
+    JOB_CONTINUED,
+    JOB_FAILED,
+    JOBS_OVERLAPPED,
     CHILD_ABANDONED,
     CHILD_CANCELLED,
     CHILD_INCIDENT,
@@ -60,8 +62,6 @@ pub const COUNTERS: [&str; 107] = [
     MIGRATION_FAILED,
     MIGRATION_FORCED,
     MIGRATION_LIMITED,
-    MIGRATION_PREVIEWED,
-    MIGRATION_RESUMED,
     NEIGHBOR_CANCELLED,
     ON_ERROR_TAKEN,
     OUTCOMES_READ,
@@ -121,8 +121,10 @@ pub(super) const ALREADY_PAST: &str = "machine: `at` already past on entry";
 pub(super) const APPEND_FENCED: &str = "machine: append without a valid lease";
 pub(super) const ASSIGNMENT_FAILED: &str = "machine: assignment failed";
 pub(super) const ATTEMPT_TIMED_OUT: &str = "machine: attempt timed out";
-pub(super) const BULK_RESUMED: &str = "machine: bulk operation resumed";
-pub(super) const BULK_SKIPPED: &str = "machine: bulk operation skipped an instance";
+pub(super) const JOB_CANCELLED: &str = "machine: bulk job cancelled";
+pub(super) const JOB_CONTINUED: &str = "machine: bulk job took another step";
+pub(super) const JOB_FAILED: &str = "machine: new version stopped a migration";
+pub(super) const JOBS_OVERLAPPED: &str = "machine: bulk jobs overlapped";
 pub(super) const CHILD_ABANDONED: &str = "machine: child abandoned";
 pub(super) const CHILD_CANCELLED: &str = "machine: child took its cancellation";
 pub(super) const CHILD_INCIDENT: &str = "machine: child became an incident";
@@ -169,8 +171,6 @@ pub(super) const MIGRATED_TWICE: &str = "machine: migrated across several versio
 pub(super) const MIGRATION_FAILED: &str = "machine: instance could not migrate";
 pub(super) const MIGRATION_FORCED: &str = "machine: migration needed a flag";
 pub(super) const MIGRATION_LIMITED: &str = "machine: migration reached its limit";
-pub(super) const MIGRATION_PREVIEWED: &str = "machine: dry run of a migration";
-pub(super) const MIGRATION_RESUMED: &str = "machine: migration resumed";
 pub(super) const NEIGHBOR_CANCELLED: &str = "machine: `onError` cancelled another invocation";
 pub(super) const ON_ERROR_TAKEN: &str = "machine: `onError` taken";
 pub(super) const OUTCOMES_READ: &str = "machine: item started for an earlier outcome";

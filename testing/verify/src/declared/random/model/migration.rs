@@ -3,27 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_api::bulk::BulkStatus;
 use quorate_api::migration::MigrationCounts;
-use quorate_machine::{MigrateCommand, RejectionCode, Reply};
+use quorate_machine::{MigrateCommand, RejectionCode};
 
 use super::blocked::Work;
+use super::bulk::Job;
 use super::coverage::{
     self, MIGRATED_AND_SETTLED, MIGRATED_SPENT_TIMER, MIGRATED_TIMER, MIGRATED_TWICE,
-    MIGRATION_FAILED, MIGRATION_FORCED, MIGRATION_LIMITED, MIGRATION_PREVIEWED, MIGRATION_RESUMED,
+    MIGRATION_FAILED, MIGRATION_FORCED, MIGRATION_LIMITED,
 };
 use super::macrostep::Macrostep;
-use super::text::{MigrationGroup, MigrationTotals};
-use super::{Instance, Model, Outcome, RunningTimer, text};
+use super::text::MigrationGroup;
+use super::{Instance, Model, RunningTimer};
 use crate::declared::random::chart::{Chart, RETAIN, Schedule, Timer, lineage, parent};
-use crate::declared::random::data::Guard;
-
-/// The place of an instance in the order of a migration. As a cursor, the last place that was visited.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub(super) struct MigrationCursor {
-    has_ended: bool,
-    version: u64,
-    entered: u64,
-}
+use crate::declared::random::observe::JobPosition;
 
 /// A way in which a migration would repeat or drop work.
 #[derive(Copy, Clone)]
@@ -54,10 +48,10 @@ impl Hazard {
     }
 }
 
-impl MigrationTotals {
-    fn add(&mut self, new: MigrationGroup) {
-        self.moved += u64::from(new.to.is_ok());
-        self.failed += u64::from(new.to.is_err());
+impl Job {
+    fn add_group(&mut self, new: MigrationGroup) {
+        self.counts.changed += u64::from(new.to.is_ok());
+        self.counts.failed += u64::from(new.to.is_err());
         let alike = self.groups.iter_mut().find(|it| {
             it.version == new.version
                 && it.from == new.from
@@ -70,93 +64,34 @@ impl MigrationTotals {
 }
 
 impl Model {
-    pub(super) fn migrate(&mut self, command: &MigrateCommand, reply: &Reply) -> Outcome {
-        let newest = self.newest(&command.machine)?.version;
-        if command.version.is_some_and(|version| version != newest) {
-            return Err(RejectionCode::Conflict);
-        }
-        let cursor_key = |cursor: &str| format!("{} {cursor}", command.machine);
-        let after = command
-            .after
-            .as_ref()
-            .map(|after| self.migration_cursors[&cursor_key(after)])
-            .unwrap_or_default();
-        let (counts, cursor) = if command.dry_run {
-            // A dry run shows no choices, so its runs get numbers that the registry never reaches.
-            let run_numbers = (u64::MAX - 1_000..u64::MAX).collect();
-            Model { run_numbers, ..self.clone() }.migrate_step(command, newest, after)
-        } else {
-            self.migrate_step(command, newest, after)
-        };
-        self.count(MIGRATION_RESUMED, command.after.is_some());
-        self.count(MIGRATION_FAILED, counts.failed > 0);
-        self.count(MIGRATION_PREVIEWED, command.dry_run && counts.moved > 0);
-        self.count(MIGRATION_LIMITED, command.limit == Some(counts.moved) && cursor.is_some());
-        if let Some(cursor) = cursor
-            && let Reply::Migrated(migrated) = reply
-            && let Some(next) = &migrated.next
-        {
-            self.migration_cursors.insert(cursor_key(next), cursor);
-        }
-        Ok(text::migrated(newest, &counts, cursor.is_some()))
-    }
-
-    fn migrate_step(
+    pub(super) fn migrate(
         &mut self,
         command: &MigrateCommand,
-        newest: u64,
-        mut cursor: MigrationCursor,
-    ) -> (MigrationTotals, Option<MigrationCursor>) {
-        let condition = command.condition.as_deref().map(Guard::of_condition);
-        let mut counts = MigrationTotals::default();
+        job: &mut Job,
+        pause: Option<JobPosition>,
+    ) {
+        let newest = job.version;
+        let accepts = |it: &Instance| {
+            it.chart.version < newest && !(command.limit.is_some() && it.has_ended())
+        };
         let mut drops_messages = BTreeMap::new();
-        let mut room = self.limits.max_instances_per_migration_step;
-        // An instance that an overdue timer ends in the first pass can come up again in the second.
-        for has_ended in [false, true] {
-            let mut old: Vec<_> = self
-                .instances_of(&command.machine)
-                .filter(|it| it.has_ended() == has_ended && it.chart.version < newest)
-                .map(|it| {
-                    (
-                        MigrationCursor {
-                            has_ended,
-                            version: it.chart.version,
-                            entered: it.entered,
-                        },
-                        it.key,
-                    )
-                })
-                .filter(|(place, _)| *place > cursor)
-                .collect();
-            old.sort();
-            for (place, key) in old {
-                if room == 0 || command.limit == Some(counts.moved) {
-                    return (counts, Some(cursor.max(MigrationCursor { entered: 0, ..place })));
-                }
-                room -= 1;
-                cursor = place;
-                self.fire_timers(key);
-                if let Some(instance) = self.instances.get(&key).cloned()
-                    && condition.is_none_or(|it| it.holds(&instance.context, None))
-                {
-                    self.count(MIGRATED_TWICE, place.version + 1 < newest);
-                    let items = self.migrate_instance(&instance, command, &mut drops_messages);
-                    let to = if items.is_some() {
-                        Ok(self.instances[&key].leaf.clone())
-                    } else {
-                        Err(key.id.to_owned())
-                    };
-                    counts.add(MigrationGroup {
-                        version: place.version,
-                        from: instance.leaf,
-                        to,
-                        instances: 1,
-                        items: items.unwrap_or_default(),
-                    });
-                }
+        for key in job.keys(pause) {
+            let Some(old) = self.visit(job, key, command.condition.as_deref(), accepts) else {
+                continue;
+            };
+            let version = old.chart.version;
+            let items = self.migrate_instance(&old, command, &mut drops_messages);
+            self.count(MIGRATED_TWICE, version + 1 < newest);
+            self.count(MIGRATION_FAILED, items.is_none());
+            let to =
+                items.map(|_| self.instances[&key].leaf.clone()).ok_or_else(|| key.id.to_owned());
+            let items = items.unwrap_or_default();
+            job.add_group(MigrationGroup { version, from: old.leaf, to, instances: 1, items });
+            if command.limit == Some(job.counts.changed) {
+                job.status = BulkStatus::Completed;
+                return self.count(MIGRATION_LIMITED, true);
             }
         }
-        (counts, None)
     }
 
     /// Returns `None`, and changes nothing, if the instance is refused. A step looks at the messages

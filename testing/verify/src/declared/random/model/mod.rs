@@ -27,12 +27,12 @@ use std::sync::Arc;
 
 use quorate_machine::task::{Operation, TaskCommand};
 use quorate_machine::{
-    Command, DefineCommand, Expect, Import, ImportCommand, Limits, ProposeCommand, RejectionCode,
-    Reply, RunChoice, Trigger,
+    BulkCommand, Command, DefineCommand, Expect, Import, ImportCommand, Limits, MigrateCommand,
+    ProposeCommand, RejectionCode, Reply, RunChoice, Trigger,
 };
 
 use self::blocked::{Blocked, Work};
-use self::bulk::BulkCursor;
+use self::bulk::Job;
 use self::coverage::{
     ASSIGNMENT_FAILED, CHILD_MOVED, IMPORTED, LIMIT_REACHED, REVIVED, ROLLED_BACK,
 };
@@ -40,7 +40,6 @@ use self::deferred::Deferred;
 use self::invocation::{Invocations, ParentLink, Report, Run};
 use self::macrostep::Macrostep;
 use self::message::Message;
-use self::migration::MigrationCursor;
 use self::scheduler::Chore;
 use self::select::Selected;
 use self::stream::Stream;
@@ -101,9 +100,9 @@ pub(super) struct Model {
     wake_at_ms: Option<u64>,
     /// The first rule that a step has broken.
     pub(super) broken_rule: Option<BrokenRule>,
-    /// The meaning of each cursor that a reply has contained.
-    bulk_cursors: BTreeMap<String, BulkCursor>,
-    migration_cursors: BTreeMap<String, MigrationCursor>,
+    jobs: BTreeMap<u64, Job>,
+    /// The jobs that have taken a step in the current entry.
+    advanced_jobs: BTreeSet<u64>,
     /// The times for which purges and compactions have set timers.
     purge_deadlines_ms: BTreeSet<u64>,
     pub(super) counters: BTreeMap<&'static str, u64>,
@@ -124,14 +123,8 @@ struct Instance {
     since_ms: u64,
     /// When its retention began, if it has ended.
     ended_ms: u64,
-    /// The number of the change with which it entered its leaf.
-    entered: u64,
-    /// The number of its last change.
-    changed: u64,
     /// The number of the change that created it.
     created: u64,
-    /// The first entry of the last bulk operation that has changed it.
-    bulk_operation: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -274,10 +267,11 @@ impl Model {
             entry.tasks.iter().filter_map(|task| Some((task.id.number, task.due_ms?))).collect();
         self.has_backlog = entry.wake_at_ms.is_some_and(|at_ms| at_ms <= entry.now_ms);
         self.events.clear();
+        self.advanced_jobs.clear();
     }
 
     /// Applies a command, and returns the expected reply as [`text`]. The actual `reply` only
-    /// supplies what the model cannot know, such as cursors.
+    /// supplies what the model cannot know, such as the id of a job.
     pub(super) fn apply(&mut self, catalog: &Catalog, command: &Command, reply: &Reply) -> String {
         let outcome = match command {
             Command::Define(command) => Ok(self.define(catalog, command)),
@@ -285,7 +279,7 @@ impl Model {
             | Command::Propose(_)
             | Command::Import(_)
             | Command::Append(_) => self.step(command, Source::Caller),
-            Command::Repair(repair) => self.repair(repair, reply),
+            Command::Repair(repair) => self.start_job(&repair.machine, command, reply),
             Command::Abandon { machine, id } => self.abandon(Key::new(machine, id)),
             Command::Transact(steps) => Ok(self.transact(steps)),
             Command::Delete { machine, id, force, .. } => {
@@ -294,8 +288,10 @@ impl Model {
             Command::Purge { machine, id, force, .. } => self.purge(Key::new(machine, id), *force),
             Command::Compact => Ok(self.compact()),
             Command::Task(command) => self.task_command(command, reply),
-            Command::Bulk(bulk) => self.bulk(bulk, reply),
-            Command::Migrate(migration) => self.migrate(migration, reply),
+            Command::Bulk(BulkCommand { machine, .. })
+            | Command::Migrate(MigrateCommand { machine, .. })
+            | Command::RetryTasks { machine, .. } => self.start_job(machine, command, reply),
+            Command::CancelJob { machine, id } => self.cancel_job(machine, *id),
             Command::Access(_)
             | Command::AccessBy { .. }
             | Command::Signed(_)
@@ -421,11 +417,7 @@ impl Model {
             parent: if let Origin::Parent(link) = origin { Some(link) } else { None },
             since_ms: 0,
             ended_ms: 0,
-            entered: 0,
-
-            changed: 0,
             created: self.changes + 1,
-            bulk_operation: None,
         };
         let step = Macrostep::new(&new, self.now_ms);
         let mut step = match state {
@@ -538,9 +530,7 @@ impl Model {
         let old = self.instances.remove(&new.key);
         self.changes += 1;
         new.revision += 1;
-        new.changed = self.changes;
         if step.has_exited || old.is_none() {
-            new.entered = self.changes;
             new.since_ms = self.now_ms;
             new.ended_ms = self.now_ms;
         }

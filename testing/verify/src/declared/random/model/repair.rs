@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use quorate_api::incident::{IncidentFilter, WorkKind};
-use quorate_machine::{Remedy, RepairCommand, Reply};
+use quorate_machine::{Remedy, RepairCommand};
 
+use super::Model;
 use super::blocked::Work;
+use super::bulk::Job;
 use super::coverage::{DISCARDED, REPAIR_FAILED, RESOLVED, RETRIED};
-use super::{Model, Outcome, text};
-use crate::declared::random::observe::{BlockedSummary, Cause, Step};
+use crate::declared::random::observe::{BlockedSummary, Cause, JobPosition, Step};
 
 const REPAIRS_SELECTION: &str = "an operator repairs what was selected";
 
@@ -19,46 +20,45 @@ fn matches(incident: &BlockedSummary, filter: &IncidentFilter) -> bool {
 }
 
 impl Model {
-    pub(super) fn repair(&mut self, command: &RepairCommand, reply: &Reply) -> Outcome {
-        self.newest(&command.machine)?;
-        let Reply::Repaired(actual) = reply else { return Ok(text::repaired(0, [])) };
-        // A dry run shows no choices to follow, so the model only checks that it changes nothing.
-        if command.dry_run {
-            return Ok(text::of_reply(reply));
-        }
-        let mut repaired = 0;
-        let mut failed = BTreeSet::new();
+    pub(super) fn repair(
+        &mut self,
+        command: &RepairCommand,
+        job: &mut Job,
+        pause: Option<JobPosition>,
+    ) {
+        let before = job.counts;
         let mut seen = BTreeSet::new();
         while let Some(&Step::Repair(id)) = self.steps.front() {
             self.steps.pop_front();
             let work = self.selection(command).find(|(_, other)| *other == id);
-            self.require(work.is_some() && seen.insert(id), REPAIRS_SELECTION, id);
+            self.require(
+                work.is_some() && job.passes(id, pause) && seen.insert(id),
+                REPAIRS_SELECTION,
+                id,
+            );
             if work.is_some_and(|(work, _)| self.remedy(&work, &command.remedy)) {
-                repaired += 1;
+                job.counts.changed += 1;
             } else {
-                failed.insert(id);
+                job.counts.failed += 1;
             }
         }
-        let first = command.cursor.as_ref().map_or(0, |rest| rest.start);
-        let end = actual.cursor.as_ref().map(|rest| rest.start);
-        let is_passed_over =
-            |id: &u64| *id >= first && end.is_none_or(|end| *id < end) && !seen.contains(id);
-        let missed: Vec<_> = self.selection(command).filter(|(_, id)| is_passed_over(id)).collect();
+        let is_passed_over = |id: &&u64| job.passes(**id, pause) && !seen.contains(id);
+        let is_missed = |id: &u64| job.numbers.contains(id) && is_passed_over(&id);
+        let missed: Vec<_> = self.selection(command).filter(|(_, id)| is_missed(id)).collect();
         self.require(missed.is_empty(), REPAIRS_SELECTION, missed);
-        self.count(REPAIR_FAILED, !failed.is_empty());
-        failed.extend(command.ids.iter().copied().filter(is_passed_over));
+        self.count(REPAIR_FAILED, job.counts.failed > before.failed);
+        job.counts.failed += command.ids.iter().filter(is_passed_over).count() as u64;
         let counter = match command.remedy {
             Remedy::Retry { .. } | Remedy::RetryWith(_) => RETRIED,
             Remedy::Resolve(_) => RESOLVED,
             Remedy::Discard => DISCARDED,
         };
-        self.count(counter, repaired > 0);
-        Ok(text::repaired(repaired, failed))
+        self.count(counter, job.counts.changed > before.changed);
     }
 
     /// The incidents that a command is about, with their ids.
     fn selection(&self, command: &RepairCommand) -> impl Iterator<Item = (Work, u64)> {
-        let RepairCommand { machine, ids, filter, cursor, .. } = command;
+        let RepairCommand { machine, ids, filter, .. } = command;
         let spares_transitions =
             matches!(command.remedy, Remedy::Resolve(_)) && ids.is_empty() && filter.kind.is_none();
         (self.listed().into_iter())
@@ -66,7 +66,6 @@ impl Model {
             .filter(move |(_, it)| it.instance.machine == machine && matches(it, filter))
             .filter_map(|(work, it)| Some((work, it.id?)))
             .filter(|(_, id)| ids.is_empty() || ids.contains(id))
-            .filter(|(_, id)| cursor.as_ref().is_none_or(|rest| rest.contains(id)))
     }
 
     /// Returns whether the remedy has ended the incident.
@@ -87,7 +86,8 @@ impl Model {
             (Work::Message(number), Remedy::Retry { .. }) => self.resend(*number),
             (_, Remedy::Retry { .. }) => {
                 // The model has caught up already, and needs no choice to know what to retry.
-                self.steps.drain(..self.steps.len().min(2));
+                let is_own = |step: &&Step| matches!(step, Step::Retry(..) | Step::CatchUp(_));
+                self.steps.drain(..self.steps.iter().take_while(is_own).count());
                 self.retry_own_step(work);
             }
             (_, Remedy::Discard) => self.discard(work),

@@ -23,6 +23,7 @@ pub(super) enum Chore {
     Turn(&'static str),
     Timers(Key),
     Work(Work),
+    Job(u64),
 }
 
 impl Model {
@@ -49,6 +50,7 @@ impl Model {
             let (holds, rule) = match &chore {
                 Chore::Turn(_) => (passes <= 1, "machines take turns"),
                 Chore::Timers(_) => (passes <= 1 || !has_room || !fires_all, "no timer is starved"),
+                Chore::Job(_) => (passes <= 1 || !has_room, "no bulk job is starved"),
                 Chore::Work(work) => {
                     let is_excused = !has_room || (self.is_waiting(work) && !retries_all);
                     if is_excused {
@@ -86,7 +88,8 @@ impl Model {
             let Chore::Work(Work::Message(number)) = chore else { return false };
             self.messages[number].is_dropped
         };
-        (timers.chain(ready))
+        let jobs = self.running_jobs().map(|(id, machine)| (machine, Chore::Job(id)));
+        (timers.chain(ready).chain(jobs))
             .flat_map(|(machine, chore)| {
                 (!may_be_elsewhere(&chore))
                     .then_some(Chore::Turn(machine))
@@ -101,7 +104,8 @@ impl Model {
     pub(in crate::declared::random) fn work_due_ms(&self) -> Option<u64> {
         let retry_ms =
             self.outdated_waits().next().map(|_| self.now_ms + self.limits.retry_pause_ms);
-        self.ready_work().next().map(|_| self.now_ms).or(retry_ms)
+        let is_busy = self.ready_work().next().is_some() || self.running_jobs().next().is_some();
+        is_busy.then_some(self.now_ms).or(retry_ms)
     }
 
     pub(in crate::declared::random) fn has_waiting_work(&self) -> bool {
@@ -128,7 +132,8 @@ impl Model {
             Step::Expire(number) => self.expire_task(number),
             Step::Consider(number) => drop(self.current_task(number)),
             Step::Run(number, RunChoice::Erase(index)) => self.erase_incident(number, index),
-            Step::Start(_) | Step::Repair(_) => {
+            Step::BeginJob(id) => self.follow_job(id),
+            Step::Start(_) | Step::Repair(_) | Step::LeaveJob(_) => {
                 self.require(false, "tasks start only on request", step)
             }
             Step::Retry(..) | Step::Run(..) | Step::Deliver(_) | Step::Return(_) => {

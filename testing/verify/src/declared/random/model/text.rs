@@ -1,9 +1,10 @@
 //! Replies as text, in which the model states what it expects. The trace shows the same text.
 
+use quorate_api::bulk::{BulkCounts, BulkStatus};
 use quorate_api::migration::MigrationCounts;
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use quorate_machine::task::TaskReply;
-use quorate_machine::{DefineOutcome, MigratedGroup, Reply, TableOutcome};
+use quorate_machine::{BulkJob, DefineOutcome, MigratedGroup, Reply, TableOutcome};
 
 pub(super) const ABANDONED: &str = "abandoned";
 pub(super) const DEFERRED: &str = "deferred";
@@ -28,7 +29,6 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
             polled(results.iter().map(|it| it.result), leases)
         }
         Reply::Task(TaskReply::Renewed(results)) => renewed(results.iter().map(|it| it.status)),
-        Reply::Repaired(step) => repaired(step.repaired, step.failed.iter().map(|(id, _)| *id)),
         Reply::Deferred(it) => proposed(it.created, DEFERRED),
         Reply::Appended(it) => appended(it.offset, it.length),
         Reply::Abandoned => ABANDONED.to_owned(),
@@ -39,25 +39,7 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
         Reply::Transacted(it) => {
             transacted(it.failed, &it.replies.iter().map(of_reply).collect::<Vec<_>>())
         }
-        Reply::Migrated(it) => {
-            let groups = it.groups.iter().map(MigrationGroup::from).collect();
-            migrated(
-                it.version,
-                &MigrationTotals { moved: it.moved, failed: it.failed, groups },
-                it.next.is_some(),
-            )
-        }
-        Reply::Bulk(step) => {
-            let counts = &step.counts;
-            let counts = BulkCounts {
-                committed: counts.committed,
-                ignored: counts.ignored,
-                deferred: counts.deferred,
-                rejected: counts.rejected,
-                skipped: counts.skipped,
-            };
-            bulk(&counts, step.cursor.is_some())
-        }
+        Reply::Job(it) => of_job(it),
         Reply::Defined(_) | Reply::Table(_) | Reply::Dropped { .. } => format!("{reply:?}"),
     }
 }
@@ -88,26 +70,14 @@ pub(super) fn renewed(results: impl Iterator<Item = LeaseStatus>) -> String {
     format!("renewed [{}]", results.map(LeaseStatus::as_str).collect::<Vec<_>>().join(" "))
 }
 
-pub(super) fn repaired(repaired: u64, failed: impl IntoIterator<Item = u64>) -> String {
-    format!("{repaired} repaired, but not {:?}", Vec::from_iter(failed))
-}
-
 /// `steps` are the results of all steps, or only that of the `failed` one.
 pub(super) fn transacted(failed: Option<u64>, steps: &[String]) -> String {
     let steps = steps.join("; ");
     failed.map_or(format!("all done: {steps}"), |step| format!("step {step} failed: {steps}"))
 }
 
-/// What a step of a migration has done.
-#[derive(Default)]
-pub(super) struct MigrationTotals {
-    pub(super) moved: u64,
-    pub(super) failed: u64,
-    pub(super) groups: Vec<MigrationGroup>,
-}
-
 /// A [`MigratedGroup`] without the reason for a refusal, of which an instance may have several.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct MigrationGroup {
     pub(super) version: u64,
     pub(super) from: String,
@@ -124,25 +94,14 @@ impl From<&MigratedGroup> for MigrationGroup {
     }
 }
 
-pub(super) fn migrated(version: u64, counts: &MigrationTotals, has_more: bool) -> String {
-    let MigrationTotals { moved, failed, groups } = counts;
-    format!("{moved} migrated to version {version}, {failed} failed, more: {has_more}, {groups:?}")
+pub(in crate::declared::random) fn of_job(it: &BulkJob) -> String {
+    job(it.status, it.counts, &it.groups.iter().map(MigrationGroup::from).collect::<Vec<_>>())
 }
 
-/// What a step of a bulk operation has done with the instances that match.
-#[derive(Default)]
-pub(super) struct BulkCounts {
-    pub(super) committed: u64,
-    pub(super) ignored: u64,
-    pub(super) deferred: u64,
-    pub(super) rejected: u64,
-    pub(super) skipped: u64,
-}
-
-pub(super) fn bulk(counts: &BulkCounts, has_more: bool) -> String {
-    let BulkCounts { committed, ignored, deferred, rejected, skipped } = counts;
+/// Leaves out `scanned`, which depends on the indexes.
+pub(super) fn job(status: BulkStatus, counts: BulkCounts, groups: &[MigrationGroup]) -> String {
+    let BulkCounts { changed, ignored, deferred, failed, .. } = counts;
     format!(
-        "{committed} committed, {ignored} ignored, {deferred} deferred, \
-         {rejected} rejected, {skipped} skipped, more: {has_more}"
+        "{status:?}: {changed} changed, {ignored} ignored, {deferred} deferred, {failed} failed, {groups:?}"
     )
 }

@@ -31,7 +31,7 @@ fn list(members: &[&str]) -> String {
 fn expect_loss(machines: &mut Machines, from: u64, field: &str) {
     let done = machines.checked_step(MigrateCommand { restart: true, force: true, ..plain() });
     let loss = Reason::DataLoss { from, to: from + 1, field: field.into() };
-    assert_eq!(done.failure(), Some(&("p".into(), loss)));
+    assert_eq!(done.refusal(), Some(&("p".into(), loss)));
 }
 
 #[test]

@@ -11,7 +11,7 @@ mod selection;
 
 use quorate_api::migration::{MigrationCounts, MigrationOverride};
 use quorate_api::task::LeasedTask;
-use quorate_machine::{Hazard, Limits, MigrateCommand, Migrated, Mismatch, Reason};
+use quorate_machine::{BulkJob, Command, Hazard, Limits, MigrateCommand, Mismatch, Reason};
 use serde_json::{Value, json};
 
 use super::{CHILD, Machines};
@@ -74,13 +74,13 @@ impl Machines {
     }
 
     /// Carries out one step, but none of the background work that it causes.
-    fn checked_step(&mut self, command: MigrateCommand) -> Migrated {
+    fn checked_step(&mut self, command: MigrateCommand) -> BulkJob {
         let before = self.observe();
-        let plan = self.driver.migrate(MigrateCommand { dry_run: true, ..command.clone() });
+        let plan = self.driver.dry_run(&Command::Migrate(command.clone()));
         assert_eq!(self.observe(), before, "the dry run has changed something");
         let done = self.driver.migrate(command);
         assert_eq!(done.groups, plan.groups);
-        if done.moved == 0 {
+        if done.counts.changed == 0 {
             assert_eq!(self.observe(), before, "the refusal has changed something");
         }
         done
@@ -89,7 +89,7 @@ impl Machines {
     /// Migrates `m/p`, and returns the counts that are not zero.
     fn accepts(&mut self, command: MigrateCommand) -> String {
         let done = self.checked_step(command);
-        assert_eq!(done.failure(), None);
+        assert_eq!(done.refusal(), None);
         self.restart();
         self.wait(0);
         let MigrationCounts { kept, cancelled, started, timers } = done.groups[0].items;
@@ -106,7 +106,7 @@ impl Machines {
     }
 
     fn hazard(&mut self, command: MigrateCommand) -> Hazard {
-        match self.checked_step(command).failure() {
+        match self.checked_step(command).refusal() {
             Some((_, Reason::Hazard(hazard))) => (**hazard).clone(),
             other => panic!("expected a hazard, but got {other:?}"),
         }

@@ -230,7 +230,7 @@ fn instances_migrate_only_along_declared_edges() {
     let mut machines = start(chart);
     machines.define("m", 3, &format!("{}{chart}", super::COMMON));
     let done = machines.checked_step(forced_restart());
-    assert_eq!(done.failure().unwrap().1, Reason::NoRoute { from: 1, to: 3 });
+    assert_eq!(done.refusal().unwrap().1, Reason::NoRoute { from: 1, to: 3 });
 
     machines.migrate_to(&format!(
         "{chart}migrate = [{{ from = 3 }}, {{ from = 1, assign.n = 'ctx.n * 100' }}]"
@@ -256,7 +256,7 @@ fn a_timer_that_cannot_be_computed_refuses_the_instance_whatever_the_flags() {
     let mut machines = start("states.A.on.go = 'Done'");
     machines.revise("states.A.after.late = { delay = '1000 / ctx.x', target = 'Done' }");
     let done = machines.checked_step(forced_restart());
-    assert_eq!(done.failure().unwrap().1.code().as_str(), "guard_failed");
+    assert_eq!(done.refusal().unwrap().1.code().as_str(), "guard_failed");
 }
 
 #[test]

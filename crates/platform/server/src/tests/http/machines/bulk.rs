@@ -1,4 +1,4 @@
-//! Bulk operations, and proposals that create their instance.
+//! Bulk jobs, and proposals that create their instance.
 
 use serde_json::json;
 
@@ -7,21 +7,19 @@ use crate::tests::support::{Cluster, batch, post};
 const BULK: &str = "/v1/machines/lifecycle/bulk";
 
 #[tokio::test]
-async fn an_operation_continues_at_its_cursor_and_a_retried_step_gets_its_reply() {
+async fn a_repeated_request_starts_no_second_job() {
     let cluster = Cluster::one().await;
     let step = |id: u32| json!({ "machine": "lifecycle", "id": id.to_string() });
     let steps = json!({ "steps": (0..5).map(step).collect::<Vec<_>>() });
     assert_eq!(cluster.post("/v1/transactions", &steps.to_string()).await.0, 200);
-    let mut body = json!({ "state": "Init", "event": "start", "limit": 2 });
-    for (key, committed) in [2, 2, 1].into_iter().enumerate() {
-        let request = post(BULK, &body.to_string()).header("Idempotency-Key", &key.to_string());
-        let (status, response) = cluster.check(request.clone()).await;
-        assert_eq!((status, &response["committed"]), (200, &json!(committed)), "{response}");
-        assert_eq!(cluster.check(request).await.1, response);
-        body["cursor"] = response["cursor"].clone();
-    }
-    assert!(body["cursor"].is_null());
-    assert_eq!(cluster.get("/v1/machines/lifecycle/count").await.1["states"]["Running"], 5);
+    let request = post(BULK, r#"{"state":"Init","event":"start"}"#).header("Idempotency-Key", "k");
+    let (status, job) = cluster.check(request.clone()).await;
+    assert_eq!((status, &job["status"], &job["changed"]), (200, &json!("completed"), &json!(5)));
+    assert_eq!(cluster.check(request).await.1, job);
+    let jobs = cluster.get("/v1/bulk-jobs?machine=lifecycle").await.1["jobs"].take();
+    assert_eq!(jobs, json!([cluster.get("/v1/bulk-jobs/1").await.1]));
+    assert_eq!(cluster.post("/v1/bulk-jobs/1/cancel", "").await.1, jobs[0]);
+    assert_eq!(cluster.get("/v1/bulk-jobs/2").await.1["code"], "job_not_found");
 }
 
 #[tokio::test]
@@ -35,14 +33,14 @@ async fn a_request_needs_one_filter_and_one_action() {
         r#"{"all":true,"event":"start","delete":true}"#,
         r#"{"all":true,"event":"start","force":"x"}"#,
         r#"{"all":true,"delete":true,"force":" "}"#,
-        r#"{"all":true,"event":"start","limit":1001}"#,
+        r#"{"all":true,"event":"start","dry_run":true,"cursor":"x"}"#,
         r#"{"all":true,"event":"start","cursor":"x"}"#,
         r#"{"older_than":"soon","event":"start"}"#,
     ] {
         assert_eq!(cluster.post(BULK, body).await.0, 400, "{body}");
     }
     let (_, young) = cluster.post(BULK, r#"{"older_than":"1d","event":"start"}"#).await;
-    assert_eq!(young["matched"], 0, "{young}");
+    assert_eq!(young["changed"], 0, "{young}");
     assert_eq!(cluster.get("/v1/machines/lifecycle/instances/1").await.1["revision"], 1);
 }
 
@@ -64,7 +62,7 @@ async fn proposals_and_batch_lines_create_missing_instances() {
 }
 
 #[tokio::test]
-async fn a_prefix_selects_the_same_instances_in_lists_and_operations() {
+async fn a_prefix_selects_the_same_instances_in_lists_and_jobs() {
     let cluster = Cluster::one().await;
     let step = |id| json!({ "machine": "lifecycle", "id": id });
     let steps = json!({ "steps": (["a", r#"a"\'é"#, r#"a"\'é2"#, "b"].map(step)) });
@@ -74,7 +72,7 @@ async fn a_prefix_selects_the_same_instances_in_lists_and_operations() {
         assert_eq!(cluster.get(&path).await.1[list].as_array().unwrap().len(), 2);
         assert_eq!(cluster.get(&format!("{path}{}", "x".repeat(256))).await.0, 400);
     }
-    for (prefix, condition, status, matched) in [
+    for (prefix, condition, status, changed) in [
         (r#"a"\'é"#, None, 200, Some(2)),
         ("a", Some("id == 'b' || id == 'a' // a comment"), 200, Some(1)),
         ("a", Some("id == 'a' ? false : true"), 200, Some(2)),
@@ -83,7 +81,7 @@ async fn a_prefix_selects_the_same_instances_in_lists_and_operations() {
     ] {
         let body =
             json!({ "prefix": prefix, "where": condition, "event": "start", "dry_run": true });
-        let (actual, step) = cluster.post(BULK, &body.to_string()).await;
-        assert_eq!((actual, step["matched"].as_u64()), (status, matched), "{body}: {step}");
+        let (actual, job) = cluster.post(BULK, &body.to_string()).await;
+        assert_eq!((actual, job["changed"].as_u64()), (status, changed), "{body}: {job}");
     }
 }

@@ -8,7 +8,6 @@ mod nested;
 mod proposals;
 mod shared;
 mod simulate;
-mod step_cursors;
 mod tasks;
 mod wait;
 mod workflows;

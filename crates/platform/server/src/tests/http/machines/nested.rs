@@ -38,7 +38,7 @@ async fn every_operation_accepts_a_parent_and_an_event_with_dots_and_spaces() {
         assert_eq!(moved["outcome"], "committed", "{moved}");
     }
     let bulk = write("bulk", json!({ "state": "Running", "to": "Running.Encode" })).await;
-    assert_eq!(bulk["committed"], 1, "{bulk}");
+    assert_eq!(bulk["changed"], 1, "{bulk}");
 
     let waited = read("instances/1/wait?wait=2m&state=Queued.Just%20in,Running").await;
     assert_eq!(

@@ -182,7 +182,7 @@ async fn a_state_that_was_reached_counts_after_it_was_renamed() {
     cluster
         .define("note", &format!("{renamed}migrate = {{ from = 1, states.Draft = 'New' }}"))
         .await;
-    assert_eq!(cluster.post("/v1/machines/note/migration", "{}").await.1["moved"], 1);
+    assert_eq!(cluster.post("/v1/machines/note/migration", "{}").await.1["changed"], 1);
     let wait = note("a", json!({ "states": ["Draft"], "from": outcomes[0]["etag"] }));
     assert_eq!(cluster.wait_for_all("2m", &[wait]).await.0[0]["result"]["state"], "Draft");
 }

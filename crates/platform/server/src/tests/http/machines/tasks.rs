@@ -228,7 +228,7 @@ async fn a_bad_output_fails_only_its_own_task_which_an_operator_can_resolve() {
 
     let resolve =
         json!({ "action": "resolve", "filter": { "name": "send" }, "output": { "id": "by hand" } });
-    assert_eq!(cluster.check(call("incidents/repair", &resolve)).await.1["repaired"], 7);
+    assert_eq!(cluster.check(call("incidents/repair", &resolve)).await.1["changed"], 7);
     assert!(!has_finding(&cluster, "incidents").await);
 }
 
@@ -290,7 +290,7 @@ async fn bad_requests_get_clear_errors_and_change_no_task() {
         (call("tasks/cancellations", &json!({ "worker": "" })), 400, "`worker`"),
         (call("incidents/repair", &json!({ "action": "retry" })), 400, "ids"),
         (call("tasks/retry", &json!({})), 400, "ids"),
-        (call("tasks/retry", &json!({ "all": true, "task": "sned" })), 404, "sned"),
+        (call("tasks/retry-all", &json!({ "task": "sned" })), 404, "sned"),
         (post("/v1/machines/mial/tasks/pause", ""), 404, "mial"),
         (patch("task-queues/sned", json!({ "paused": true })), 404, "sned"),
         (patch("task-queues/send", no_window), 400, "per_ms"),

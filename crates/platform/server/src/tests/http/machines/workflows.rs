@@ -1,6 +1,6 @@
 //! Tests of the routes for transactions, migrations and deletions.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::tests::support::{Cluster, batch, delete, post};
 
@@ -40,14 +40,15 @@ async fn batch_lines_are_fenced_and_malformed_tokens_are_errors() {
 }
 
 #[tokio::test]
-async fn instances_move_to_a_new_version_in_steps() {
+async fn instances_move_to_a_new_version() {
     let cluster = Cluster::one().await;
     cluster.define("job", JOB).await;
     for number in 0..5 {
         cluster.create("job", &number.to_string()).await;
     }
     let next = JOB.replace("Queued", "Waiting").replace("version = 1", "version = 2");
-    cluster.define("job", &next).await;
+    let forced = json!({ "definitions": [next], "force": true });
+    assert_eq!(cluster.post("/v1/deployments", &forced.to_string()).await.0, 200);
     let plan = cluster.post("/v1/machines/job/migration", r#"{"dry_run":true}"#).await.1;
     let detail = r#"version 2 has no state "Queued"; map it in `migrate.states`"#;
     assert_eq!(
@@ -62,8 +63,8 @@ async fn instances_move_to_a_new_version_in_steps() {
     assert_eq!((&plan["version"], &plan["rows"][0]["to"]), (&json!(3), &json!("Waiting")));
     let (status, moved) = cluster.post("/v1/machines/job/migration", "{}").await;
     assert_eq!(
-        (status, &moved["moved"], &moved["cursor"]),
-        (200, &json!(5), &Value::Null),
+        (status, &moved["changed"], &moved["status"]),
+        (200, &json!(5), &json!("completed")),
         "{moved}"
     );
 }
@@ -123,11 +124,15 @@ async fn deletions_and_migrations_have_preconditions() {
     cluster.define("job", &JOB.replace("version = 1", "version = 2")).await;
 
     let migration = "/v1/machines/job/migration";
-    for body in [r#"{"where":"ctx.missing"}"#, r#"{"limit":0}"#, r#"{"cursor":"x"}"#] {
+    for body in [r#"{"limit":0}"#, r#"{"cursor":"x"}"#] {
         cluster.fails(post(migration, body), 400, "invalid_argument").await;
     }
-    cluster.fails(post(migration, r#"{"version":1}"#), 409, "version_conflict").await;
-    assert_eq!(cluster.post(migration, r#"{"version":2}"#).await.1["moved"], 1);
+    for (body, code) in
+        [(r#"{"version":1}"#, "conflict"), (r#"{"where":"ctx.missing"}"#, "payload_invalid")]
+    {
+        assert_eq!(cluster.post(migration, body).await.1["code"], code);
+    }
+    assert_eq!(cluster.post(migration, r#"{"version":2}"#).await.1["changed"], 1);
 
     for (etag, expected) in [("x".to_owned(), 400), (stale, 409), (etag().await, 200)] {
         let path = format!("{instance}?force=true&reason=test&etag={etag}");

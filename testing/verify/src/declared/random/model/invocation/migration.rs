@@ -120,7 +120,8 @@ impl Model {
             let number =
                 *open.iter().find(|it| self.runs[it].current == declaration).expect("it is open");
             let run = &self.runs[&number];
-            if !run.has_ended && (run.is_cancelled || run.source != EarlierRun::None) {
+            let is_cancelling = run.is_cancelled && !self.is_incident(&Work::Run(number));
+            if !run.has_ended && (is_cancelling || run.source != EarlierRun::None) {
                 hazards.push(Hazard::Stopping);
             }
             let name = self.new_name(&old.chart, run.name);

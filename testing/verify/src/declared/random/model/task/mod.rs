@@ -122,6 +122,10 @@ impl Task {
 }
 
 impl Tasks {
+    pub(super) fn open_ids(&self) -> impl Iterator<Item = TaskId> {
+        self.open.values().map(|task| task.id)
+    }
+
     pub(super) fn holds_up_key(&self, number: u64) -> bool {
         let task = &self.open[&number];
         self.queues[&task.queue].settings.ordered
@@ -159,7 +163,7 @@ impl Tasks {
         }
     }
 
-    fn find_queue(&self, machine: &str, task: &str) -> Result<QueueName, RejectionCode> {
+    pub(super) fn find_queue(&self, machine: &str, task: &str) -> Result<QueueName, RejectionCode> {
         let found = self.queues.keys().find(|name| name.machine == machine && name.task == task);
         found.copied().ok_or(RejectionCode::TaskNotFound)
     }
@@ -236,13 +240,8 @@ impl Model {
                 self.pause_machine(machine, *is_paused);
                 Ok(text::UPDATED.to_owned())
             }
-            Operation::Retry { task, ids, .. } => {
-                let only =
-                    task.as_ref().map(|task| self.tasks.find_queue(machine, task)).transpose()?;
-                let is_selected = |it: &Task| {
-                    it.queue.machine == machine && only.is_none_or(|only| only == it.queue)
-                };
-                Ok(format!("{:?}", self.retry_now(is_selected, ids.as_deref(), reply)))
+            Operation::Retry { task, ids } => {
+                Ok(format!("{:?}", self.retry_now(machine, task.as_deref(), ids)?))
             }
             Operation::Complete { .. } => {
                 unreachable!("clients do not send {command:?} by itself")
@@ -250,19 +249,18 @@ impl Model {
         }
     }
 
-    fn retry_now(
+    pub(super) fn retry_now(
         &mut self,
-        is_selected: impl Fn(&Task) -> bool,
-        ids: Option<&[TaskId]>,
-        reply: &Reply,
-    ) -> RetryStep {
+        machine: &str,
+        task: Option<&str>,
+        ids: &[TaskId],
+    ) -> Result<RetryStep, RejectionCode> {
+        let machine = self.newest(machine)?.machine;
+        let only = task.map(|task| self.tasks.find_queue(machine, task)).transpose()?;
+        let is_selected =
+            |it: &Task| it.queue.machine == machine && only.is_none_or(|only| only == it.queue);
         let mut step = RetryStep::default();
-        if let Reply::Task(TaskReply::Retried(found)) = reply {
-            step.cursor = found.cursor.filter(|_| ids.is_none() && self.has_small_steps());
-        }
-        let all = self.tasks.open.range(..step.cursor.unwrap_or(u64::MAX));
-        let all: Vec<TaskId> = all.map(|(_, task)| task.id).collect();
-        for (index, id) in ids.unwrap_or(&all).iter().enumerate() {
+        for (index, id) in ids.iter().enumerate() {
             let task = self.tasks.open.get(&id.number).filter(|it| it.id == *id && is_selected(it));
             let status = task.map(Task::status);
             let waits = |it: &&Task| {
@@ -272,12 +270,12 @@ impl Model {
             if let Some(task) = task.filter(waits).cloned() {
                 self.schedule(Task { is_suspect: false, passed_by: BTreeSet::new(), ..task }, 0);
                 step.retried += 1;
-            } else if ids.is_some() {
+            } else {
                 step.skipped.push((index, status));
             }
         }
         self.count(RETRIED_NOW, step.retried > 0);
-        step
+        Ok(step)
     }
 
     fn poll(

@@ -1,0 +1,140 @@
+//! The record of a bulk job.
+
+use std::sync::Arc;
+
+use quorate_api::bulk::{self as api, BulkCounts, BulkFailure, BulkKind, BulkStatus};
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Failure, Reason};
+use crate::migration::MigratedGroup;
+
+/// The most failures that a job lists.
+const MAX_FAILURES: usize = 10;
+/// The most groups that a migration lists.
+const MAX_GROUPS: usize = 256;
+
+/// A bulk job, as far as it has come. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BulkJob {
+    /// Later jobs have greater ids. A dry run has the id 0.
+    pub id: u64,
+    /// The machine's name.
+    pub machine: Arc<str>,
+    /// What it does.
+    pub kind: BulkKind,
+    /// Its action in words.
+    pub action: String,
+    /// Who has started it. The histories record its changes under this name.
+    pub actor: Option<String>,
+    /// Whether it has ended, and how.
+    pub status: BulkStatus,
+    /// Why it has failed.
+    pub error: Option<Reason>,
+    /// When it started.
+    pub started_ms: u64,
+    /// When it ended.
+    pub ended_ms: Option<u64>,
+    /// An upper bound on the number that it scans, if one is known.
+    pub total: Option<u64>,
+    /// What it has done.
+    #[serde(with = "BulkCountsDef")]
+    pub counts: BulkCounts,
+    /// The ids of the first instances or incidents that have failed, with the reasons.
+    pub failures: Vec<(String, Failure)>,
+    /// For a migration, the version to which the instances move.
+    pub version: Option<u64>,
+    /// For a migration, the instances by what has happened to them.
+    pub groups: Vec<MigratedGroup>,
+    /// Where it continues.
+    pub position: BulkPosition,
+}
+
+/// Where a job continues.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct BulkPosition {
+    /// The first event, incident or task that did not exist at the start.
+    pub(super) end: u64,
+    /// The id of the last instance that the job has visited.
+    pub(super) after: Option<String>,
+    /// The number of the next incident or task.
+    pub(super) next: u64,
+    /// How many steps in a row have ended at a busy instance.
+    pub(super) retries: u64,
+}
+
+/// The stored form of the counts, which must not change with the HTTP API.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "BulkCounts")]
+struct BulkCountsDef {
+    scanned: u64,
+    changed: u64,
+    ignored: u64,
+    deferred: u64,
+    failed: u64,
+}
+
+impl BulkJob {
+    /// Whether it has more to do.
+    pub fn is_running(&self) -> bool {
+        self.status == BulkStatus::Running
+    }
+
+    /// The id of the first instance that a migration has refused, and the reason.
+    pub fn refusal(&self) -> Option<&(String, Reason)> {
+        self.groups.iter().find_map(|group| group.outcome.as_ref().err())
+    }
+
+    pub(super) fn end(&mut self, status: BulkStatus, now_ms: u64) {
+        self.status = status;
+        self.ended_ms = Some(now_ms);
+        self.position = BulkPosition::default();
+    }
+
+    pub(super) fn add_failure(&mut self, id: String, failure: Failure) {
+        self.counts.failed += 1;
+        if self.failures.len() < MAX_FAILURES {
+            self.failures.push((id, failure));
+        }
+    }
+
+    pub(super) fn add_group(&mut self, new: MigratedGroup) {
+        match &new.outcome {
+            Ok(_) => self.counts.changed += 1,
+            Err((id, reason)) => self.add_failure(id.clone(), reason.clone().into()),
+        }
+        let to = new.outcome.as_ref().ok();
+        let is_alike = |it: &&mut MigratedGroup| {
+            it.version == new.version && it.state == new.state && it.outcome.as_ref().ok() == to
+        };
+        if let Some(group) = self.groups.iter_mut().find(is_alike) {
+            group.instances += new.instances;
+            group.items += new.items;
+        } else if self.groups.len() < MAX_GROUPS {
+            self.groups.push(new);
+        }
+    }
+}
+
+impl From<BulkJob> for api::BulkJob {
+    fn from(mut job: BulkJob) -> api::BulkJob {
+        job.groups.sort_by_cached_key(|it| (it.version, it.state.clone(), it.outcome.clone().ok()));
+        let describe = |(id, failure): (String, Failure)| BulkFailure { id, error: failure.into() };
+        api::BulkJob {
+            id: job.id,
+            machine: job.machine.to_string(),
+            kind: job.kind,
+            action: job.action,
+            actor: job.actor,
+            status: job.status,
+            error: job.error.map(|reason| Failure::from(reason).into()),
+            started_ms: job.started_ms,
+            ended_ms: job.ended_ms,
+            total: job.total,
+            counts: job.counts,
+            failures: job.failures.into_iter().map(describe).collect(),
+            version: job.version,
+            rows: job.groups.into_iter().map(Into::into).collect(),
+            cursor: None,
+        }
+    }
+}

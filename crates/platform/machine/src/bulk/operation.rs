@@ -1,0 +1,134 @@
+//! What a bulk job is asked to do.
+
+use quorate_api::bulk::BulkKind;
+use quorate_definition::expr::MAX_EXPRESSION_BYTES;
+use quorate_definition::{MAX_ID_BYTES, check_path};
+use serde::{Deserialize, Serialize};
+
+use crate::chart::Trigger;
+use crate::error::{CheckError, at_most, check_json, check_machine, malformed};
+use crate::invocation::Remedy;
+use crate::migration::MigrateCommand;
+use crate::repair::RepairCommand;
+
+/// Starts a job that proposes an event to, or deletes, all instances that match a filter. The filter is
+/// evaluated when the job reaches an instance.
+///
+/// ```
+/// use quorate_machine::{BulkAction, BulkCommand, Command};
+///
+/// let all = BulkCommand::new("lifecycle", BulkAction::Delete { force: false });
+/// assert!(Command::Bulk(BulkCommand { min_age_ms: 60_000, ..all }).check().is_ok());
+/// ```
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BulkCommand {
+    /// The machine's name.
+    pub machine: String,
+    /// Only instances whose id starts with this text.
+    pub prefix: String,
+    /// Only instances in this state.
+    pub state: Option<String>,
+    /// Only instances that satisfy this expression. Its `now` is the start of the job.
+    pub condition: Option<String>,
+    /// Unless this is 0, only instances that had been in their state for this many milliseconds at the
+    /// start of the job.
+    pub min_age_ms: u64,
+    /// What to do with each instance.
+    pub action: BulkAction,
+}
+
+/// What a [`BulkCommand`] does with each instance.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum BulkAction {
+    /// Proposes a transition. The fields are those of a [`ProposeCommand`](crate::ProposeCommand).
+    Propose {
+        /// The event or the target state.
+        trigger: Trigger,
+        /// The data of the event, as a JSON object.
+        data: Option<String>,
+        /// The roles that the caller has for the machine. `None`: every role.
+        roles: Option<Vec<String>>,
+    },
+    /// Deletes the instance.
+    Delete {
+        /// Whether to delete it even if its state is not final.
+        force: bool,
+    },
+    /// Deletes the instance, and erases it as [`Command::Purge`](crate::Command::Purge) does.
+    Purge {
+        /// Whether to delete it even if its state is not final.
+        force: bool,
+    },
+}
+
+/// The request of a job of any kind.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum BulkOperation {
+    Instances(BulkCommand),
+    Migrate(MigrateCommand),
+    Repair(Box<RepairCommand>),
+    RetryTasks { machine: String, task: Option<String> },
+}
+
+impl BulkCommand {
+    /// Selects all instances of a machine.
+    pub fn new(machine: impl Into<String>, action: BulkAction) -> BulkCommand {
+        let machine = machine.into();
+        BulkCommand {
+            machine,
+            prefix: String::new(),
+            state: None,
+            condition: None,
+            min_age_ms: 0,
+            action,
+        }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), CheckError> {
+        check_machine(&self.machine)?;
+        at_most("prefix", self.prefix.len(), MAX_ID_BYTES)?;
+        self.state.as_deref().map_or(Ok(()), check_path).map_err(malformed("state"))?;
+        at_most("where", self.condition.as_ref().map_or(0, String::len), MAX_EXPRESSION_BYTES)?;
+        let BulkAction::Propose { trigger, data, .. } = &self.action else { return Ok(()) };
+        trigger.check()?;
+        data.as_ref().map_or(Ok(()), |data| check_json("data", data))
+    }
+}
+
+impl BulkOperation {
+    pub(crate) fn machine(&self) -> &str {
+        match self {
+            BulkOperation::Instances(BulkCommand { machine, .. })
+            | BulkOperation::Migrate(MigrateCommand { machine, .. })
+            | BulkOperation::RetryTasks { machine, .. } => machine,
+            BulkOperation::Repair(repair) => &repair.machine,
+        }
+    }
+
+    /// Returns the kind, and the action in words. These outlast the job, so they contain no data.
+    pub(super) fn describe(&self) -> (BulkKind, String) {
+        match self {
+            BulkOperation::Instances(bulk) => match &bulk.action {
+                BulkAction::Propose {
+                    trigger: Trigger::Event(name) | Trigger::State(name),
+                    ..
+                } => (BulkKind::Propose, format!("propose {name}")),
+                BulkAction::Propose { trigger: Trigger::Force(state), .. } => {
+                    (BulkKind::Propose, format!("force {state}"))
+                }
+                BulkAction::Delete { .. } => (BulkKind::Delete, "delete".to_owned()),
+                BulkAction::Purge { .. } => (BulkKind::Delete, "purge".to_owned()),
+            },
+            BulkOperation::Migrate(_) => (BulkKind::Migrate, "migrate".to_owned()),
+            BulkOperation::Repair(repair) => {
+                let verb = match repair.remedy {
+                    Remedy::Retry { .. } | Remedy::RetryWith(_) => "retry",
+                    Remedy::Resolve(_) => "resolve",
+                    Remedy::Discard => "discard",
+                };
+                (BulkKind::Repair, format!("{verb} incidents"))
+            }
+            BulkOperation::RetryTasks { .. } => (BulkKind::RetryTasks, "retry tasks".to_owned()),
+        }
+    }
+}

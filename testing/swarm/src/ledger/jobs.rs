@@ -1,0 +1,80 @@
+//! Follows a bulk job through its steps.
+
+use quorate_api::incident::WorkKind;
+use quorate_machine::{BulkJob, Command, Remedy, Reply, View};
+
+use super::{Check, Ledger, incidents};
+use crate::checked::starts_job;
+
+/// A job, as it was after the last entry.
+#[derive(Clone, Debug)]
+pub(super) struct Job {
+    pub(super) command: Command,
+    record: BulkJob,
+}
+
+impl Ledger {
+    /// The command that cancels the running job.
+    pub(crate) fn cancellation(&self) -> Option<Command> {
+        let BulkJob { machine, id, .. } = &self.job.as_ref()?.record;
+        Some(Command::CancelJob { machine: machine.to_string(), id: *id })
+    }
+
+    pub(crate) fn before_wake(&mut self, view: &View) -> Check {
+        let command = self.job.as_ref().map(|job| job.command.clone());
+        command.map_or(Ok(()), |command| self.before_job_step(view, &command))
+    }
+
+    pub(super) fn before_job_step(&mut self, view: &View, command: &Command) -> Check {
+        if let Command::Migrate(migrate) = command {
+            return self.before_migration(view, migrate);
+        }
+        let Command::Repair(repair) = command else { return Ok(()) };
+        self.repairable = incidents(view, &repair.machine, &repair.filter);
+        self.repairable.retain(|it| repair.ids.is_empty() || repair.ids.contains(&it.id));
+        for incident in self.repairable.clone() {
+            match incident.kind {
+                WorkKind::Message if matches!(repair.remedy, Remedy::Retry { .. }) => {
+                    self.messages.note_retry(&incident)
+                }
+                WorkKind::Task | WorkKind::Child => self.note_repair(&incident, &repair.remedy),
+                // Resolving a failed `onDone` replaces the output of its item.
+                WorkKind::Transition if matches!(repair.remedy, Remedy::Resolve(_)) => {
+                    self.note_repair(&incident, &repair.remedy)
+                }
+                WorkKind::Message
+                | WorkKind::Timer
+                | WorkKind::DeferredEvent
+                | WorkKind::Transition => {}
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn note_job_start(&mut self, command: &Command, reply: &Reply) {
+        if starts_job(command)
+            && let Reply::Job(record) = reply
+        {
+            self.deferred.note_job(command, record.counts.deferred);
+            self.job = Some(Job { command: command.clone(), record: (**record).clone() });
+        }
+    }
+
+    /// Reads what the job has done in an entry. Call this before the feed is followed.
+    pub(super) fn read_job(&mut self, view: &View) {
+        let Some(job) = &mut self.job else { return };
+        let Some(record) = view.bulk_job(job.record.id) else { return self.job = None };
+        self.deferred.note_job(&job.command, record.counts.deferred - job.record.counts.deferred);
+        job.record = record.clone();
+    }
+
+    /// Checks the job against the feed, and forgets it if it has ended.
+    pub(super) fn check_job(&mut self) -> Check {
+        let Some(job) = self.job.take() else { return Ok(()) };
+        if let Command::Migrate(migrate) = &job.command {
+            self.check_migrated(migrate, &job.record)?;
+        }
+        self.job = job.record.is_running().then_some(job);
+        Ok(())
+    }
+}

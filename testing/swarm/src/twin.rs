@@ -8,8 +8,8 @@ use quorate_api::incident::WorkKind;
 use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
 use quorate_machine::{
-    Choice, Command, Filter, InstanceChoice, Limits, MigrateCommand, Reason, Registry, Reply,
-    StateObserver, View,
+    Choice, Command, Filter, Hazard, InstanceChoice, Limits, MigrateCommand, Reason, Registry,
+    Reply, StateObserver, View,
 };
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
@@ -286,7 +286,7 @@ impl Twin {
         self.checked.apply(entry.clone(), &next.define)?;
         let reply =
             self.checked.apply(entry.clone(), &Command::Migrate(MigrateCommand::new(machine)))?;
-        let is_refused = matches!(&reply, Reply::Job(it) if matches!(it.refusal(), Some((_, Reason::Hazard(_)))));
+        let is_refused = matches!(&reply, Reply::Job(it) if matches!(it.refusal(), Some((_, Reason::Hazard(hazard))) if **hazard != Hazard::Stopping));
         ensure!(!is_refused, EQUAL, "an identical version is refused: {reply:?}");
         // Further steps would take turns of the scheduler, which the first registry does not.
         if let Reply::Job(job) = reply {

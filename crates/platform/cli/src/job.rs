@@ -39,8 +39,15 @@ impl JobArgs {
         if let Some(actor) = &self.actor {
             operation = operation.actor(actor);
         }
-        let job = operation.start().await.map_err(|error| {
-            let failure = CliError::from_write(error);
+        // A signal must not look like a clean abort once the request may have left.
+        let mut signals = Signals::new()?;
+        let started = tokio::select! {
+            started = operation.start() => started.map_err(CliError::from_write),
+            () = signals.stop_or_hang_up() => {
+                Err(CliError::new(if self.dry_run { Exit::Error } else { Exit::Unknown }, "interrupted"))
+            }
+        };
+        let job = started.map_err(|failure| {
             if failure.exit != Exit::Unknown {
                 return failure;
             }

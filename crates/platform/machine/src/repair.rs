@@ -63,7 +63,7 @@ impl RepairCommand {
         }
         let remedy = match action {
             api::RepairAction::Retry => input.map_or(Remedy::Retry { rerun }, |input| {
-                Remedy::RetryWith(serde_json::Value::Object(input).to_string())
+                Remedy::RetryWith { input: serde_json::Value::Object(input).to_string(), rerun }
             }),
             api::RepairAction::Resolve => Remedy::Resolve(output.into()),
             api::RepairAction::Discard => Remedy::Discard,
@@ -86,8 +86,8 @@ impl RepairCommand {
         }
         match &self.remedy {
             Remedy::Resolve(output) => output.check(),
-            Remedy::RetryWith(input) if self.ids.len() == 1 => check_json("input", input),
-            Remedy::RetryWith(_) => Err(malformed("input")("needs the id of one incident")),
+            Remedy::RetryWith { input, .. } if self.ids.len() == 1 => check_json("input", input),
+            Remedy::RetryWith { .. } => Err(malformed("input")("needs the id of one incident")),
             Remedy::Retry { .. } | Remedy::Discard => Ok(()),
         }
     }
@@ -152,7 +152,7 @@ impl Apply<'_> {
         match (job, remedy) {
             (Some(Job::RepairItem(key)), _) => self.repair_item(key, remedy)?,
             (Some(Job::AdvanceRun(key)), _) => self.repair_run(key, remedy)?,
-            (_, Remedy::RetryWith(_)) => return Err(Reason::HasNoInput.into()),
+            (_, Remedy::RetryWith { .. }) => return Err(Reason::HasNoInput.into()),
             (_, Remedy::Resolve(_)) => return Err(Reason::NeedsNoOutput.into()),
             (Some(job), Remedy::Retry { .. }) => self.run_job(&owner.machine, job, Some(hold)),
             (None, Remedy::Retry { .. }) => return Err(Reason::CannotRetry.into()),
@@ -163,7 +163,7 @@ impl Apply<'_> {
             return Err(again.failure);
         }
         let action = match remedy {
-            Remedy::Retry { .. } | Remedy::RetryWith(_) => IncidentAction::Retried,
+            Remedy::Retry { .. } | Remedy::RetryWith { .. } => IncidentAction::Retried,
             Remedy::Resolve(_) => IncidentAction::Resolved,
             Remedy::Discard => IncidentAction::Discarded,
         };

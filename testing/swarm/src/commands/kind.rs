@@ -94,7 +94,7 @@ impl Kind {
             Command::Repair(repair) => match repair.remedy {
                 Remedy::Retry { rerun: false } => Kind::Retry,
                 Remedy::Retry { rerun: true } => Kind::Rerun,
-                Remedy::RetryWith(_) => Kind::RetryWith,
+                Remedy::RetryWith { .. } => Kind::RetryWith,
                 Remedy::Resolve(_) => Kind::Resolve,
                 Remedy::Discard => Kind::Discard,
             },

@@ -110,7 +110,7 @@ impl Draft<'_> {
         input["n"] = crate::ledger::GIVEN_INPUT.into();
         Command::Repair(Box::new(RepairCommand {
             machine,
-            remedy: Remedy::RetryWith(input.to_string()),
+            remedy: Remedy::RetryWith { input: input.to_string(), rerun: self.rng.chance(500) },
             ids: vec![incident.map_or(0, |it| it.id)],
             filter: IncidentFilter::default(),
         }))

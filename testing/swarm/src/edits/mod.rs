@@ -249,6 +249,10 @@ struct Release<'a> {
 
 impl Release<'_> {
     fn edit(&mut self, edit: Edit) -> Option<()> {
+        // A release that goes back has several `migrate` tables, which no other edit handles.
+        if self.own().get("migrate").is_some_and(Value::is_array) {
+            return None;
+        }
         match edit {
             Edit::AddInvocation => self.add_invocation(),
             Edit::RemoveInvocation => self.take_invocation().map(drop),

@@ -353,12 +353,12 @@ impl Ledger {
             self.runs.iter_mut().filter(|it| it.parent == parent && it.was_called(&incident.name))
         {
             run.is_repaired = true;
-            run.has_new_input |= matches!(remedy, Remedy::RetryWith(_));
+            run.has_new_input |= matches!(remedy, Remedy::RetryWith { .. });
             run.may_be_resolved |= matches!(remedy, Remedy::Resolve(_));
             run.may_lack_items |= matches!(remedy, Remedy::Resolve(_) | Remedy::Discard);
             for item in run.items.values_mut().filter(|it| it.incident == Some(incident.id)) {
                 item.may_rerun |=
-                    matches!(remedy, Remedy::Retry { rerun: true } | Remedy::RetryWith(_));
+                    matches!(remedy, Remedy::Retry { rerun: true } | Remedy::RetryWith { .. });
             }
         }
     }

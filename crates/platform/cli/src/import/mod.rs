@@ -231,7 +231,7 @@ async fn require_first_instance(session: &Session, source: &Source) -> Result<()
                 session.machine, row.fields.id
             );
             Err(CliError::new(Exit::NotFound, what)
-                .hint("add --create to create missing instances"))
+                .hint("on the first run, add --create to create missing instances; do not add it to resume a run, because it would create this deleted instance again"))
         }
         other => Ok(other.map(drop)?),
     }

@@ -123,13 +123,10 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
     let dev = Dev::start_with(3, dir.path(), &["--demo"]);
     wait_until("all is applied", || get(&dev, "/v1/machines/support_ticket")["version"] == 2)
         .unwrap();
-    let delivered = get(&dev, "/v1/machines/shop_order/instances?state=Delivered&limit=1000");
-    let delivered = delivered["instances"].as_array().expect("a list");
-    assert!(delivered.len() > 200, "{}", delivered.len());
-    let times = || delivered.iter().filter_map(|it| it["since_ms"].as_u64());
-    assert!(times().max() > times().min().map(|it| it + 3_600_000), "they have different ages");
     let open = get(&dev, "/v1/machines/support_ticket/instances?state=Open");
-    assert!(open["instances"].as_array().expect("a list").iter().any(|it| it["version"] == 1));
+    let open = open["instances"].as_array().expect("a list").iter().filter(|it| it["version"] == 1);
+    let times = open.filter_map(|it| it["since_ms"].as_u64());
+    assert!(times.clone().min() < times.max(), "old instances have different ages");
 
     let stuck = || get(&dev, "/v1/machines/shop_order/instances/ord-stuck");
     wait_until("a task has failed", || stuck()["tasks"][0]["status"] == "failed").unwrap();

@@ -69,7 +69,7 @@ fn a_table_from_psql_is_imported_and_survives_an_export() {
     let import = |map: &str| {
         let options = [
             "--rename",
-            "account_id=id,updated_at=entered_at",
+            "account_id=id,updated_at=created_at",
             "--time-zone",
             "+02:00",
             "--map",

@@ -130,7 +130,7 @@ fn an_import_retries_until_its_timeout() {
     let cases = [("10ms", "err:no response for"), ("4", waiting), ("4s", "err:see --timeout")];
     std::thread::scope(|scope| {
         for (timeout, words) in cases {
-            let file = write(dir.path(), &format!("{timeout}.csv"), "id\na\n");
+            let file = write(dir.path(), &format!("{timeout}.csv"), "id,state\na,Init\n");
             scope.spawn(move || {
                 quorate(&[&arguments[..], &[timeout, &file]].concat())
                     .check(6, &[words, "err:connection refused"]);
@@ -168,7 +168,7 @@ fn hanging_node() -> (String, Arc<Mutex<Vec<String>>>) {
 fn no_call_outlasts_the_import_timeout() {
     let (address, _) = hanging_node();
     let dir = tempfile::tempdir().expect("a directory");
-    let file = write(dir.path(), "rows.csv", "id\na\n");
+    let file = write(dir.path(), "rows.csv", "id,state\na,Init\n");
     let run = quorate(&[
         "--endpoint",
         &address,
@@ -315,14 +315,14 @@ fn rejected_rows_never_replace_the_imported_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let import = path("rows.csv");
-    std::fs::write(&import, "id\na\n").expect("written");
+    std::fs::write(&import, "id,state\na,Init\n").expect("written");
     std::fs::hard_link(&import, path("hard.csv")).expect("linked");
     std::os::unix::fs::symlink(&import, path("soft.csv")).expect("linked");
     for rejected in ["rows.csv", "hard.csv", "soft.csv"] {
         let run = quorate(&["import", &import, "--machine", "m", "--rejected", &path(rejected)]);
         run.check(2, &["err:is the input file"]);
     }
-    assert_eq!(std::fs::read_to_string(&import).expect("read"), "id\na\n");
+    assert_eq!(std::fs::read_to_string(&import).expect("read"), "id,state\na,Init\n");
 }
 
 #[test]

@@ -26,6 +26,8 @@ pub struct BulkJob {
     pub action: String,
     /// Who has started it. The histories record its changes under this name.
     pub actor: Option<String>,
+    /// Whether it forces or purges, which only an operator may start or cancel.
+    pub is_privileged: bool,
     /// Whether it has ended, and how.
     pub status: BulkStatus,
     /// Why it has failed.

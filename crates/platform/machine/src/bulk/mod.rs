@@ -30,9 +30,10 @@ pub use self::operation::{BulkAction, BulkCommand};
 use crate::error::{Applied, Reason, Rejected};
 use crate::instance::Apply;
 
-/// The most jobs that run in one machine, so that no machine can keep the others from starting any.
+/// The most jobs of one kind that run in one machine. So neither another machine nor a proposer's jobs can
+/// keep an operator from repairing incidents.
 const MAX_RUNNING_PER_MACHINE: usize = 8;
-/// The most jobs that run in all machines. Their requests stay in memory.
+/// The most jobs of one kind that run in all machines. Their requests stay in memory.
 const MAX_RUNNING: usize = 64;
 /// How many jobs are kept after they have ended.
 const MAX_ENDED: usize = 256;
@@ -71,8 +72,10 @@ impl BulkJobs {
         operation: BulkOperation,
     ) -> Applied<BulkJob> {
         let machine = operation.machine();
-        let own = self.machines().filter(|it| ***it == *machine).count();
-        if own >= MAX_RUNNING_PER_MACHINE || self.running.len() >= MAX_RUNNING {
+        let (kind, _) = operation.describe();
+        let alike = self.running.iter().filter(|it| it.job.kind == kind);
+        let own = alike.clone().filter(|it| *it.job.machine == *machine).count();
+        if own >= MAX_RUNNING_PER_MACHINE || alike.count() >= MAX_RUNNING {
             return Err(Rejected::new(apply.entry, machine, Reason::TooManyJobs));
         }
         let mut job = apply.begin_job(self.last_id + 1, &operation)?;

@@ -105,6 +105,15 @@ impl BulkOperation {
         }
     }
 
+    pub(super) fn is_privileged(&self) -> bool {
+        let BulkOperation::Instances(bulk) = self else { return false };
+        match &bulk.action {
+            BulkAction::Propose { trigger, .. } => matches!(trigger, Trigger::Force(_)),
+            BulkAction::Delete { force } => *force,
+            BulkAction::Purge { .. } => true,
+        }
+    }
+
     /// Returns the kind, and the action in words. These outlast the job, so they contain no data.
     pub(super) fn describe(&self) -> (BulkKind, String) {
         match self {
@@ -122,7 +131,7 @@ impl BulkOperation {
             BulkOperation::Migrate(_) => (BulkKind::Migrate, "migrate".to_owned()),
             BulkOperation::Repair(repair) => {
                 let verb = match repair.remedy {
-                    Remedy::Retry { .. } | Remedy::RetryWith(_) => "retry",
+                    Remedy::Retry { .. } | Remedy::RetryWith { .. } => "retry",
                     Remedy::Resolve(_) => "resolve",
                     Remedy::Discard => "discard",
                 };

@@ -85,6 +85,7 @@ impl Apply<'_> {
             kind,
             action,
             actor: entry.actor.clone(),
+            is_privileged: operation.is_privileged(),
             status: BulkStatus::Running,
             error: None,
             started_ms: entry.timestamp_ms,

@@ -118,7 +118,12 @@ impl Failure {
     }
 
     /// Returns the failure for a reply, which is cached and must not quote an instance's data.
-    pub(crate) fn without_text(self) -> Failure {
+    pub(crate) fn without_text(mut self) -> Failure {
+        if let Failure::Input(reason) | Failure::Transition(reason) | Failure::Rejected(reason) =
+            &mut self
+        {
+            **reason = reason.clone().without_context();
+        }
         let Failure::Handler(HandlerError { code, .. }) = self else { return self };
         Failure::Handler(HandlerError { code, message: "it has failed again".into(), stack: None })
     }

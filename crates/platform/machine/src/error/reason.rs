@@ -464,7 +464,11 @@ impl Reason {
             | Reason::InvalidSchedule { .. }
             | Reason::UnknownTimeZone { .. } => self.redact(),
             Reason::InvalidField {
-                source: FieldSource::Assignment | FieldSource::Message | FieldSource::Append,
+                source:
+                    FieldSource::Assignment
+                    | FieldSource::Message
+                    | FieldSource::Append
+                    | FieldSource::Migration,
                 error: FieldError { field, .. },
             } => field.truncate(field.find(['.', '[']).unwrap_or(field.len())),
             _ => {}
@@ -763,7 +767,7 @@ impl std::fmt::Display for Reason {
             Reason::TimerOverdue { timer } => write!(
                 f,
                 "the timer {timer:?} is overdue, and would fire immediately; import the instance in the \
-                 state that follows, or allow overdue timers"
+                 state that follows, or use `--allow-overdue`"
             ),
             Reason::ReservedByOtherImport => f.write_str(
                 "the stream is incomplete, and awaits the records of another import; resume that one with the \

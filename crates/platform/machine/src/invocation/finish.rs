@@ -232,9 +232,12 @@ impl Apply<'_> {
         run: &Run,
         parent: &'a Instance<'_>,
     ) -> Option<&'a Transition> {
-        let HandledError { guard, .. } = run.error.as_ref()?;
-        let mut all = parent.definition.invocation(parent.handlers_of(run)).on_error.iter();
-        all.find(|it| it.guard.as_ref().map(|guard| guard.text()) == guard.as_deref())
+        let HandledError { failure, guard } = run.error.as_ref()?;
+        let id = parent.handlers_of(run);
+        let mut all = parent.definition.invocation(id).on_error.iter();
+        let chosen = all.find(|it| it.guard.as_ref().map(|guard| guard.text()) == guard.as_deref());
+        // If a migration has removed the chosen transition, the new version chooses again.
+        chosen.or_else(|| self.choose_on_error(parent, id, failure).ok())
     }
 
     /// Cancels the other runs within the state of `run` that its `onError` will close, so that undoing

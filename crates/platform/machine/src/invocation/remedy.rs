@@ -22,8 +22,13 @@ pub enum Remedy {
         /// does not fit, or to replace a deleted child.
         rerun: bool,
     },
-    /// Runs a task or creates a child again, with this JSON object as its input.
-    RetryWith(String),
+    /// Runs a task or creates a child again, with another input.
+    RetryWith {
+        /// A JSON object.
+        input: String,
+        /// Whether to do so even if the handler has already succeeded.
+        rerun: bool,
+    },
     /// Completes a task or a child with this output.
     Resolve(Output),
     /// Gives the work up. This is refused if an instance would then wait for ever.
@@ -49,13 +54,13 @@ impl Apply<'_> {
         remedy: &Remedy,
         create: CreateChild,
     ) -> Result<(), Failure> {
-        if let Remedy::RetryWith(input) = remedy {
-            self.replace_input(run, index, input)?;
+        if let Remedy::RetryWith { input, rerun } = remedy {
+            self.replace_input(run, index, input, *rerun)?;
         }
         let Err(failure) = self.try_remedy(run, index, remedy, create) else { return Ok(()) };
         let mut item = self.item_of(run, index);
         let incident = item.hold.filter(|hold| hold.is_incident());
-        let has_failed_again = matches!(remedy, Remedy::RetryWith(_))
+        let has_failed_again = matches!(remedy, Remedy::RetryWith { .. })
             || (matches!(remedy, Remedy::Retry { .. }) && !failure.is_failure_of_work());
         if failure.passes() {
             let job = Job::RepairItem(run.item_key(index));
@@ -111,7 +116,13 @@ impl Apply<'_> {
     }
 
     /// Replaces the input of an item. A task's must have the type of the version that opened the run.
-    fn replace_input(&mut self, run: &mut Run, index: u32, input: &str) -> Result<(), Failure> {
+    fn replace_input(
+        &mut self,
+        run: &mut Run,
+        index: u32,
+        input: &str,
+        rerun: bool,
+    ) -> Result<(), Failure> {
         let item = self.item_of(run, index);
         let definition = self.definition_of(run).ok_or(Reason::HasNoInput)?;
         match (&item.target, definition.invocation(run.declaration.id).work.task()) {
@@ -119,6 +130,9 @@ impl Apply<'_> {
                 let given = read_object(Some(input), self.meter)?;
                 let input = definition.accept_input(declared, &given, self.meter)?;
                 let task = self.tasks().indexed_task(*number);
+                if task.effect == OutcomeKind::Completed && !rerun {
+                    return Err(Reason::NeedsRerun.into());
+                }
                 self.tasks_mut().replace_input(&task, &input);
             }
             (Target::Child { id }, _) if self.own_child(run, &item, id).is_some() => {
@@ -253,7 +267,7 @@ impl Apply<'_> {
     pub(crate) fn remedy_run(&mut self, run: &mut Run, remedy: &Remedy) -> Result<(), Failure> {
         match remedy {
             Remedy::Retry { .. } => {}
-            Remedy::RetryWith(_) => return Err(Reason::HasNoInput.into()),
+            Remedy::RetryWith { .. } => return Err(Reason::HasNoInput.into()),
             Remedy::Resolve(output) if run.completed == 1 && run.only_item.is_some() => {
                 let outcome = Outcome::completed(self.accept_resolution(run, output)?);
                 let item = self.item_of(run, 0);

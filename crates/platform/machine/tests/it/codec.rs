@@ -253,6 +253,7 @@ fn repair_reply() -> Reply {
 
 fn job() -> BulkJob {
     BulkJob {
+        is_privileged: true,
         id: 7,
         machine: "job".into(),
         kind: BulkKind::Migrate,

@@ -132,21 +132,31 @@ impl Service {
         id: u64,
     ) -> Result<Read<BulkJob>> {
         self.authorize(context, Role::Reader)?;
+        Ok(self.read_job(context, id).await?.map(Into::into))
+    }
+
+    async fn read_job(
+        &self,
+        context: &RequestContext,
+        id: u64,
+    ) -> Result<Read<quorate_machine::BulkJob>> {
         let mut read = self.look_up(context, move |view| Ok(view.bulk_job(id).cloned())).await?;
         let job = read.value.take().filter(|job| context.has_role(Role::Reader, &job.machine));
         let job = job.ok_or_else(|| job_not_found(id))?;
-        Ok(read.map(|_| job.into()))
+        Ok(read.map(|_| job))
     }
 
-    /// It needs the role that starts a job of that kind.
+    /// It needs the role that starts such a job.
     pub(crate) async fn cancel_bulk_job(
         &self,
         context: &RequestContext,
         id: u64,
     ) -> Result<BulkJob> {
         self.authorize(context, Role::Proposer)?;
-        let BulkJob { machine, kind, .. } = self.get_bulk_job(context, id).await?.value;
-        let role = match kind {
+        let job = self.read_job(context, id).await?.value;
+        let machine = job.machine.to_string();
+        let role = match job.kind {
+            _ if job.is_privileged => Role::Operator,
             BulkKind::Propose | BulkKind::Delete => Role::Proposer,
             BulkKind::Migrate => Role::Definer,
             BulkKind::Repair | BulkKind::RetryTasks => Role::Operator,

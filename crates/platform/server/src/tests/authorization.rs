@@ -324,7 +324,7 @@ async fn a_transition_with_a_role_admits_only_callers_that_have_it_for_the_machi
 async fn a_bulk_job_is_visible_to_the_readers_of_its_machine_and_cancelled_with_the_role_of_its_kind()
  {
     let cluster =
-        Cluster::with_principals(&["definer", "proposer:lifecycle", "proposer:door"]).await;
+        Cluster::with_principals(&["operator", "proposer:lifecycle", "proposer:door"]).await;
     let send = async |token: &str, method, path: &str, body: &str| {
         let token = format!("Bearer {token}");
         cluster.send(method, path, &[("authorization", &token)], body).await
@@ -338,4 +338,7 @@ async fn a_bulk_job_is_visible_to_the_readers_of_its_machine_and_cancelled_with_
         );
         assert_eq!(send(token, "POST", "/v1/bulk-jobs/1/cancel", "").await.0, cancel, "{token}");
     }
+    let purge = r#"{"all":true,"delete":true,"purge":true}"#;
+    assert_eq!(send("p0", "POST", "/v1/machines/lifecycle/bulk", purge).await.0, 200);
+    assert_eq!(send("p1", "POST", "/v1/bulk-jobs/2/cancel", "").await.0, 403);
 }

@@ -145,8 +145,8 @@ impl Generated {
         if let Some((command, reply)) = &entry.command {
             let expected = self.model.apply(&self.catalog, command, reply);
             let found = reply_text(reply);
-            wrong_reply =
-                (found != expected).then(|| format!("replies {found:?}, not {expected:?}"));
+            wrong_reply = (found != expected)
+                .then(|| format!("replies {found:?}, not {expected:?}: {reply:?}"));
             self.model.follow_remaining_steps();
         } else {
             self.model.wake();

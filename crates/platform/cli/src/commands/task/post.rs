@@ -15,6 +15,8 @@ use crate::webhook::{Message, Webhook, retry_after};
 
 /// The largest body of a response. It is well above the size of a context, to allow for indentation.
 const MAX_BODY_BYTES: usize = 1024 * 1024;
+/// A release uses no attempt, so `Retry-After: 0` would post the task in a tight loop.
+const MIN_RELEASE_DELAY: Duration = Duration::from_secs(1);
 /// How much of a body an error shows.
 const QUOTED_CHARS: usize = 500;
 /// How long a slot stays unused after a failed connection. Otherwise the worker would lease and
@@ -62,7 +64,7 @@ async fn exchange(webhook: &Webhook, task: &Task) -> reqwest::Result<Attempt> {
         let result = parse_object(&body).map_err(TaskError::output_invalid);
         Attempt { summary: "succeeded".to_owned(), result }
     } else if status == StatusCode::TOO_MANY_REQUESTS {
-        let result = Err(TaskError::release(delay.unwrap_or(RELEASE_DELAY)));
+        let result = Err(TaskError::release(delay.unwrap_or(RELEASE_DELAY).max(MIN_RELEASE_DELAY)));
         Attempt { summary: format!("was released ({status})"), result }
     } else {
         Attempt::failed(&status.to_string(), failure(status, delay, &body))

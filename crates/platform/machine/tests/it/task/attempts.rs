@@ -287,6 +287,19 @@ fn a_success_that_cannot_be_applied_waits_and_never_runs_again() {
 }
 
 #[test]
+fn a_new_input_repeats_a_handler_that_has_succeeded_only_with_rerun() {
+    let mut jobs = Jobs::new(&format!("{}\ntasks.work.output.n.type = 'int'", queue("")));
+    jobs.add("a");
+    let lease = jobs.start();
+    jobs.report(lease, success(json!({})));
+    let id = jobs.get("a").incidents[0].id;
+    for (rerun, started) in [(false, ""), (true, "a")] {
+        jobs.repair(json!({ "action": "retry", "ids": [id], "input": { "key": "a", "n": 0 }, "rerun": rerun }));
+        assert_eq!(instances(&jobs.poll(9)), started);
+    }
+}
+
+#[test]
 fn a_task_that_cannot_be_created_is_failed_and_holds_up_only_its_key() {
     let mut jobs =
         Jobs::new(&format!("{CHARGE}\ntasks.work.key = 'ctx.key'\ntasks.work.ordered = true"));

@@ -52,6 +52,13 @@ impl Job {
     }
 }
 
+/// Tells the five kinds of jobs apart.
+fn kind(command: &Command) -> impl PartialEq {
+    let proposes =
+        matches!(command, Command::Bulk(BulkCommand { action: BulkAction::Propose { .. }, .. }));
+    (std::mem::discriminant(command), proposes)
+}
+
 impl Model {
     /// The id and the machine of each running job.
     pub(in crate::declared::random) fn running_jobs(
@@ -68,7 +75,10 @@ impl Model {
 
     pub(super) fn start_job(&mut self, machine: &str, command: &Command, reply: &Reply) -> Outcome {
         let (machine, version) = self.newest(machine).map(|it| (it.machine, it.version))?;
-        let running = self.running_jobs().filter(|(_, other)| *other == machine).count();
+        let is_alike = |(id, other): &(u64, &str)| {
+            *other == machine && kind(&self.jobs[id].command) == kind(command)
+        };
+        let running = self.running_jobs().filter(is_alike).count();
         if running == MAX_RUNNING_PER_MACHINE {
             return Err(RejectionCode::Conflict);
         }

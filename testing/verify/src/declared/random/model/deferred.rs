@@ -28,10 +28,6 @@ struct DeferredEvent {
 }
 
 impl Deferred {
-    pub(super) fn is_empty(&self) -> bool {
-        self.events.is_empty()
-    }
-
     pub(super) fn names(&self) -> Vec<String> {
         self.events.iter().map(|it| it.message.envelope.event.clone()).collect()
     }

@@ -49,7 +49,7 @@ impl Model {
         self.count(REPAIR_FAILED, job.counts.failed > before.failed);
         job.counts.failed += command.ids.iter().filter(is_passed_over).count() as u64;
         let counter = match command.remedy {
-            Remedy::Retry { .. } | Remedy::RetryWith(_) => RETRIED,
+            Remedy::Retry { .. } | Remedy::RetryWith { .. } => RETRIED,
             Remedy::Resolve(_) => RESOLVED,
             Remedy::Discard => DISCARDED,
         };
@@ -80,7 +80,7 @@ impl Model {
         match (work, remedy) {
             (Work::Item(item), _) => self.remedy_item(*item, remedy),
             (Work::Run(number), _) => self.remedy_run(*number, remedy),
-            (_, Remedy::Resolve(_) | Remedy::RetryWith(_))
+            (_, Remedy::Resolve(_) | Remedy::RetryWith { .. })
             | (Work::Timeout(_), Remedy::Retry { .. })
             | (Work::Stopped(_), Remedy::Discard) => {}
             (Work::Message(number), Remedy::Retry { .. }) => self.resend(*number),

@@ -132,6 +132,9 @@ fn the_handlers_of_an_invocation() {
     }
     let on_error = invoke("task = 't', onError.assign.y = 'HOLE'");
     assert_eq!(repair(&on_error, [WRONG, "3"], "transition", fail_task).field("m/p", "y"), 3);
+    let guarded =
+        invoke("task = 't', onError = { guard = \"size('HOLE') > 0\", assign.y = 'HOLE' }");
+    assert_eq!(repair(&guarded, [WRONG, "3"], "transition", fail_task).field("m/p", "y"), 3);
 }
 
 #[test]

@@ -162,7 +162,7 @@ impl Model {
     /// Whether an item is running, or may have been completed.
     fn has_begun(&self, item: &Item) -> bool {
         let has_task =
-            item.task.filter(|_| !item.has_ended).map(|task| self.tasks.is_running(task.number));
+            item.task.filter(|_| !item.has_ended).map(|task| self.tasks.has_begun(task.number));
         matches!(item.effect, Effect::Completed | Effect::Unknown)
             || has_task.unwrap_or(!item.has_ended && !item.has_failed)
     }

@@ -44,7 +44,7 @@ impl Model {
                 }
             }
             (Remedy::Retry { rerun }, None) => self.retry_child(id, *rerun),
-            (Remedy::RetryWith(_), _) => unreachable!("only the swarm draws it"),
+            (Remedy::RetryWith { .. }, _) => unreachable!("only the swarm draws it"),
         }
         self.conclude(id.run);
     }
@@ -80,7 +80,7 @@ impl Model {
             {
                 run.values = Some(Vec::new())
             }
-            Remedy::Discard | Remedy::RetryWith(_) => return,
+            Remedy::Discard | Remedy::RetryWith { .. } => return,
         }
         self.advance_run(number);
     }

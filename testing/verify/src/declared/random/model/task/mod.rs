@@ -146,8 +146,11 @@ impl Tasks {
     }
 
     /// Whether a task is running.
-    pub(super) fn is_running(&self, number: u64) -> bool {
-        self.open[&number].status() == TaskStatus::Running
+    /// Whether a task is running, or an earlier attempt may have completed it.
+    pub(super) fn has_begun(&self, number: u64) -> bool {
+        let task = &self.open[&number];
+        task.status() == TaskStatus::Running
+            || matches!(task.effect, Effect::Completed | Effect::Unknown)
     }
 
     pub(super) fn remove(&mut self, number: u64) {

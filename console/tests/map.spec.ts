@@ -163,7 +163,7 @@ test("a dense map shows the figures of a replayed log", async ({ page, cluster }
   const width = async (id: string) =>
     Number(await page.locator(`[data-arrow="${id}"] .map-line`).getAttribute("stroke-width"));
   expect(await width(main)).toBeGreaterThan(await width(shortcut));
-  await expectReadable(page, 14, 50, { zoomOut: true });
+  await expectReadable(page, 14, 51, { zoomOut: true });
   await expectAccessible(page);
 
   // Each state keeps its busiest way in.
@@ -188,7 +188,7 @@ test("instances of an older version can be seen and found", async ({ page, clust
   await cluster.client.propose(machine, "a", "pay", { data: { cents: 500 } });
   const definition = orderDefinition(machine, 2);
   const states = { New: { on: { cancel: "Cancelled" } }, Cancelled: { type: "final" } };
-  await cluster.client.apply(machine, { ...definition, events: {}, states });
+  await cluster.client.applyAll([{ ...definition, events: {}, states }], { force: true });
 
   await skipHour(page);
   await page.goto(cluster.url(routes.machine(machine)));
@@ -240,13 +240,14 @@ test("child states of an older version are counted once", async ({
   const parent = (child: string) => ({ initial: child, states: { [child]: {} } });
   const fill = async (version: number, states: object, count: number) => {
     const New = { on: { a: "A", b: "B", c: "C" } };
-    await client.apply(machine, {
+    const definition = {
       format: 1,
       machine,
       version,
       initial: "New",
       states: { New, ...states },
-    });
+    };
+    await client.applyAll([definition], { force: true });
     for (const event of ["a", "b", "c"]) {
       for (const id of numbered(`${event}${version}-`, count)) {
         await client.create(machine, { id });

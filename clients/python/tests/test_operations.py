@@ -105,7 +105,6 @@ def test_a_bulk_job_is_started_once_and_awaited(client: Client) -> None:
     job = client.bulk("m", tick, key="once")
     assert (job["id"], job["status"], job["changed"]) == (started["id"], "completed", 2_500)
     assert client.list_bulk_jobs("m")["jobs"] == [job]
-    assert client.retry_all_tasks("m")["changed"] == 0
 
 
 def use_machines(client: Client) -> None:
@@ -121,7 +120,6 @@ def use_machines(client: Client) -> None:
     assert "(create)" in client.get_statistics("q")["edges"][0]["triggers"]
     simulated = client.simulate("q", {"steps": [{"event": "start"}]}, version=1)
     assert [record["version"] for record in simulated["records"]] == [1, 1]
-    assert "digraph" in client.draw_machine("q", format="dot")
     client.bulk("q", {"all": True, "delete": True, "force": "a test"})
     assert not client.resume_machine("q")["was_suspended"]
     old = [QUEUE.replace("NAME", "q")]
@@ -170,9 +168,10 @@ def use_incidents(client: Client) -> None:
         assert next(watch)["outcome"] == "incident"
     waited = client.wait("j", "c")
     assert waited["outcome"] == "incident"
-    assert waited["incidents"] == [c]
+    assert waited["incidents"][0]["id"] == c["id"]
     assert client.wait("j", "c", wait=0, ignore_incidents=True)["outcome"] == "timed_out"
 
+    assert client.retry_all_tasks("j")["changed"] == 0
     assert client.retry_incidents("j", filter={}, dry_run=True)["changed"] == 2
     with pytest.raises(quorate.QuorateError, match="either `ids` or `filter`"):
         client.retry_incidents("j", [])

@@ -191,7 +191,6 @@ test("lists, histories, bulk operations and migrations cover all pages", async (
   const job = await client.bulk("many", tick);
   assert.deepEqual([started.status, job.id, job.changed], ["running", started.id, 1001]);
   assert.deepEqual((await client.jobs.list({ machine: "many" })).jobs, [job]);
-  assert.equal((await client.tasks.retryAll("many")).changed, 0);
   await client.proposeAll([{ machine: "many", id: "last" }]);
   await client.apply("many", { ...definition, version: 2 });
   const { changed, rows } = await client.machines.migrate("many", { limit: 1001 });

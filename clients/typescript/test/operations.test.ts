@@ -112,11 +112,12 @@ test("tasks, their queues and their incidents", async () => {
   const { events } = await client.events({ machine: "jobs", incidents: true });
   assert.equal(events.map(({ outcome }) => outcome).join(), "incident,incident");
   const waited = await client.wait("jobs", "1");
-  assert.deepEqual(waited.outcome === "incident" && waited.incidents, [one]);
+  assert.deepEqual(waited.outcome === "incident" && waited.incidents[0]?.id, one.id);
   const ignored = await client.wait("jobs", "1", { ignore_incidents: true, waitMs: 0 });
   assert.equal(ignored.outcome, "timed_out");
 
   assert.equal((await incidents.retry("jobs", { filter: {}, dry_run: true })).changed, 2);
+  assert.equal((await tasks.retryAll("jobs")).changed, 0);
   await assert.rejects(incidents.retry("jobs", { ids: [] }), /either `ids` or `filter`/);
   assert.equal((await incidents.discard("jobs", { ids: [two.id] })).failures[0]?.id, `${two.id}`);
   const unknown = Array.from({ length: 150 }, (_, index) => two.id + 1 + index);

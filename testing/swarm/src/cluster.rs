@@ -124,6 +124,10 @@ impl Swarm {
     fn follow(&mut self, applied: &Applied) -> Result<(), Violation> {
         let entry = applied.entry.clone();
         suspend_if_named(&mut self.reference.registry, &entry);
+        // The ledger follows one job at a time, and the nodes have not cancelled the earlier one.
+        if applied.command.as_ref().is_some_and(checked::starts_job) {
+            self.reference.ledger.take_if(|ledger| ledger.cancellation().is_some());
+        }
         let mut reply = None;
         match &applied.command {
             Some(command) => reply = Some(self.reference.apply(entry, command)?),

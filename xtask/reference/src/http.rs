@@ -19,12 +19,13 @@ to responses, so ignore those that you do not know.
 ";
 
 /// The tags of the operations with their headings, in the order of the page.
-const SECTIONS: [(&str, &str); 12] = [
+const SECTIONS: [(&str, &str); 13] = [
     ("machines", "Machines"),
     ("instances", "Instances"),
     ("proposals", "Proposals"),
     ("tasks", "Tasks"),
     ("incidents", "Incidents"),
+    ("bulk jobs", "Bulk jobs"),
     ("streams", "Streams"),
     ("feed", "The feed"),
     ("access", "Access"),

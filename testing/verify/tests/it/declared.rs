@@ -22,7 +22,7 @@ fn declared_machines_match_their_models_under_faults() {
         ", leased [l-",
         ", appended at ",
         "lease_lost",
-        " committed, ",
+        " changed, ",
         ", no_transition",
     ] {
         assert!(

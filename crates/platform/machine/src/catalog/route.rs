@@ -19,6 +19,8 @@ pub(crate) struct Edge<'a> {
 /// The routes from the older versions of a machine to its newest one.
 pub(crate) struct Routes<'a> {
     latest: u64,
+    /// A version from which an edge starts, but that was never applied.
+    missing: Option<u64>,
     /// The first edge of the route from each version that has one.
     edges: BTreeMap<u64, Edge<'a>>,
 }
@@ -32,6 +34,7 @@ impl<'a> Routes<'a> {
     pub(crate) fn new(machine: &'a Machine) -> Routes<'a> {
         let latest = machine.latest().version();
         let mut edges = BTreeMap::new();
+        let mut missing = None;
         for new in machine.versions().rev().map(|version| &*version.definition) {
             if new.version() != latest && !edges.contains_key(&new.version()) {
                 continue;
@@ -39,10 +42,12 @@ impl<'a> Routes<'a> {
             for rules in new.migrations() {
                 if let Some(old) = machine.version(rules.from) {
                     edges.entry(rules.from).or_insert(Edge { old: &old.definition, new, rules });
+                } else {
+                    missing = Some(rules.from);
                 }
             }
         }
-        Routes { latest, edges }
+        Routes { latest, missing, edges }
     }
 
     pub(crate) fn from(&self, version: u64) -> Result<Route<'a>, Reason> {
@@ -50,7 +55,11 @@ impl<'a> Routes<'a> {
         let edges = std::iter::successors(next(version), |edge| next(edge.new.version()));
         let route = Route(edges.collect());
         if route.0.is_empty() && version != self.latest {
-            return Err(Reason::NoRoute { from: version, to: self.latest });
+            return Err(Reason::NoRoute {
+                from: version,
+                to: self.latest,
+                missing: self.missing.filter(|it| *it > version),
+            });
         }
         Ok(route)
     }

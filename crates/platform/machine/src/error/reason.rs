@@ -292,6 +292,8 @@ pub enum Reason {
         from: u64,
         /// The newest version.
         to: u64,
+        /// A version in between from which the tables start, but that was never applied.
+        missing: Option<u64>,
     },
     /// The input of an item could not be computed, and a retry has not supplied one.
     NeedsInput,
@@ -667,7 +669,12 @@ impl std::fmt::Display for Reason {
             Reason::HasNoInput => {
                 f.write_str("only a task, or a child that does not exist, can receive another input")
             }
-            Reason::NoRoute { from, to } => write!(
+            Reason::NoRoute { from, to, missing: Some(missing) } => write!(
+                f,
+                "the `migrate` tables of version {to} need version {missing}, which this cluster has never had; \
+                 apply it first, or add a table with `from = {from}` that includes its conversions"
+            ),
+            Reason::NoRoute { from, to, missing: None } => write!(
                 f,
                 "no `migrate` tables lead from version {from} to version {to}; add one with `from = {from}`"
             ),

@@ -23,7 +23,7 @@ mod view;
 
 pub use self::checkpoint::snapshot_totals;
 pub use self::command::{Command, MAX_TRANSACTION_STEPS};
+pub use self::registry::check_deployment;
 pub use self::registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry, StateObserver};
 pub use self::reply::{Reply, TableChanged, Transacted};
 pub use self::view::View;
-pub use self::view::check_deployment;

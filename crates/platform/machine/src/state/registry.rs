@@ -22,6 +22,7 @@ use super::view::View;
 use crate::access::{Access, Principals};
 use crate::catalog::Machine;
 use crate::choice::Choice;
+use crate::deployment::FileFinding;
 use crate::instance::{Apply, Database};
 use crate::limits::Limits;
 use crate::scheduler::Scheduler;
@@ -477,6 +478,12 @@ impl OnDisk for Registry {
     fn storage(&self) -> Arc<dyn state_machine::Storage> {
         self.db.storage.table.storage()
     }
+}
+
+/// Returns the findings that applying `definitions` to an empty cluster would give, except for those
+/// about machines that none of them defines.
+pub fn check_deployment(definitions: &[Arc<Definition>]) -> Vec<FileFinding> {
+    Registry::new().view().db.check_deployment(definitions)
 }
 
 #[cfg(test)]

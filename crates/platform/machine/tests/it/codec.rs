@@ -512,7 +512,7 @@ fn replies() -> Vec<Reply> {
         defined(DefineOutcome::Incompatible),
         defined(DefineOutcome::TooExpensive),
         rejected(Reason::Needed { versions: 1, messages: 2 }, None),
-        rejected(Reason::NoRoute { from: 2, to: 4 }, None),
+        rejected(Reason::NoRoute { from: 2, to: 4, missing: Some(3) }, None),
         rejected(Reason::NeedsInput, None),
         Reply::Transacted(Transacted {
             replies: vec![replies[12].clone()],

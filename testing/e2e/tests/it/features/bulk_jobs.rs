@@ -42,10 +42,10 @@ fn a_job_outlives_its_client_and_its_leader_and_continues_after_a_restore() {
     let mut cluster = Cluster::start_with(options).unwrap();
     let endpoints = &cluster.endpoints();
     define(cluster.api(0), "account", ACCOUNT);
-    let mut rows = "id\n".to_owned();
-    (0..instances).for_each(|id| writeln!(rows, "{id:07}").unwrap());
+    let mut rows = "id,state\n".to_owned();
+    (0..instances).for_each(|id| writeln!(rows, "{id:07},Open").unwrap());
     std::fs::write(&file, rows).unwrap();
-    run(endpoints, &["import", "account", &file, "--timeout", "5m"]);
+    run(endpoints, &["import", &file, "--machine", "account", "--timeout", "5m"]);
     wait_for_backup(&cluster);
 
     let leader = cluster.leader().unwrap();

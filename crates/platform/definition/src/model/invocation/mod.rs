@@ -84,7 +84,7 @@ pub struct Invocation {
     pub on_done: Vec<Transition>,
     /// The transitions for [`Invocation::error_event`].
     pub on_error: Vec<Transition>,
-    /// Whether `forEach` or an [argument](Argument) reads `actor`.
+    /// Whether `forEach` or an argument of its items reads `actor`.
     pub reads_actor: bool,
     /// What is expected of each item: an object called `output`.
     pub(crate) output: Field,

@@ -19,7 +19,6 @@ use quorate_api::storage::StorageUsage;
 use quorate_definition::Definition;
 
 use crate::access::{Access, Principals};
-use crate::deployment::FileFinding;
 use crate::error::{QueryError, Rejected, reading};
 use crate::instance::{Database, StateUsage};
 use crate::scheduler::Scheduler;
@@ -192,10 +191,4 @@ impl View {
     pub fn principals(&self) -> Principals {
         self.access.principals.clone()
     }
-}
-
-/// Returns the findings that applying `definitions` to an empty cluster would give, except for those
-/// about machines that none of them defines.
-pub fn check_deployment(definitions: &[Arc<Definition>]) -> Vec<FileFinding> {
-    crate::Registry::new().view().db.check_deployment(definitions)
 }

@@ -230,7 +230,7 @@ fn instances_migrate_only_along_declared_edges() {
     let mut machines = start(chart);
     machines.define("m", 3, &format!("{}{chart}", super::COMMON));
     let done = machines.checked_step(forced_restart());
-    assert_eq!(done.refusal().unwrap().1, Reason::NoRoute { from: 1, to: 3 });
+    assert_eq!(done.refusal().unwrap().1, Reason::NoRoute { from: 1, to: 3, missing: Some(2) });
 
     machines.migrate_to(&format!(
         "{chart}migrate = [{{ from = 3 }}, {{ from = 1, assign.n = 'ctx.n * 100' }}]"

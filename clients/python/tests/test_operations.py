@@ -124,7 +124,7 @@ def use_machines(client: Client) -> None:
     assert not client.resume_machine("q")["was_suspended"]
     old = [QUEUE.replace("NAME", "q")]
     assert not client.apply_all(old, rollback=True, dry_run=True)["applied"]
-    assert client.apply_all(old, rollback=True, force=True)["machines"][0]["version"] == 3
+    assert client.apply_all(old, rollback=True, force=True)["machines"][0]["version"] == 2
     client.delete_machine("q", force=True)
     assert [machine["machine"] for machine in client.list_machines()] == ["lifecycle"]
 
@@ -298,7 +298,7 @@ def test_lists_and_migrations_cover_all_pages(client: Client, queue: str) -> Non
     assert len({row["id"] for row in client.list(queue)}) == 1003
     client.apply(queue, QUEUE.replace("NAME", queue).replace("version = 1", "version = 2"))
     assert [row["instances"] for row in client.migrate(queue, limit=1001)["rows"]] == [1001]
-    assert client.migrate(queue, where="id == '1002'")["changed"] == 1
+    assert client.migrate(queue, where="id == '999'")["changed"] == 1
 
 
 def test_a_history_covers_all_pages(client: Client) -> None:

@@ -177,7 +177,8 @@ def expected_entries(load: Load, id: str) -> list[str]:
     for index in range(len(skus)):
         created = load.events[f"{id}.{index}"][0]
         if created["version"] == 2:
-            parent = [event for event in load.events[id] if event["index"] <= created["index"]][-1]
+            # A migration does not change the input of a run that is open.
+            parent = next(event for event in load.events[id] if event["to"] == "Shipping")
             entries.append("labeled 1 ann" if parent["version"] == 4 else "labeled 1 resident")
     if skus == ["vase"]:
         return [*entries, f"refunded {cents} cents", *released]

@@ -133,10 +133,14 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
     // The console marks an order after 30 s if no timer will move it on, and if it has waited five
     // times as long as most others do.
     assert_eq!(stuck()["timers"][0], Value::Null);
-    let statistics = get(&dev, "/v1/machines/shop_order/statistics");
-    let edges = statistics["edges"].as_array().expect("a list");
-    let exits = edges.iter().filter(|edge| edge["from"] == "Fulfillment.Charging");
-    let usual = exits.max_by_key(|edge| edge["count"].as_u64()).expect("orders were charged");
+    let usual = || {
+        let statistics = get(&dev, "/v1/machines/shop_order/statistics");
+        let edges = statistics["edges"].as_array().expect("a list");
+        let exits = edges.iter().filter(|edge| edge["from"] == "Fulfillment.Charging");
+        exits.max_by_key(|edge| edge["count"].as_u64()).cloned()
+    };
+    wait_until("an order is charged", || usual().is_some()).unwrap();
+    let usual = usual().expect("an order was charged");
     assert!(5 * usual["p90_ms"].as_u64().expect("a duration") < 30_000, "{usual}");
     dev.run(&["incident", "retry", "shop_order", "--all"]).check(0, &[]);
     wait_until("the retry succeeds", || stuck()["context"]["charge_id"].is_string()).unwrap();

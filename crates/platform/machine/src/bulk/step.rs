@@ -1,5 +1,6 @@
 //! Begins a bulk job, and advances it within one budget.
 
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use quorate_api::bulk::{BulkCounts, BulkStatus};
@@ -25,6 +26,15 @@ use crate::repair::RepairCommand;
 const MAX_NEW_GROUPS: usize = 32;
 /// A busy instance catches up within a few entries. After this many steps the job no longer waits for it.
 const MAX_BUSY_RETRIES: u64 = 16;
+/// How many instances one scan selects. Opening a scan sorts the unsaved records, so it must be rare.
+const MAX_CANDIDATES: usize = 256;
+
+/// An instance that was selected when a scan passed it.
+struct Candidate {
+    id: String,
+    /// How many that were not selected lie between the previous candidate and this one.
+    passed: u64,
+}
 
 /// The instances that a job visits.
 struct Selection<'a> {
@@ -204,11 +214,11 @@ impl Apply<'_> {
         job: &mut BulkJob,
         mut visit: impl FnMut(&mut Self, Instance<'_>, &mut BulkJob) -> ControlFlow<HasMore>,
     ) -> HasMore {
+        let mut candidates = VecDeque::new();
         for _ in 0..self.db.limits().max_instances_per_bulk_step {
-            let id = match self.find_next(machine, &mut selection, job) {
-                ControlFlow::Continue(id) => id,
-                ControlFlow::Break(has_more) => return has_more,
-            };
+            let has_more = candidates.is_empty()
+                && self.find_next(machine, &mut selection, job, &mut candidates);
+            let Some(Candidate { id, passed }) = candidates.pop_front() else { return has_more };
             // An overdue timer may move or delete the instance.
             self.meter.charge(LOOKUP_COST);
             let instance = self.load_current(machine.name(), &id);
@@ -222,7 +232,7 @@ impl Apply<'_> {
             }
             job.position.retries = 0;
             job.position.after = Some(id.clone());
-            job.counts.scanned += 1;
+            job.counts.scanned += passed + 1;
             if let Some(ControlFlow::Break(has_more)) = instance.map(|it| visit(self, it, job)) {
                 return has_more;
             }
@@ -233,37 +243,40 @@ impl Apply<'_> {
         true
     }
 
-    /// Moves the job past the instances that are not selected, and returns the id of the next one that is.
+    /// Moves the job past the instances that are not selected, and adds the next ones that are to
+    /// `candidates`. Returns whether the scan has stopped before the last instance.
     fn find_next(
         &self,
         machine: &Machine,
         selection: &mut Selection<'_>,
         job: &mut BulkJob,
-    ) -> ControlFlow<HasMore, String> {
-        self.meter.charge(SEEK_COST);
-        let equalities = selection.condition.equalities(machine.latest(), self.meter);
-        let (prefix, state, after) =
-            (selection.prefix, selection.state, job.position.after.clone());
-        let population = self.db.population(machine);
-        let mut found = None;
-        let cursor = self.db.scan_by_id(
-            population,
-            (prefix, state),
-            &equalities,
-            after.as_deref(),
-            self.meter,
-            |instance| {
-                if self.is_selected(instance, selection, job) {
-                    found = Some(instance.id.to_owned());
-                    return false;
-                }
-                job.counts.scanned +=
-                    u64::from(instance.record.history.created().0 < job.position.end);
+        candidates: &mut VecDeque<Candidate>,
+    ) -> HasMore {
+        let meter = self.meter;
+        meter.charge(SEEK_COST);
+        // The step may end before it reaches the later candidates, so they get only a part of its budget.
+        let max_spent = meter.spent() + meter.budget() / 8;
+        let equalities = selection.condition.equalities(machine.latest(), meter);
+        let (filter, after) = ((selection.prefix, selection.state), job.position.after.clone());
+        let mut passed = 0;
+        let visit = |instance: &Instance<'_>| {
+            let existed = u64::from(instance.record.history.created().0 < job.position.end);
+            if self.is_selected(instance, selection, job) {
+                let passed = std::mem::take(&mut passed);
+                candidates.push_back(Candidate { id: instance.id.to_owned(), passed });
+            } else if candidates.is_empty() {
+                job.counts.scanned += existed;
                 job.position.after = Some(instance.id.to_owned());
-                !self.meter.is_exhausted()
-            },
-        );
-        found.map_or(ControlFlow::Break(cursor.is_some()), ControlFlow::Continue)
+                return !meter.is_exhausted();
+            } else {
+                passed += existed;
+            }
+            candidates.len() < MAX_CANDIDATES && meter.spent() < max_spent && !meter.is_exhausted()
+        };
+        let population = self.db.population(machine);
+        self.db
+            .scan_by_id(population, filter, &equalities, after.as_deref(), meter, visit)
+            .is_some()
     }
 
     fn is_selected(

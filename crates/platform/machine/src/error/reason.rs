@@ -466,13 +466,17 @@ impl Reason {
             | Reason::InvalidSchedule { .. }
             | Reason::UnknownTimeZone { .. } => self.redact(),
             Reason::InvalidField {
-                source:
-                    FieldSource::Assignment
-                    | FieldSource::Message
-                    | FieldSource::Append
-                    | FieldSource::Migration,
+                source: FieldSource::Assignment | FieldSource::Message | FieldSource::Append,
                 error: FieldError { field, .. },
             } => field.truncate(field.find(['.', '[']).unwrap_or(field.len())),
+            Reason::InvalidField {
+                source: FieldSource::Migration,
+                error: FieldError { field, .. },
+            } => {
+                if let Some(start) = field.find(['.', '[']) {
+                    field.replace_range(start.., ".*");
+                }
+            }
             _ => {}
         }
         self

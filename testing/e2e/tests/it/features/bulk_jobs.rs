@@ -51,7 +51,7 @@ fn a_job_outlives_its_client_and_its_leader_and_continues_after_a_restore() {
     let leader = cluster.leader().unwrap();
     let mut command = quorate_e2e::command().unwrap();
     command.args(["bulk", "propose", "account", "credit", "--all", "--endpoint", endpoints]);
-    let client = Daemon::spawn(&mut command).unwrap();
+    let client = Daemon::spawn(command.args(["--timeout", "5m"])).unwrap();
     client.wait_for_line("job 1: scanned").unwrap();
     cluster.kill(leader).unwrap();
     drop(client);

@@ -98,7 +98,7 @@ fn costs_are_stable() {
         Command::Delete { machine: "m".into(), id: "1".into(), force: true, etag: None },
     ]
     .map(|command| apply(registry, command).1);
-    assert_eq!(costs, [55, 107, 40, 214, 235, 222]);
+    assert_eq!(costs, [55, 107, 40, 214, 236, 222]);
 }
 
 /// An unused kind of key, whose values a pretended release wants in upper case.

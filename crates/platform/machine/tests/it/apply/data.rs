@@ -224,7 +224,7 @@ fn a_migration_converts_values_whose_types_are_compatible() {
             Ok(json!(["60s"])),
         ),
         (&old, pair.clone(), &added, Ok(json!({ "a": 1.0, "c": true }))),
-        (&old, pair.clone(), &required, Err("ctx.v.c is required and must be a boolean")),
+        (&old, pair.clone(), &required, Err("ctx.v.* is required and must be a boolean")),
         (&old, pair.clone(), "type = 'map', items = 'int'", Ok(pair.clone())),
         (&old, pair.clone(), "type = 'json'", Ok(pair.clone())),
         ("type = 'map', items = 'int'", pair.clone(), &old, Ok(pair.clone())),

@@ -288,7 +288,7 @@ fn a_success_that_cannot_be_applied_waits_and_never_runs_again() {
 
 #[test]
 fn a_new_input_repeats_a_handler_that_has_succeeded_only_with_rerun() {
-    let mut jobs = Jobs::new(&format!("{}\ntasks.work.output.n.type = 'int'", queue("")));
+    let mut jobs = Jobs::new(&queue("output.n.type = 'int'"));
     jobs.add("a");
     let lease = jobs.start();
     jobs.report(lease, success(json!({})));

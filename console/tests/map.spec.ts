@@ -144,26 +144,26 @@ test("the steps of a saga are in a line, and its errors stand out", async ({ pag
 test("a dense map shows the figures of a replayed log", async ({ page, cluster }, info) => {
   const names = numbered("Accepted_Wait_", 14);
   await define(cluster, "dense", names, (i) => [i + 1, 1, i + 3, i % 2 ? i : i - 2]);
-  // Instance n has waited n minutes in the second state. Every fifth then takes the shortcut.
+  // Instance n has waited n minutes in the first state. Every fifth then takes the shortcut.
   const ids = numbered("i", 25);
-  const entered = (n: number) => ({ state: names[1], entered_ms: Date.now() - n * 60_000 });
+  const entered = (n: number) => ({ state: names[0], entered_ms: Date.now() - n * 60_000 });
   await Promise.all(ids.map((id, n) => cluster.client.create("dense", { id, ...entered(n) })));
-  const rows = ids.map((id, n) => `${id},${names[n % 5 === 2 ? 4 : 2]}`);
+  const rows = ids.map((id, n) => `${id},${names[n % 5 === 2 ? 3 : 1]}`);
   const file = info.outputPath("log.csv");
   await writeFile(file, ["id,to", ...rows].join("\n"));
   await cluster.run("propose", "dense", "--file", file);
 
   await page.goto(cluster.url(routes.machine("dense")));
-  const main = `${names[1]}>${names[2]}`;
-  const shortcut = `${names[1]}>${names[4]}`;
+  const main = `${names[0]}>${names[1]}`;
+  const shortcut = `${names[0]}>${names[3]}`;
   await expect(shape(page, shortcut)).toHaveAccessibleName(/count: 5, median: 12 min$/);
   await expect(shape(page, shortcut).locator("b, span span")).toHaveText(["5", "12 min"]);
   await expect(shape(page, main).locator("b")).toHaveText("20");
-  await expect(shape(page, `${names[2]}`)).toHaveAccessibleName(/instances: 20, oldest: \d/);
+  await expect(shape(page, `${names[1]}`)).toHaveAccessibleName(/instances: 20, oldest: \d/);
   const width = async (id: string) =>
     Number(await page.locator(`[data-arrow="${id}"] .map-line`).getAttribute("stroke-width"));
   expect(await width(main)).toBeGreaterThan(await width(shortcut));
-  await expectReadable(page, 14, 51, { zoomOut: true });
+  await expectReadable(page, 14, 50, { zoomOut: true });
   await expectAccessible(page);
 
   // Each state keeps its busiest way in.

@@ -192,6 +192,7 @@ def use_access(client: Client) -> None:
     assert "ann" in [principal["name"] for principal in client.list_principals()["principals"]]
     client.revoke_principal("ann")
 
+    client.create("lifecycle", "signed")
     key = Ed25519PrivateKey.generate()
     cluster = client.add_key(me, key.public_key().public_bytes_raw())["cluster"]
     text = {
@@ -199,7 +200,7 @@ def use_access(client: Client) -> None:
         "cluster": cluster,
         "by": me,
         "machine": "lifecycle",
-        "id": "hooked",
+        "id": "signed",
         "proposal": {"event": "start"},
         "key": "k",
         "until_ms": int(time.time() + 600) * 1000,

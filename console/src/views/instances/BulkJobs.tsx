@@ -6,6 +6,7 @@ import { Card, Table, Time } from "../../components/parts";
 import { formatCount } from "../../format";
 
 const MAX_ENDED = 3;
+const REFRESH_MS = 2_000;
 
 /** Shows the running bulk jobs of a machine, and the last ones that have ended. */
 export function BulkJobs({ machine }: { machine: string }) {
@@ -14,6 +15,7 @@ export function BulkJobs({ machine }: { machine: string }) {
   const query = useQuery({
     queryKey: ["bulk-jobs", machine],
     queryFn: ({ signal }) => client.jobs.list({ machine, signal }),
+    refetchInterval: REFRESH_MS,
   });
   const cancel = useWrite(["cancel-job"], (id: number, identity) =>
     client.jobs.cancel(id, identity),

@@ -311,8 +311,7 @@ impl<T> Items<T> {
     ///
     /// # Errors
     ///
-    /// Those of the request for the item: [`List::page`] or
-    /// [`BulkOperation::step`](crate::request::BulkOperation::step).
+    /// Those of the request for the item: [`List::page`].
     pub async fn try_next(&mut self) -> Result<Option<T>, ClientError> {
         self.0.try_next().await
     }

@@ -151,7 +151,9 @@ test("a dense map shows the figures of a replayed log", async ({ page, cluster }
   const rows = ids.map((id, n) => `${id},${names[n % 5 === 2 ? 3 : 1]}`);
   const file = info.outputPath("log.csv");
   await writeFile(file, ["id,to", ...rows].join("\n"));
-  await cluster.run("propose", "dense", "--file", file);
+  await cluster.run("propose", "dense", "--no-create", "--file", file);
+  // An import adds an arrow from a second start dot.
+  await cluster.client.create("dense", { state: names[9] });
 
   await page.goto(cluster.url(routes.machine("dense")));
   const main = `${names[0]}>${names[1]}`;
@@ -163,7 +165,7 @@ test("a dense map shows the figures of a replayed log", async ({ page, cluster }
   const width = async (id: string) =>
     Number(await page.locator(`[data-arrow="${id}"] .map-line`).getAttribute("stroke-width"));
   expect(await width(main)).toBeGreaterThan(await width(shortcut));
-  await expectReadable(page, 14, 50, { zoomOut: true });
+  await expectReadable(page, 14, 51, { zoomOut: true });
   await expectAccessible(page);
 
   // Each state keeps its busiest way in.

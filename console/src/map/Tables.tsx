@@ -4,10 +4,10 @@ import { TriangleAlert } from "lucide-react";
 import { countIncidents } from "../api/incidents";
 import { Age } from "../components/Age";
 import { formatCount, formatDuration, plural } from "../format";
-import { ROOT, type State } from "./chart";
+import type { State } from "./chart";
 import { arrowName, triggerItems } from "./Details";
 import { type Figures, NO_FIGURES } from "./figures";
-import { type Arrow, isStart, startOf } from "./graph";
+import { type Arrow, isInnerStart } from "./graph";
 import { describeTasks } from "./tasks";
 
 interface Props {
@@ -30,9 +30,7 @@ export function Tables({ note, states, figures, arrows, onSelect }: Props) {
       {text}
     </button>
   );
-  const rows = arrows
-    .filter(({ from }) => !isStart(from) || from === startOf(ROOT))
-    .sort((a, b) => b.count - a.count);
+  const rows = arrows.filter(({ from }) => !isInnerStart(from)).sort((a, b) => b.count - a.count);
   return (
     <div className="map-tables">
       {note && (

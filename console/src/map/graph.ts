@@ -58,7 +58,11 @@ export const ANY = "*";
 
 /** The node that points at the initial child of `parent`. */
 export const startOf = (parent: string) => (parent === ROOT ? "^" : `${parent}.^`);
+/** The node that points at a state into which instances were imported. */
+const importOf = (state: string) => `${state} ^`;
 export const isStart = (node: string) => node.endsWith("^");
+/** Whether a node is the start within a parent state, and so stands for no creation. */
+export const isInnerStart = (node: string) => node.endsWith(".^");
 
 /** Whether only the failure of a task or a child leads along an arrow. */
 export const isErrorArrow = ({ transitions }: Arrow) =>
@@ -156,7 +160,7 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
           found.transitions.push(transition);
         return found;
       });
-      const first = way[0] ?? arrow(pair.from ?? startOf(ROOT), pair.to, false);
+      const first = way[0] ?? arrow(pair.from ?? importOf(pair.to), pair.to, false);
       if (way.length === 0 && trigger) first.causes.push(trigger);
       firstSteps.set(pair, (firstSteps.get(pair) ?? new Set<Arrow>()).add(first));
       for (const it of [first, ...way.slice(1)]) {
@@ -184,7 +188,7 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
     dense: arrows.size > Math.max(30, 2 * chart.states.length),
     route(from, to, trigger) {
       const way = trace(from, to, trigger).map((step) => step.ends);
-      const all = way.length > 0 ? way : [[from ?? startOf(ROOT), to]];
+      const all = way.length > 0 ? way : [[from ?? importOf(to), to]];
       return all.flatMap(([from, to]) => arrows.get(`${from}>${to}`) ?? []);
     },
   };

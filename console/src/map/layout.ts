@@ -5,7 +5,7 @@ import type { ElkExtendedEdge, ElkNode } from "elkjs/lib/elk-api.js";
 import { type RefObject, useEffect, useState } from "react";
 import { lineage, ROOT, type State } from "./chart";
 import { recall, remember, runElk, runElkWithLabelNodes } from "./elk";
-import { ANY, type Arrow, type Graph, isStart, startOf } from "./graph";
+import { ANY, type Arrow, type Graph, isInnerStart, isStart, startOf } from "./graph";
 import { type Box, drawOnGrid, type Point, type Size } from "./grid";
 import { mainPath } from "./mainPath";
 import {
@@ -272,7 +272,9 @@ async function place(
     parents.set(node.id, parent);
     nodes.get(parent)?.children?.push(node);
   };
-  add(ROOT, { id: startOf(ROOT), width: 14, height: 14 });
+  for (const { from: id } of graph.arrows) {
+    if (isStart(id) && !isInnerStart(id)) add(ROOT, { id, width: 14, height: 14 });
+  }
   if (graph.arrows.some((it) => it.from === ANY)) add(ROOT, { id: ANY, ...ANY_SIZE });
   for (const state of graph.states) {
     const { path: id, parent } = state;
@@ -348,7 +350,7 @@ async function place(
 
 /** The size of a label, with room for the widest figures, so that they never move anything. */
 function labelSize({ from }: Arrow, caption: Line[], { figures, captions }: Options) {
-  const counted = figures && (!isStart(from) || from === startOf(ROOT));
+  const counted = figures && !isInnerStart(from);
   if (!counted && caption.length === 0) return undefined;
   // A creation has no duration.
   const parts = isStart(from) ? ["88.8K"] : ["88.8K", "8.8 min"];

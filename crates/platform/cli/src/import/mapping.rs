@@ -7,6 +7,7 @@ use quorate_api::batch::Mutation;
 use quorate_machine::{Definition, Field, Kind, did_you_mean};
 use serde_json::Value;
 
+use crate::import::FileKind;
 use crate::time::{TimeFormat, now_ms};
 
 /// Columns that `quorate export` writes, and that an import has no use for.
@@ -117,6 +118,7 @@ impl Mapping {
     /// Interprets a header. The error is a message for the user.
     pub(crate) fn new(
         header: &[String],
+        kind: FileKind,
         options: &Options,
         definition: Option<&Arc<Definition>>,
     ) -> Result<Mapping, String> {
@@ -140,9 +142,11 @@ impl Mapping {
             return Err(format!("missing column `id`; found: {found}"));
         }
         if is_table && !has("state") && !has("status") {
-            return Err(format!(
-                "missing column `event` or `to`, or `state` or `status`; found: {found}"
-            ));
+            let expected = match kind {
+                FileKind::Instances { .. } => "`state` or `status`",
+                FileKind::Events { .. } => "`event` or `to`",
+            };
+            return Err(format!("missing column {expected}; found: {found}"));
         }
         if is_table && has("state") && has("status") {
             return Err("`state` and `status` both name the state; use --rename or --ignore".into());

@@ -30,7 +30,7 @@ use std::time::Duration;
 use quorate_api::header::format_session;
 use quorate_api::outcome::{Rejection, RejectionCode};
 use quorate_api::status_codes::Exit;
-use quorate_client::{ClientError, RetryPolicy};
+use quorate_client::RetryPolicy;
 use quorate_machine::{Definition, did_you_mean};
 
 use crate::context::{Context, monitored_client, parse_definition, pinned_client};
@@ -184,14 +184,8 @@ pub(crate) async fn send_file(
             }
             tasks::prepare(&session, tasks).await?;
         }
-        FileKind::Events { create, allow_effects } => {
-            if !allow_effects {
-                tasks::refuse_effects(&session).await?;
-            }
-            if !create {
-                require_first_instance(&session, &source).await?;
-            }
-        }
+        FileKind::Events { allow_effects: true, .. } => {}
+        FileKind::Events { .. } => tasks::refuse_effects(&session).await?,
     }
     let mut report = Report {
         file,
@@ -219,22 +213,6 @@ pub(crate) async fn send_file(
     let hint =
         format!("{remedy}; then run the same command again to resume; no row is applied twice");
     Err(CliError::new(Exit::Rejected, what).hint(hint))
-}
-
-/// Catches a forgotten `--create`, whose rejections a second run would only replay.
-async fn require_first_instance(session: &Session, source: &Source) -> Result<(), CliError> {
-    let Some(row) = source.rows()?.next_row()? else { return Ok(()) };
-    match session.client.get(&session.machine, &row.fields.id).await {
-        Err(ClientError::Refused { status: 404, .. }) => {
-            let what = format!(
-                "{}/{} does not exist; nothing was proposed",
-                session.machine, row.fields.id
-            );
-            Err(CliError::new(Exit::NotFound, what)
-                .hint("on the first run, add --create to create missing instances; do not add it to resume a run, because it would create this deleted instance again"))
-        }
-        other => Ok(other.map(drop)?),
-    }
 }
 
 /// Converts every cell and item once, so that none fails after the first row has been proposed.

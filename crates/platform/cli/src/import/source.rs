@@ -151,8 +151,9 @@ impl Source {
             let names = header.into_iter().map(|cell| String::from_utf8(cell.bytes));
             columns = (names.collect::<Result<_, _>>())
                 .map_err(|_| self.invalid(parser.line, "the header is not valid UTF-8"))?;
-            let mapping = Mapping::new(&columns, &self.options, self.definition.as_ref())
-                .map_err(|reason| self.invalid(parser.line, &reason))?;
+            let mapping =
+                Mapping::new(&columns, self.kind, &self.options, self.definition.as_ref())
+                    .map_err(|reason| self.invalid(parser.line, &reason))?;
             csv = Some((parser, mapping));
         }
         Ok(Rows {

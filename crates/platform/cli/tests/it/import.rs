@@ -398,7 +398,9 @@ fn effects_missing_instances_and_overdue_timers_each_need_a_flag() {
     let log = write(dir.path(), "log.csv", "id,event\na,go\n");
     let propose = |flags: &[&str]| dev.run(&[&["propose", "m", "--file", &log], flags].concat());
     propose(&["--create"]).check(2, &["err:--allow-effects"]);
-    propose(&["--allow-effects"]).check(5, &["err:--create"]);
+    propose(&["--allow-effects"]).check(2, &["err:--create or --no-create"]);
+    propose(&["--allow-effects", "--no-create", "--attempt", "2"])
+        .check(0, &["out:instance_not_found"]);
     propose(&["--create", "--allow-effects"]).check(0, &[]);
     dev.run(&["import", &log, "--machine", "m"]).check(1, &["err:propose --file"]);
 

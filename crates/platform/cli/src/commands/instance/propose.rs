@@ -87,6 +87,9 @@ pub(crate) struct ProposeArgs {
         "actor", "sign", "explain", "trace", "wait",
     ])]
     file: Option<PathBuf>,
+    /// Reject the rows of missing instances; a file needs either this or --create
+    #[arg(long, help_heading = "Files", requires = "file", conflicts_with = "create")]
+    no_create: bool,
     /// Accept that the events start tasks and children, and send messages; required if they can
     #[arg(long, help_heading = "Files", requires = "file")]
     allow_effects: bool,
@@ -100,6 +103,12 @@ pub(crate) async fn run(
     args: ProposeArgs,
 ) -> Result<Exit, CliError> {
     if let Some(file) = &args.file {
+        // There is no default, because a second run would only replay the rejections of the first.
+        if !args.create && !args.no_create {
+            let hint =
+                "add --create to create missing instances, or --no-create to reject their rows";
+            return Err(CliError::usage("--file needs --create or --no-create").hint(hint));
+        }
         let kind = FileKind::Events { create: args.create, allow_effects: args.allow_effects };
         return import::send_file(context, global, file, &args.target, kind, args.rows).await;
     }

@@ -344,3 +344,14 @@ fn convert_takes_the_version_of_xstate_or_says_that_it_guesses() {
     let named = quorate(&["convert", &file, "--xstate-version", "4"]);
     assert!(!named.check(0, &["out:reenter = true"]).stderr.contains("XState"), "{named:#?}");
 }
+
+#[test]
+fn a_job_that_is_interrupted_before_its_response_has_an_unknown_outcome() {
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let endpoint = silent.local_addr().expect("an address").to_string();
+    let arguments = ["bulk", "delete", "m", "--all", "--endpoint", &endpoint, "--timeout", "10m"];
+    let mut command = binary(&arguments);
+    let job = quorate_e2e::process::Daemon::spawn(&mut command).expect("the binary runs");
+    let _connection = silent.accept().expect("the command connects");
+    assert_eq!(job.stop("INT").expect("it exits").code(), Some(7));
+}

@@ -5,6 +5,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
 use quorate_e2e::process::Daemon;
 use quorate_e2e::{TIMEOUT, wait_until};
@@ -137,8 +138,10 @@ fn only_429_uses_no_attempt() {
         assert_eq!(request.body["data"]["attempt"], number);
         request
     };
-    attempt(1).respond("429 Busy\r\nretry-after: 0", "");
+    let (first, before) = (attempt(1), Instant::now());
+    first.respond("429 Busy\r\nretry-after: 0", "");
     attempt(1).respond("503 Down", "<html>");
+    assert!(before.elapsed() > Duration::from_millis(500), "a release has a minimum delay");
     drop(attempt(2));
     attempt(3).respond("302 Found\r\nlocation: /sign-in", "");
     let failed = fixture.wait_for("a", "/tasks/0/status", "failed");

@@ -40,7 +40,13 @@ pub(super) async fn attempt(webhook: &Webhook, task: &Task, is_stopping: &Atomic
             Ok(attempt) => return attempt,
             Err(error) => error,
         },
-        () = give_up => return no_response("the response has not arrived in time"),
+        () = give_up => {
+            let attempt = no_response("the response has not arrived in time");
+            if is_stopping.load(Ordering::Relaxed) {
+                return Attempt { summary: "was stopped".to_owned(), ..attempt };
+            }
+            return attempt;
+        }
     };
     let reason = root_cause(&error);
     if !error.is_connect() {
@@ -62,7 +68,8 @@ async fn exchange(webhook: &Webhook, task: &Task) -> reqwest::Result<Attempt> {
     let body = read_body(response).await?;
     Ok(if status.is_success() {
         let result = parse_object(&body).map_err(TaskError::output_invalid);
-        Attempt { summary: "succeeded".to_owned(), result }
+        let summary = if result.is_ok() { "succeeded" } else { "returned an invalid output" };
+        Attempt { summary: summary.to_owned(), result }
     } else if status == StatusCode::TOO_MANY_REQUESTS {
         let result = Err(TaskError::release(delay.unwrap_or(RELEASE_DELAY).max(MIN_RELEASE_DELAY)));
         Attempt { summary: format!("was released ({status})"), result }

@@ -147,6 +147,13 @@ fn jobs_are_bounded_share_the_scheduler_and_can_be_cancelled() {
 }
 
 #[test]
+fn jobs_of_one_kind_do_not_block_those_of_another() {
+    let driver = &mut jobs(9);
+    (0..8).for_each(|_| drop(start(driver, propose("touch"))));
+    assert_eq!(run(driver, delete(true))[1], 9);
+}
+
+#[test]
 fn a_prefix_or_an_equality_on_an_indexed_field_scans_only_its_instances() {
     let driver = &mut Driver::new(Limits::default());
     driver.define(&JOB.replace("[states.Queued]", "indexes = ['ctx.n']\n[states.Queued]"));

@@ -279,7 +279,7 @@ pub(in crate::service) fn validate(command: &Command) -> Result<Option<Rejection
             Ok(Some(Rejection::new(RejectionCode::TooLarge, error.to_string())))
         }
         Err(CheckError::Malformed { detail })
-            if matches!(command, Command::Task(_) | Command::Append(_)) =>
+            if matches!(command, Command::Task(_) | Command::Append(_) | Command::Repair(_)) =>
         {
             Err(ApiError::invalid_argument(
                 detail,

@@ -52,7 +52,8 @@ export function RepairButtons(props: {
   const hasOutput = isItem(subject) || (subject.kind === "transition" && subject.name !== STOPPED);
   const actions: Action[] = hasOutput ? ["retry", "resolve"] : ["retry"];
   // Without its transition, an instance would wait for ever.
-  if (subject.kind !== "transition") actions.push("discard");
+  const isTimeout = subject.kind === "timer" && subject.name === "timeout";
+  if (subject.kind !== "transition" && !isTimeout) actions.push("discard");
   return (
     <div className="row">
       {actions.map((action) => (

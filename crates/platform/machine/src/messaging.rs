@@ -32,7 +32,7 @@ impl Apply<'_> {
                 let subject = self.subject_of(&message);
                 self.blocked_mut().set_aside(
                     subject,
-                    Some(Job::Deliver(message)),
+                    Job::Deliver(message),
                     Failure::Rejected(reason.into()),
                     hold,
                 );
@@ -97,7 +97,7 @@ impl Apply<'_> {
             Err(reason) => (Job::Deliver(message), Failure::Transition(reason.into())),
             Ok(_) => (Job::Deliver(message), Failure::Rejected(rejection.into())),
         };
-        self.blocked_mut().set_aside(subject, Some(job), failure, hold);
+        self.blocked_mut().set_aside(subject, job, failure, hold);
     }
 
     /// Gives `send.rejected` to the sender of a message, and returns whether the sender has handled it.

@@ -126,10 +126,12 @@ impl Apply<'_> {
 
     /// Describes an incident, with the input of its item or the payload of its event.
     pub(crate) fn describe_with_input(&mut self, incident: Blocked) -> api::Incident {
-        let input = match &incident.job {
-            Some(Job::RepairItem(key)) => self.input_of(*key),
-            Some(Job::Deliver(message) | Job::Return(message, _)) => message.event.data.clone(),
-            Some(_) | None => None,
+        let input = if let Job::RepairItem(key) = &incident.job {
+            self.input_of(*key)
+        } else if let Job::Deliver(message) | Job::Return(message, _) = &incident.job {
+            message.event.data.clone()
+        } else {
+            None
         };
         let input = input.and_then(|text| serde_json::from_str(&text).ok());
         api::Incident { input, ..incident.describe_incident() }
@@ -150,13 +152,12 @@ impl Apply<'_> {
         let Blocked { job, hold, .. } =
             self.read_incident(&owner.machine, number).ok_or(Reason::IncidentNotFound)?;
         match (job, remedy) {
-            (Some(Job::RepairItem(key)), _) => self.repair_item(key, remedy)?,
-            (Some(Job::AdvanceRun(key)), _) => self.repair_run(key, remedy)?,
+            (Job::RepairItem(key), _) => self.repair_item(key, remedy)?,
+            (Job::AdvanceRun(key), _) => self.repair_run(key, remedy)?,
             (_, Remedy::RetryWith { .. }) => return Err(Reason::HasNoInput.into()),
             (_, Remedy::Resolve(_)) => return Err(Reason::NeedsNoOutput.into()),
-            (Some(job), Remedy::Retry { .. }) => self.run_job(&owner.machine, job, Some(hold)),
-            (None, Remedy::Retry { .. }) => return Err(Reason::CannotRetry.into()),
-            (Some(Job::RetryStep(_)), Remedy::Discard) => self.discard_step(owner, hold)?,
+            (job, Remedy::Retry { .. }) => self.run_job(&owner.machine, job, Some(hold)),
+            (Job::RetryStep(_), Remedy::Discard) => self.discard_step(owner, hold)?,
             (_, Remedy::Discard) => self.blocked_mut().lift(&owner.machine, Some(hold)),
         }
         if let Some(again) = self.read_incident(&owner.machine, number) {

@@ -147,9 +147,7 @@ impl Apply<'_> {
         let waiting = self.db.blocked.len_of(machine, Status::Waiting);
         let next_event = self.db.events.next_id();
         for _ in 0..self.db.limits().max_retries_per_step {
-            let Some(Blocked { job: Some(job), hold, .. }) =
-                self.blocked_mut().next_waiting(machine)
-            else {
+            let Some(Blocked { job, hold, .. }) = self.blocked_mut().next_waiting(machine) else {
                 break;
             };
             self.run_job(machine, job, Some(hold));
@@ -221,10 +219,10 @@ impl Apply<'_> {
             else {
                 continue;
             };
-            if let Some(Job::RepairItem(key)) = job {
+            if let Job::RepairItem(key) = job {
                 (self.on_step)(Choice::Run(key.run.number, RunChoice::Erase(Some(key.index))));
                 self.repair_item(key, &Remedy::Discard).expect("the run is closed");
-            } else if let Some(Job::AdvanceRun(key)) = job {
+            } else if let Job::AdvanceRun(key) = job {
                 (self.on_step)(Choice::Run(key.number, RunChoice::Erase(None)));
                 self.repair_run(key, &Remedy::Discard).expect("the run is closed");
             } else {

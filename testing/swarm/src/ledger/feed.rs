@@ -6,7 +6,6 @@ use std::sync::Arc;
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::incident::{IncidentAction, WorkKind};
 use quorate_api::relations::EventCauseKind;
-use quorate_definition::TimerKind;
 use quorate_definition::invocation::FinalResult;
 use quorate_definition::message::SEND_REJECTED_EVENT;
 use quorate_machine::{
@@ -224,7 +223,10 @@ impl Ledger {
         let leaf = definition.state(to).expect("the state exists");
         let notes = account.journal.read(record.context.as_ref().expect("it has the journal"));
         account.streams.note_revision(&definition, &notes.appended);
-        let domain = account.forced_domain(record, forced);
+        // Forcing enters states without their assignments.
+        let domain = forced.and_then(|target| account.definition.state(target));
+        let domain =
+            domain.map(|target| account.definition.domain(Some(account.leaf), target, true));
         let is_new = record.revision == 1 || account.definition.is_final(account.leaf);
         let is_entered = |state: &StateId| {
             let is_below = |domain: Option<StateId>| {
@@ -352,22 +354,5 @@ impl Ledger {
             WorkKind::Task | WorkKind::Child => {}
         }
         Ok(())
-    }
-}
-
-impl Account {
-    /// If a transition can enter states without their assignments, returns the state that it stays in.
-    fn forced_domain(&self, record: &Record, forced: Option<&str>) -> Option<Option<StateId>> {
-        let definition = &self.definition;
-        if let Some(target) = forced {
-            return Some(definition.domain(Some(self.leaf), definition.state(target)?, true));
-        }
-        let HistoryKind::TimedOut { timer: name, .. } = &record.kind else { return None };
-        let mut timers = definition.timers(self.leaf).map(|id| definition.timer(id));
-        let transition = timers
-            .find(|it| it.kind == TimerKind::Timeout && *it.name == **name)?
-            .transitions
-            .last()?;
-        Some(definition.domain(transition.source, transition.target?, transition.reenter))
     }
 }

@@ -176,8 +176,7 @@ pub enum HistoryKind {
         /// The code of the error.
         code: String,
     },
-    /// A rejected proposal, a transition of a timer that failed, or the outcome of a task that had
-    /// been cancelled.
+    /// A rejected proposal, or the outcome of a task that had been cancelled.
     Rejected {
         /// The proposed event. For a timer, `(timeout)` or `(after NAME)`.
         #[serde(default, skip_serializing_if = "Option::is_none")]

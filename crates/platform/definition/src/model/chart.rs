@@ -203,7 +203,7 @@ pub struct Timer {
 pub enum TimerKind {
     /// `after`: a transition is taken if one is possible.
     After,
-    /// `timeout`: a transition is always taken. The last one has a target and no guard.
+    /// `timeout`: the last transition has a target and no guard.
     Timeout,
     /// `retain`: the instance is deleted.
     Retain,

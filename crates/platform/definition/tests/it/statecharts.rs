@@ -265,21 +265,6 @@ fn dots_and_spaces_belong_between_other_characters() {
 }
 
 #[test]
-fn warns_of_a_timeout_whose_chain_can_meet_a_limit() {
-    let warnings = |limit: &str| {
-        let body = format!(
-            "initial = 'A'\nstates.A = {{ timeout = '1m', onTimeout = 'Route' }}\n\
-             states.Route.always = 'Next'\nstates.Next.always = 'Busy'\n\
-             states.Busy.on.back = 'A'\n{limit}"
-        );
-        check(&body).warnings.into_iter().map(|it| it.message).collect::<Vec<_>>()
-    };
-    assert!(warnings("").is_empty());
-    let expected = "the timeout leaves instances in \"Route\" if a later state is at its `limit`";
-    assert_eq!(warnings("states.Busy.limit.max = 1"), [expected]);
-}
-
-#[test]
 fn warns_of_a_comparison_of_state_with_what_is_no_leaf() {
     let source = r#"
         format = 1

@@ -110,10 +110,7 @@ impl Blocked {
                 .unwrap_or_else(|| broken_invariant("work waits for a lasting cause")),
             message: reason.to_string(),
             since_ms: self.hold.since_ms,
-            held: self
-                .job
-                .and_then(|job| job.channel())
-                .map_or(0, |channel| channel.held_len(storage)),
+            held: self.job.channel().map_or(0, |channel| channel.held_len(storage)),
         }
     }
 }

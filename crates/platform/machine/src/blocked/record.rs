@@ -71,8 +71,8 @@ pub(crate) struct Blocked {
     pub(crate) subject: Subject,
     pub(crate) failure: Failure,
     pub(super) failed_ms: u64,
-    /// What tries the work again. `None` if its moment has passed, as for a timeout.
-    pub(crate) job: Option<Job>,
+    /// What tries the work again.
+    pub(crate) job: Job,
 }
 
 /// The number of incidents that have the same cause.
@@ -157,12 +157,11 @@ impl BlockedWriter<'_> {
     pub(crate) fn set_aside(
         &mut self,
         subject: Subject,
-        job: Option<Job>,
+        job: Job,
         failure: Failure,
         previous: Option<Hold>,
     ) -> Hold {
-        let status =
-            if failure.passes() && job.is_some() { Status::Waiting } else { Status::Incident };
+        let status = if failure.passes() { Status::Waiting } else { Status::Incident };
         let machine = Arc::clone(&subject.instance.machine);
         let continued = previous.filter(|hold| hold.status == status);
         let was_stored = previous.is_some_and(|hold| self.remove(&machine, hold));
@@ -219,11 +218,10 @@ impl BlockedWriter<'_> {
                 .unwrap_or_else(|| broken_invariant("blocked work is not counted"))
         };
         let Subject { kind, instance, state, name, .. } = &blocked.subject;
-        if let Some(job) = &blocked.job {
-            match blocked.hold.status {
-                Status::Waiting => self.work.waiting_work.count_job(job, change),
-                Status::Incident => self.work.failed_work.count_job(job, change),
-            }
+        let job = &blocked.job;
+        match blocked.hold.status {
+            Status::Waiting => self.work.waiting_work.count_job(job, change),
+            Status::Incident => self.work.failed_work.count_job(job, change),
         }
         let mut backlog = self.work.machines.get(&instance.machine).copied().unwrap_or_default();
         if blocked.hold.is_waiting() {
@@ -271,7 +269,7 @@ impl BlockedWork {
             [(Status::Waiting, &self.waiting_work), (Status::Incident, &self.failed_work)]
         {
             let mut recounted = OpenWork::default();
-            let jobs = all.iter().filter(|it| it.hold.status == status).flat_map(|it| &it.job);
+            let jobs = all.iter().filter(|it| it.hold.status == status).map(|it| &it.job);
             jobs.for_each(|job| recounted.count_job(job, 1));
             audit.compare("blocked work of versions", stored, &recounted);
         }

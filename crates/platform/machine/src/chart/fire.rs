@@ -148,7 +148,7 @@ fn fire_to(
 /// limit is not checked.
 fn force(definition: &Definition, eval: &EvalContext<'_>, name: &str) -> Result<Decision, Reason> {
     let to = definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })?;
-    Ok(Decision::Transition { event: None, change: force_into(definition, eval, to) })
+    Ok(Decision::Transition { event: None, change: force_into(definition, eval, to)? })
 }
 
 /// Takes the first transition for the event `name` that passes `filter`, and that its roles, its
@@ -187,7 +187,7 @@ fn choose(
             }
             let reason = match permit(eval, &scope, name, transition) {
                 Ok(()) => {
-                    let step = Macrostep::new(definition, eval, Mode::Proposed);
+                    let step = Macrostep::new(definition, eval, Mode::Full);
                     let mut change = step.propose(transition, event, values)?;
                     let Err(reason) = check_capacity(definition, eval, &change) else {
                         change.event_name = wildcard_fields.map(|_| name.into());
@@ -195,14 +195,12 @@ fn choose(
                     };
                     reason
                 }
-                // The evaluation budget ran out, so the guard's result is unknown. Reject: trying
-                // the next transition could choose the wrong one.
-                Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
+                // The guard's result is unknown, so the next transition could be the wrong one.
+                Err(reason @ Reason::Expression { .. }) => return Err(reason),
                 Err(Reason::GuardFalse { .. }) if handler.ignores_rest() => continue,
                 Err(reason) => reason,
             };
-            // An event must not be dropped because its guard cannot be evaluated.
-            is_refused |= handler.ignores_rest() || reason.code() != RejectionCode::GuardFailed;
+            is_refused |= !matches!(reason, Reason::GuardFalse { .. });
             // A full state is reported first, because a message must then wait rather than fail.
             if failure.as_ref().is_none_or(|first: &Reason| reason.passes() && !first.passes()) {
                 failure = Some(reason);

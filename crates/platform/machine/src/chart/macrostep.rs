@@ -14,7 +14,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{Data, Expression};
 use quorate_definition::field::{self, Field, RunningSize, check_size};
 use quorate_definition::message::{SendAction, SendValues};
@@ -27,7 +26,7 @@ use super::change::{Appended, Outgoing, StateChange};
 use super::eval::{EvalContext, scope};
 use super::limit::{Occupant, admit};
 use super::repeat::{Recurrence, is_unchanged};
-use super::running::Timers;
+use super::running::{RunningTimer, Timers};
 use crate::chart::timers;
 use crate::cost::{MACROSTEP_BUDGET, TRANSITION_COST, WRITE_COST};
 use crate::error::{FieldSource, MAX_DATA_BYTES, MAX_MICROSTEPS, Reason};
@@ -55,12 +54,9 @@ impl EventData<'_> {
 /// How much of a chart a macrostep runs.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Mode {
-    /// Everything, and any failure is reported to the caller.
-    Proposed,
-    /// As `Proposed`, but a timer whose expression fails expires at once, because there is nobody
-    /// to tell.
-    Timed,
-    /// Only the states and their timers change. This cannot fail.
+    /// Everything.
+    Full,
+    /// Only the states and their timers change.
     Forced,
 }
 
@@ -193,11 +189,7 @@ impl<'a> Macrostep<'a> {
             if !was_entered && is_unchanged(&Recurrence::of(definition, self.eval, repeat), &new) {
                 continue;
             }
-            let running = match new {
-                Ok(new) => new.start(id, self.eval.now_ms, self.eval.meter),
-                Err(reason) if self.mode == Mode::Proposed => return Err(reason),
-                Err(_) => timers::failed(self.eval, id),
-            };
+            let running = new?.start(id, self.eval.now_ms, self.eval.meter);
             self.change.started.extend([running]);
         }
         Ok(())
@@ -213,24 +205,30 @@ impl<'a> Macrostep<'a> {
         Ok(None)
     }
 
-    /// Handles the oldest done event. It is lost if an `always` has left its state meanwhile.
+    /// Handles the oldest done event. It is lost if an `always` has left its state meanwhile. Fails if
+    /// all guards of `onDone` are false, because the event never comes again.
     fn select_done(&mut self) -> Result<Option<&'a Transition>, Reason> {
         let is_active = |parent: &StateId| self.definition.is_within(self.change.to, *parent);
-        let parent = self.done.pop_front().filter(is_active);
-        parent.map_or(Ok(None), |parent| self.first_enabled(&self.definition.node(parent).on_done))
+        let Some(parent) = self.done.pop_front().filter(is_active) else { return Ok(None) };
+        let on_done = &self.definition.node(parent).on_done;
+        let selected = self.first_enabled(on_done)?;
+        if selected.is_none() && !on_done.is_empty() {
+            let state = self.definition.state_name(parent).to_owned();
+            return Err(Reason::NoDoneTransition { state });
+        }
+        Ok(selected)
     }
 
-    /// A guard that fails counts as false (SCXML, section 5.9.1), unless it is too expensive: then
-    /// its value is unknown.
+    /// Returns the first transition whose guard is true. A guard that cannot be evaluated fails the
+    /// macrostep. SCXML (section 5.9.1) takes it for false, which could select the wrong transition.
     fn first_enabled(&self, all: &'a [Transition]) -> Result<Option<&'a Transition>, Reason> {
         let scope = scope(self.definition, &self.current(), &[]);
         for transition in all {
             self.charge(TRANSITION_COST)?;
             let Some(guard) = &transition.guard else { return Ok(Some(transition)) };
-            match guard.eval(&scope).map_err(|error| Reason::eval_failed(guard, error)) {
-                Ok(Data::Bool(true)) => return Ok(Some(transition)),
-                Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
-                Ok(_) | Err(_) => {}
+            let value = guard.eval(&scope).map_err(|error| Reason::eval_failed(guard, error))?;
+            if value == Data::Bool(true) {
+                return Ok(Some(transition));
             }
         }
         Ok(None)
@@ -363,10 +361,8 @@ impl<'a> Macrostep<'a> {
         for &id in &state.timers {
             let started = timers::start(self.definition, &self.current(), id);
             let running = started.unwrap_or_else(|reason| {
-                if self.mode == Mode::Proposed {
-                    self.failed_timers.push((id, reason));
-                }
-                timers::failed(self.eval, id)
+                self.failed_timers.push((id, reason));
+                RunningTimer::off(id, self.eval.now_ms)
             });
             self.change.started.extend([running]);
         }
@@ -445,17 +441,17 @@ pub(crate) fn start_instance(
     eval: &EvalContext<'_>,
     state: Option<StateId>,
 ) -> Result<StateChange, Reason> {
-    let mode = if state.is_some() { Mode::Forced } else { Mode::Proposed };
+    let mode = if state.is_some() { Mode::Forced } else { Mode::Full };
     Macrostep::new(definition, eval, mode).start(state.unwrap_or(definition.initial()))
 }
 
 /// Moves an instance to the initial leaf of `target`, as a transition from its leaf with `reenter`
-/// would, but without any action or further transition.
+/// would, but without any action or further transition. Fails if a timer cannot be computed.
 pub(super) fn force_into(
     definition: &Definition,
     eval: &EvalContext<'_>,
     target: StateId,
-) -> StateChange {
+) -> Result<StateChange, Reason> {
     let mut step = Macrostep::new(definition, eval, Mode::Forced);
     // The timers of the root were stopped when the instance ended.
     if definition.is_final(eval.state) {
@@ -466,7 +462,7 @@ pub(super) fn force_into(
     let source = Some(eval.state);
     let target = Some(target);
     let transition = Transition { source, target, reenter: true, ..Transition::default() };
-    step.expire(&transition, &[]).expect("a forced macrostep cannot fail")
+    step.expire(&transition, &[])
 }
 
 fn invalid_assignment(error: field::FieldError) -> Reason {

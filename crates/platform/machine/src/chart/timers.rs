@@ -2,7 +2,7 @@
 
 use quorate_definition::expr::{Data, Timestamp};
 use quorate_definition::{
-    Actions, Definition, MAX_TIMEOUT_MS, Schedule, StateId, Timer, TimerId, TimerKind, Transition,
+    Definition, MAX_TIMEOUT_MS, Schedule, StateId, Timer, TimerId, TimerKind,
 };
 
 use super::change::StateChange;
@@ -45,22 +45,11 @@ pub(crate) fn start(
     running(now_ms.saturating_add(value_ms.clamp(u64::from(!is_after), MAX_TIMEOUT_MS)))
 }
 
-/// Stands in for a timer whose expression has failed. It expires after 1 ms, so that the instance
-/// does not stay in its state for ever. A repeating timer then only records the failure.
-pub(crate) fn failed(eval: &EvalContext<'_>, id: TimerId) -> RunningTimer {
-    RunningTimer::new(id, eval.now_ms, eval.now_ms.saturating_add(1))
-}
-
 /// What an expired timer does.
 pub(crate) struct Expiry {
-    /// `None` if the timer takes no transition.
-    pub(crate) change: Option<StateChange>,
-    /// Why the first transition that has failed did so. A false guard is no failure, and a
-    /// full state is one only if no other transition is taken or has failed.
-    pub(crate) failure: Option<Reason>,
-    /// Whether a timeout leaves its state although none of its transitions has worked.
-    pub(crate) is_forced: bool,
-    /// How a repeating timer goes on, unless the transition stops or restarts it.
+    /// Its transition, or `None` if all guards are false.
+    pub(crate) result: Result<Option<StateChange>, Reason>,
+    /// The next occurrence of a repeating timer, unless the transition stops or restarts it.
     pub(crate) next: Option<RunningTimer>,
 }
 
@@ -68,23 +57,23 @@ pub(crate) struct Expiry {
 pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: RunningTimer) -> Expiry {
     let timer = definition.timer(due.id);
     let Schedule::Repeat(repeat) = &timer.schedule else {
-        return take_transition(definition, eval, due);
+        return Expiry { result: take_transition(definition, eval, due), next: None };
     };
     let recurrence = match Recurrence::of(definition, eval, repeat) {
         Ok(recurrence) => recurrence,
         Err(reason) => {
             let next = Some(RunningTimer::off(due.id, eval.now_ms));
-            return Expiry { change: None, failure: Some(reason), is_forced: false, next };
+            return Expiry { result: Err(reason), next };
         }
     };
     // The deadline may come from older rules of its time zone. If the new rules make it later,
     // firing now would run the same local time twice.
     let current = recurrence.start(due.id, due.started_ms, eval.meter);
     if current.at_ms > eval.now_ms {
-        return Expiry { change: None, failure: None, is_forced: false, next: Some(current) };
+        return Expiry { result: Ok(None), next: Some(current) };
     }
     let next = Some(recurrence.restart(due, eval.now_ms, eval.meter));
-    Expiry { next, ..take_transition(definition, eval, due) }
+    Expiry { result: take_transition(definition, eval, due), next }
 }
 
 /// Decides what a blocked timer does when it is tried again. Its time has come, whatever has happened
@@ -98,75 +87,41 @@ pub(crate) fn retry(
     let timer = definition.timer(due.id);
     // If the schedule itself has failed, there may have been no occurrence.
     if let Schedule::Repeat(repeat) = &timer.schedule
-        && (due == failed(&EvalContext { now_ms: due.started_ms, ..*eval }, due.id)
-            || Recurrence::of(definition, eval, repeat).is_err())
+        && Recurrence::of(definition, eval, repeat).is_err()
     {
         return expire(definition, eval, due);
     }
-    Expiry { next: running.find(due.id), ..take_transition(definition, eval, due) }
+    Expiry { result: take_transition(definition, eval, due), next: running.find(due.id) }
 }
 
-/// Takes the first transition of a timer that is enabled and succeeds.
-fn take_transition(definition: &Definition, eval: &EvalContext<'_>, due: RunningTimer) -> Expiry {
-    let timer = definition.timer(due.id);
+/// Takes the first transition of a timer whose guard is true and whose target is not full.
+fn take_transition(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
+    due: RunningTimer,
+) -> Result<Option<StateChange>, Reason> {
     let event = &[Data::Timestamp(Timestamp::from_ms(due.scheduled_ms()))];
     let scope = scope(definition, eval, event);
-
-    let take = |transition: &Transition| {
-        let change = Macrostep::new(definition, eval, Mode::Timed).expire(transition, event)?;
-        check_capacity(definition, eval, &change).map(|()| change)
-    };
-    let mut failure = None;
     let mut full_state = None;
     let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
-    for transition in &timer.transitions[..] {
+    for transition in &definition.timer(due.id).transitions {
         if let Some(guard) = &transition.guard {
-            match guard.eval(&scope) {
-                Ok(Data::Bool(true)) => {}
-                Ok(_) => continue,
-                Err(error) => {
-                    failure = failure.or(Some(Reason::eval_failed(guard, error)));
-                    continue;
-                }
+            let value = guard.eval(&scope).map_err(|error| Reason::eval_failed(guard, error))?;
+            if value != Data::Bool(true) {
+                continue;
             }
         }
         if eval.meter.spent() > max_spent {
-            failure = failure.or(Some(Reason::OverBudget));
-            break;
+            return Err(Reason::OverBudget);
         }
-        match take(transition) {
-            Ok(change) => {
-                return Expiry { change: Some(change), failure, is_forced: false, next: None };
-            }
+        let change = Macrostep::new(definition, eval, Mode::Full).expire(transition, event)?;
+        match check_capacity(definition, eval, &change) {
+            Ok(()) => return Ok(Some(change)),
             Err(reason) if reason.passes() => full_state = full_state.or(Some(reason)),
-            Err(reason) => failure = failure.or(Some(reason)),
+            Err(reason) => return Err(reason),
         }
     }
-    let failure = failure.or(full_state);
-    let Some(last) = timer.transitions.last().filter(|_| timer.kind == TimerKind::Timeout) else {
-        return Expiry { change: None, failure, is_forced: false, next: None };
-    };
-    // A timeout keeps its guarantee, with as much of its last transition as works.
-    let reduced = reductions(&last.actions).find_map(|actions| {
-        eval.meter.start_instance();
-        take(&Transition { actions, ..last.clone() }).ok()
-    });
-    let change = reduced.unwrap_or_else(|| {
-        Macrostep::new(definition, eval, Mode::Forced)
-            .expire(last, event)
-            .expect("a forced macrostep cannot fail")
-    });
-    Expiry { change: Some(change), failure, is_forced: true, next: None }
-}
-
-/// What a timeout tries in turn when its `actions` have failed. Assignments are kept if possible,
-/// because later decisions depend on them.
-fn reductions(actions: &Actions) -> impl Iterator<Item = Actions> {
-    let without_append = Actions { append: [].into(), ..actions.clone() };
-    let without_assign = Actions { assign: [].into(), ..actions.clone() };
-    let without_both = Actions { assign: [].into(), ..without_append.clone() };
-    let partial = (!actions.append.is_empty()).then_some([without_append, without_assign]);
-    partial.into_iter().flatten().chain([without_both])
+    full_state.map_or(Ok(None), Err)
 }
 
 /// An instance before it migrates.

@@ -273,8 +273,6 @@ pub enum Reason {
     NeedsNoOutput,
     /// A retry would repeat work that may have been done.
     NeedsRerun,
-    /// The incident is about a timeout, which has left its state already.
-    CannotRetry,
     /// Without the work of the incident, its instance would wait for ever.
     CannotDiscard,
     /// A child has ended, but some items that it has cancelled have not.
@@ -334,6 +332,13 @@ pub enum Reason {
         /// The name of the timer.
         timer: String,
     },
+    /// A state is done, and all guards of its `onDone` are false.
+    NoDoneTransition {
+        /// The path of the state.
+        state: String,
+    },
+    /// The `timeout` of a state has expired, but its transition is an incident or waits for a limit.
+    TimedOut,
     /// Imported records come from another session than the one that has created their instance.
     ReservedByOtherImport,
     /// Imported records are not the next of those that the import of their instance has reserved.
@@ -515,8 +520,8 @@ impl Reason {
             | Reason::IncidentNotFound
             | Reason::NeedsNoOutput
             | Reason::NeedsRerun
-            | Reason::CannotRetry
             | Reason::CannotDiscard
+            | Reason::TimedOut
             | Reason::ChildStopping
             | Reason::CancelIgnored
             | Reason::Hazard(_)
@@ -555,6 +560,7 @@ impl Reason {
             | Reason::AppendOverBudget
             | Reason::OverBudget => RejectionCode::CostExceeded,
             Reason::GuardFalse { .. }
+            | Reason::NoDoneTransition { .. }
             | Reason::Expression { .. }
             | Reason::InvalidId { .. }
             | Reason::InvalidSchedule { .. }
@@ -658,8 +664,11 @@ impl std::fmt::Display for Reason {
             Reason::NeedsRerun => f.write_str(
                 "the work may have been done, but has left no result; resolve it with an output, or retry with `rerun`",
             ),
-            Reason::CannotRetry => f.write_str(
-                "the timeout has left its state already; check the instance, and discard the incident",
+            Reason::NoDoneTransition { state } => {
+                write!(f, "the state {state:?} is done, but all guards of its `onDone` are false")
+            }
+            Reason::TimedOut => f.write_str(
+                "the state has timed out, but `onTimeout` is an incident or waits for a limit",
             ),
             Reason::CannotDiscard => f.write_str(
                 "the instance would wait for ever; retry or resolve the incident, or move the instance on",

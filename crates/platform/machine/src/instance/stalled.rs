@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_api::incident::{IncidentAction, WorkKind};
-use quorate_definition::TimerId;
+use quorate_definition::{TimerId, TimerKind};
 use serde::{Deserialize, Serialize};
 
 use super::apply::Apply;
@@ -47,6 +47,16 @@ impl Instance<'_> {
         &self.record.relations().stalled
     }
 
+    pub(crate) fn is_timeout(&self, step: Step) -> bool {
+        matches!(step, Step::Timer(id) if self.definition.timer(id).kind == TimerKind::Timeout)
+    }
+
+    /// Fails while a `timeout` is blocked. Its state has expired, so no other step may be taken in it.
+    pub(crate) fn check_not_timed_out(&self) -> Result<(), Reason> {
+        let is_blocked = self.stalled_steps().iter().any(|it| self.is_timeout(it.step));
+        if is_blocked { Err(Reason::TimedOut) } else { Ok(()) }
+    }
+
     /// Describes work that belongs to the current state.
     pub(crate) fn subject(&self, kind: WorkKind, name: &str) -> Subject {
         Subject {
@@ -74,7 +84,7 @@ impl Apply<'_> {
         let job = Job::RetryStep(instance.address());
         let hold = self.blocked_mut().set_aside(
             subject,
-            Some(job),
+            job,
             Failure::Transition(reason.into()),
             previous,
         );

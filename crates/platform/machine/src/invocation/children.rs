@@ -199,7 +199,7 @@ impl Apply<'_> {
                 };
                 item.hold = Some(self.blocked_mut().set_aside(
                     run.subject(Some(&item)),
-                    Some(Job::CancelChild(key)),
+                    Job::CancelChild(key),
                     reason.into(),
                     item.hold,
                 ));

@@ -3,7 +3,6 @@
 //! A transition is first decided and then written, so one that cannot be taken changes nothing. The
 //! quota is not checked: finishing tasks is how a full cluster gets room again.
 
-use quorate_api::outcome::RejectionCode;
 use quorate_definition::Transition;
 use quorate_definition::invocation::InvocationId;
 use quorate_definition::meter::JSON_BYTES_PER_UNIT;
@@ -52,19 +51,14 @@ impl Apply<'_> {
         self.meter.start_instance();
         let eval = self.db.eval_context(instance, self.entry, None, self.meter);
         let scope = scope(&instance.definition, &eval, &event.values);
-        let mut broken_guard = None;
         for transition in declared.on_error.iter().filter(|_| failure.is_failure_of_work()) {
             match permit(&eval, &scope, &event.name, transition) {
                 Ok(()) => return Ok(transition),
-                Err(reason) if reason.code() == RejectionCode::CostExceeded => {
-                    return Err(Failure::Transition(reason.into()));
-                }
-                Err(reason) if is_unhandled(&reason) => {}
-                Err(reason) => broken_guard = broken_guard.or(Some(reason)),
+                Err(Reason::GuardFalse { .. }) => {}
+                Err(reason) => return Err(Failure::Transition(reason.into())),
             }
         }
-        Err(broken_guard
-            .map_or_else(|| failure.clone(), |reason| Failure::Transition(reason.into())))
+        Err(failure.clone())
     }
 
     /// Selects the first of `transitions` that its guard and the limits permit, as for a proposal.
@@ -85,6 +79,7 @@ impl Apply<'_> {
         let mut failure: Option<Reason> = None;
         let mut limited_in = None;
         for transition in transitions {
+            instance.check_not_timed_out()?;
             if self.meter.spent() > max_spent {
                 return Err(Reason::OverBudget);
             }
@@ -94,7 +89,7 @@ impl Apply<'_> {
             }
             let reason = match permit(&eval, &scope, &event.name, transition) {
                 Ok(()) => {
-                    let mut step = Macrostep::new(definition, &eval, Mode::Proposed);
+                    let mut step = Macrostep::new(definition, &eval, Mode::Full);
                     if transition.target.is_none() && ends_last_run(instance, cause) {
                         step.raise_done();
                     }
@@ -107,7 +102,7 @@ impl Apply<'_> {
                     limited_in = Some(transition.source);
                     reason
                 }
-                Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
+                Err(reason @ Reason::Expression { .. }) => return Err(reason),
                 Err(reason) => reason,
             };
             if failure.as_ref().is_none_or(is_unhandled) || reason.passes() {

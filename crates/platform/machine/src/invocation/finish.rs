@@ -99,7 +99,7 @@ impl Apply<'_> {
     pub(crate) fn block_run(&mut self, mut run: Run, failure: Failure) {
         run.hold = Some(self.blocked_mut().set_aside(
             run.subject(None),
-            Some(Job::AdvanceRun(run.key)),
+            Job::AdvanceRun(run.key),
             failure,
             run.hold,
         ));

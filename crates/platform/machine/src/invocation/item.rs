@@ -98,7 +98,7 @@ impl Apply<'_> {
         self.blocked_mut().lift(&run.parent().machine, item.hold.take_if(|hold| hold.is_waiting()));
         item.hold = Some(self.blocked_mut().set_aside(
             run.subject(Some(&item)),
-            Some(job),
+            job,
             failure.clone(),
             item.hold.or(item.retried),
         ));

@@ -67,7 +67,7 @@ impl Apply<'_> {
             item.retried = incident.or(item.retried);
             item.hold = Some(self.blocked_mut().set_aside(
                 run.subject(Some(&item)),
-                Some(job),
+                job,
                 failure,
                 item.hold,
             ));

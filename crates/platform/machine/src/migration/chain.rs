@@ -190,7 +190,7 @@ impl Circumstances<'_> {
         self.meter.start_instance();
         let streams = self.db.stream_lengths(self.created, definition, self.meter);
         let eval = self.eval_context(migrated.state, &migrated.context, &streams);
-        let change = Macrostep::new(definition, &eval, Mode::Proposed).resume(done)?;
+        let change = Macrostep::new(definition, &eval, Mode::Full).resume(done)?;
         change.update_timers(definition, &mut migrated.timers);
         migrated.state = change.to;
         migrated.exited = change.exited;

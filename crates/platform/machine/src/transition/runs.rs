@@ -78,7 +78,7 @@ impl Apply<'_> {
             name: "(outcome)".into(),
             target: Some(format!("{}/{}", parent.machine, parent.id)),
         };
-        self.blocked_mut().set_aside(subject, Some(Job::ReportChild(report)), reason.into(), hold);
+        self.blocked_mut().set_aside(subject, Job::ReportChild(report), reason.into(), hold);
         true
     }
 

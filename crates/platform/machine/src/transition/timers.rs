@@ -9,7 +9,7 @@ use crate::blocked::Hold;
 use crate::chart::{Cause, Expiry, RunningTimer, Trigger, timers};
 use crate::choice::{Choice, InstanceChoice, InstanceName};
 use crate::cost::{MACROSTEP_BUDGET, SEEK_COST, WRITE_COST};
-use crate::error::{Failure, Reason};
+use crate::error::Reason;
 use crate::events::{Address, Details};
 use crate::instance::{Apply, Instance, Stalled};
 use crate::job::Step;
@@ -42,10 +42,14 @@ impl Instance<'_> {
         if due_ms.is_some_and(|due_ms| due_ms <= now_ms) { Err(Reason::CatchingUp) } else { Ok(()) }
     }
 
-    /// Like [`check_caught_up`](Self::check_caught_up), but an operator can always force the instance
-    /// out of a state whose timers are too expensive ever to catch up.
+    /// Fails if the instance has not [caught up](Self::check_caught_up), or if it has timed out and
+    /// could not leave its state. An operator can force it out of that state in both cases.
     pub(crate) fn check_ready_for(&self, trigger: &Trigger, now_ms: u64) -> Result<(), Reason> {
-        if matches!(trigger, Trigger::Force(_)) { Ok(()) } else { self.check_caught_up(now_ms) }
+        if matches!(trigger, Trigger::Force(_)) {
+            return Ok(());
+        }
+        self.check_caught_up(now_ms)?;
+        self.check_not_timed_out()
     }
 }
 
@@ -160,15 +164,19 @@ impl Apply<'_> {
         // The caller of the command that finds a timer overdue has nothing to do with it.
         eval.actor = None;
         let is_running = instance.record.timers.find(id) == Some(due);
-        let expiry = if is_running {
+        let mut expiry = if is_running {
             timers::expire(&definition, &eval, due)
         } else {
             timers::retry(&definition, &eval, due, &instance.record.timers)
         };
-        self.settle_timer(instance, due, &expiry);
-        let Expiry { change, next, .. } = expiry;
+        // Only another timeout may overtake a timeout that is blocked.
+        if !instance.is_timeout(Step::Timer(id)) && matches!(expiry.result, Ok(Some(_))) {
+            expiry.result = instance.check_not_timed_out().and(expiry.result);
+        }
+        let Expiry { result, next } = expiry;
+        self.settle_timer(instance, due, result.as_ref().err());
         let after_pause_ms = entry.timestamp_ms.saturating_add(LOOP_PAUSE_MS);
-        let Some(mut change) = change else {
+        let Ok(Some(mut change)) = result else {
             let earliest_ms = if is_loop { after_pause_ms } else { 0 };
             let next = next.map(|timer| timer.not_before(earliest_ms));
             instance.record.timers.stop(id);
@@ -187,35 +195,29 @@ impl Apply<'_> {
         self.write_transition(instance, Cause::Timer(id), change, Details::default());
     }
 
-    /// Deals with the failure of an expired timer, or with its success after an earlier failure.
-    fn settle_timer(&mut self, instance: &mut Instance<'_>, due: RunningTimer, expiry: &Expiry) {
-        let moves = expiry.change.is_some();
+    /// Blocks an expired timer that has failed, or unblocks one that now succeeds.
+    fn settle_timer(
+        &mut self,
+        instance: &mut Instance<'_>,
+        due: RunningTimer,
+        failure: Option<&Reason>,
+    ) {
         let step = Step::Timer(due.id);
         // A later occurrence of a repeating timer does not make up for one that has failed.
-        let earlier =
-            instance.stalled(step).filter(|it| it.hold.is_incident() && it.timer != Some(due));
-        if earlier.is_none() && (moves || expiry.failure.is_none()) {
-            self.lift_stalled(instance, |other| other == step);
+        let keeps_incident =
+            instance.stalled(step).is_some_and(|it| it.hold.is_incident() && it.timer != Some(due));
+        if keeps_incident && failure.is_none_or(Reason::passes) {
+            return;
         }
-        let Some(reason) = expiry.failure.clone() else { return };
-
+        let Some(reason) = failure else {
+            return self.lift_stalled(instance, |other| other == step);
+        };
         let definition = Arc::clone(&instance.definition);
-        let timer = definition.timer(due.id);
-        let subject = instance.subject(WorkKind::Timer, &timer.name);
-        if moves || !reason.passes() {
+        if !reason.passes() {
             self.db.statistics.count_timer_failure(instance.machine_id, &definition, due.id);
         }
-        if moves && !expiry.is_forced {
-            // The definition has a further transition for this case.
-            let trigger = Trigger::Event(timers::label(timer));
-            self.record_rejection(instance, &trigger, reason.code(), Details::default());
-        } else if moves {
-            // A timeout leaves its state at any price. So there is nothing to retry, but someone should look at
-            // what was left out.
-            self.blocked_mut().set_aside(subject, None, Failure::Transition(reason.into()), None);
-        } else if earlier.is_none() || !reason.passes() {
-            self.stall(instance, step, Some(due), subject, reason);
-        }
+        let subject = instance.subject(WorkKind::Timer, &definition.timer(due.id).name);
+        self.stall(instance, step, Some(due), subject, reason.clone());
     }
 
     /// Fires the expired timers of a machine, as far as the budget goes.
@@ -263,7 +265,7 @@ impl Apply<'_> {
         let instance =
             &mut self.db.load_at(address, self.meter).expect("its deletion lifts the hold");
         let step = instance.stalled_by(hold).expect("the instance keeps the hold").step;
-        if step == Step::Stopped {
+        if step == Step::Stopped || instance.is_timeout(step) {
             return Err(Reason::CannotDiscard);
         }
         self.lift_stalled(instance, |other| other == step);

@@ -242,7 +242,7 @@ fn repair_reply() -> Reply {
         Reason::IncidentNotFound.into(),
         Reason::NeedsNoOutput.into(),
         Reason::NeedsRerun.into(),
-        Reason::CannotRetry.into(),
+        Reason::TimedOut.into(),
         Reason::CannotDiscard.into(),
     ];
     Reply::Job(Box::new(BulkJob {

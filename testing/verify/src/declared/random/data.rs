@@ -215,7 +215,7 @@ impl IndexMut<Field> for Context {
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(super) enum Guard {
     Equals(Field, u64),
-    /// It fails to evaluate if the field is not set, which counts as false.
+    /// It fails to evaluate if the field is not set.
     Below(Field, u64),
     /// The trail is a multiple of this number, which is as good as a random choice.
     TrailDivides(u64),

@@ -81,7 +81,6 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
     restarts::restarts_before_undo(definition, draft, &exits, report);
     endless_chains(definition, draft, report);
     skipped_tasks(definition, draft, report);
-    stranding_timeouts(definition, draft, report);
     large_integers(root, &mut KeyPath::default(), report);
 }
 
@@ -370,44 +369,6 @@ fn eventless_transitions(
     let node = definition.node(leaf);
     let done = node.parent.filter(|_| node.is_final).map(|it| &definition.node(it).on_done);
     definition.active(leaf).map(|state| &state.always).chain(done).flatten()
-}
-
-/// Warns of timeouts whose last transition is followed by `always` or `onDone` transitions that a
-/// `limit` can refuse. The timeout skips a refused transition, and nothing retries that transition
-/// later.
-fn stranding_timeouts(definition: &Definition, draft: &Draft, report: &mut Report) {
-    let mut sources = vec![BTreeSet::new(); definition.state_count()];
-    let mut pending = Vec::new();
-    for leaf in
-        definition.states().filter(|it| definition.is_leaf(*it) && !definition.is_final(*it))
-    {
-        let eventless = eventless_transitions(definition, leaf);
-        for next in eventless.filter_map(|it| Some(definition.initial_leaf(it.target?))) {
-            sources[usize::from(next.0)].insert(leaf);
-            let mut entered =
-                definition.ancestors(next).take_while(|it| !definition.is_within(leaf, *it));
-            pending
-                .extend(entered.any(|it| definition.declared_limit(it).is_some()).then_some(leaf));
-        }
-    }
-    let mut refusable = BTreeSet::new();
-    while let Some(leaf) = pending.pop() {
-        if refusable.insert(leaf) {
-            pending.extend(&sources[usize::from(leaf.0)]);
-        }
-    }
-    for (id, state) in definition.states().zip(&draft.states) {
-        let mut timers = definition.node(id).timers.iter().map(|it| definition.timer(*it));
-        let timeout = timers.find(|timer| timer.kind == TimerKind::Timeout);
-        let target = timeout.and_then(|timer| timer.transitions.last()?.target);
-        let leaf = target.map(|target| definition.initial_leaf(target));
-        let Some(leaf) = leaf.filter(|leaf| refusable.contains(leaf)) else { continue };
-        let name = definition.state_name(leaf);
-        let message =
-            format!("the timeout leaves instances in {name:?} if a later state is at its `limit`");
-        let hint = Some("end `onTimeout` with a state in which an instance can wait".to_owned());
-        report.warning(state.key_span, &join(&state.key_path, "onTimeout"), message, hint);
-    }
 }
 
 /// Warns of integers that other JSON parsers may round.

@@ -40,8 +40,7 @@ impl View {
     fn audit_work(&self, instances: &[Instance<'_>], audit: &mut Audit) {
         let storage = &self.db.storage;
         let blocked = self.db.blocked.audit(storage, audit);
-        let waiting =
-            blocked.iter().filter(|it| it.hold.is_waiting()).filter_map(|it| it.job.as_ref());
+        let waiting = blocked.iter().filter(|it| it.hold.is_waiting()).map(|it| &it.job);
         let channels: Vec<_> = waiting.clone().filter_map(Job::channel).collect();
         let queued = self.db.jobs.audit(storage, &channels, audit);
         let mut open_work = recount_closed_runs(storage);
@@ -65,12 +64,7 @@ impl View {
         let has_owner = |it: &&Blocked| {
             matches!(
                 it.job,
-                Some(
-                    Job::AdvanceRun(_)
-                        | Job::CancelChild(_)
-                        | Job::RepairItem(_)
-                        | Job::RetryStep(..)
-                )
+                Job::AdvanceRun(_) | Job::CancelChild(_) | Job::RepairItem(_) | Job::RetryStep(..)
             )
         };
         let mut owned: Vec<_> = blocked.iter().filter(has_owner).map(|it| it.hold).collect();

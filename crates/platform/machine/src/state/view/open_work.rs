@@ -110,7 +110,7 @@ impl View {
         for sender in self.busy_senders(machine) {
             messages.unchecked_jobs +=
                 self.db.jobs.len_of(&sender) + self.db.blocked.len_of(&sender, Status::Waiting);
-            let queued = self.db.jobs.read(storage, &sender, meter).map(|job| (Some(job), false));
+            let queued = self.db.jobs.read(storage, &sender, meter).map(|job| (job, false));
             let waiting = Blocked::numbers(storage, &sender, None, Status::Waiting, 0)
                 .filter_map(|number| {
                     Blocked::read(storage, &sender, Status::Waiting, number, meter)
@@ -118,7 +118,6 @@ impl View {
                 .map(|blocked| (blocked.job, true));
             for (job, is_waiting) in queued.chain(waiting).take_while(|_| !meter.is_exhausted()) {
                 messages.unchecked_jobs -= 1;
-                let Some(job) = job else { continue };
                 let own_channel = job.channel();
                 let (from, to, count) = match (&job, &own_channel) {
                     (Job::Drain(channel), _) => {

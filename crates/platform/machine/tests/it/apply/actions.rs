@@ -31,20 +31,43 @@ fn each_append_sees_its_assignments_and_the_appends_before_it() {
 }
 
 #[test]
-fn a_bad_item_rejects_an_event_but_does_not_stop_a_timeout() {
+fn a_bad_item_rejects_an_event() {
     let mut chart = Chart::new(
         "initial = 'A'
         streams.s.items = { type = 'int', min = 1 }
-        states.A.on.go.append.s = ['1', 'ctx.n']
-        states.A.timeout = '1m'
-        states.A.onTimeout = { target = 'B', assign = LOG(kept), append.s = 'ctx.n' }
-        states.B.entry.append.s = '2'",
+        states.A.on.go.append.s = ['1', 'ctx.n']",
     );
     let reply = chart.send("go");
     assert!(reply.starts_with("invariant_violated: invalid append: s must be"), "{reply}");
-    chart.wait_minutes(1);
-    assert_eq!(chart.appended(), [2]);
-    assert_eq!(chart.log(), "kept");
+    assert!(chart.appended().is_empty());
+}
+
+#[test]
+fn a_guard_that_fails_rejects_the_event_although_another_transition_follows() {
+    let mut chart = Chart::new(
+        "initial = 'A'
+        states.A.on.direct = [{ guard = '1 / ctx.n > 0', target = 'Review' }, 'Approved']
+        states.A.on.routed = 'Routing'
+        states.Routing.always = [{ guard = '1 / ctx.n > 0', target = 'Review' }, 'Approved']
+        states.Review = {}
+        states.Approved = {}",
+    );
+    for event in ["direct", "routed"] {
+        let reply = chart.send(event);
+        assert!(reply.starts_with("guard_failed: division by zero"), "{reply}");
+    }
+    assert_eq!(chart.get().state, "A");
+}
+
+#[test]
+fn an_event_is_rejected_if_it_finishes_a_state_whose_guards_of_on_done_are_all_false() {
+    let mut chart = Chart::new(
+        "initial = 'P'
+        states.P = { initial = 'A', onDone = { guard = 'ctx.n > 0', target = 'Next' }, states = { A.on.go = 'B', B.type = 'final' } }
+        states.Next = {}",
+    );
+    let reply = chart.send("go");
+    assert!(reply.starts_with(r#"guard_failed: the state "P" is done"#), "{reply}");
 }
 
 #[test]

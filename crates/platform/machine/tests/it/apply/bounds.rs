@@ -43,7 +43,7 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
     driver.clock_offset_ms += 60 * MINUTE_MS;
     let entries = driver.fire_timeouts();
     assert!((5..20).contains(&entries), "100 timeouts took {entries} entries");
-    assert_eq!(driver.registry.count("heavy").unwrap().states["Never"], 100);
+    assert_eq!(driver.registry.blocked_counts()[0].incidents, 100);
 }
 
 /// The size of a context is limited. Otherwise a list field that grows with each event would make

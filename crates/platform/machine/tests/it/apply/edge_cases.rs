@@ -57,15 +57,9 @@ fn a_timeout_after_an_event_reads_the_new_context() {
 }
 
 #[test]
-fn force_works_even_if_the_timeout_fails_to_evaluate() {
-    let mut driver = plan("{}");
-    assert_eq!(driver.line("propose plan/1 !D"), "A -(force)-> D r2");
-    driver.fire_timeouts();
-    assert_eq!(
-        driver.registry.instance("plan", "1").unwrap().state,
-        "C",
-        "it does not stay for ever"
-    );
+fn forcing_is_rejected_if_the_timeout_cannot_be_computed() {
+    let reply = plan("{}").line("propose plan/1 !D");
+    assert!(reply.starts_with("guard_failed"), "{reply}");
 }
 
 #[test]

@@ -232,15 +232,11 @@ fn a_misspelled_zone_gets_a_suggestion() {
 }
 
 #[test]
-fn an_invalid_schedule_that_nobody_can_be_told_of_is_an_incident_and_can_be_repaired() {
+fn a_timer_that_would_set_an_invalid_schedule_is_an_incident() {
     let mut chart = Chart::in_2027(&format!("{PERSONAL}\nafter.1h.assign.cron = \"'never'\""));
     assert_eq!(chart.runs_by("01-01 01:00"), 0);
-    assert_eq!(chart.fired(), ["1h -> A", "incident t"]);
-    assert_eq!(chart.failures(), ["A t 1"]);
-    assert_eq!(chart.send("touch"), "A -touch-> A r3");
-    assert_eq!(chart.driver.registry.wake_at_ms(), None);
-    chart.set(&json!({ "cron": "@daily" }));
-    assert_eq!(chart.runs_by("01-02 00:00"), 1);
+    assert_eq!(chart.fired(), ["incident 1h"]);
+    assert_eq!(chart.get().revision, 1);
 }
 
 #[test]

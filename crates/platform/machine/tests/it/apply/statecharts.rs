@@ -473,7 +473,7 @@ fn a_nested_final_state_does_not_end_the_instance() {
         initial = "A"
         after.1h = "End"
         on.again = ".A"
-        onDone = { guard = "ctx.n > 0", target = "End" }
+        onDone = [{ guard = "ctx.n > 0", target = "End" }, {}]
         states.A.on.finish = "F"
         states.F = { type = "final", exit.n = "1" }
         [states.End]

@@ -129,7 +129,7 @@ fn a_timer_whose_guard_is_false_is_spent_and_the_state_stays() {
 }
 
 #[test]
-fn a_failed_assignment_of_a_timer_is_recorded_and_the_next_transition_is_tried() {
+fn a_timer_whose_assignment_fails_tries_no_further_transition() {
     let mut chart = Chart::new(
         r#"
         initial = "A"
@@ -139,7 +139,7 @@ fn a_failed_assignment_of_a_timer_is_recorded_and_the_next_transition_is_tried()
         "#,
     );
     (0..5).for_each(|_| chart.wait_minutes(1));
-    assert_eq!(chart.fired(), ["timeout -> A", "(timeout) invariant_violated", "timeout -> Dead"]);
+    assert_eq!(chart.fired(), ["timeout -> A", "incident timeout"]);
     assert_eq!(chart.failures(), ["A timeout 1"]);
 }
 
@@ -160,21 +160,17 @@ fn an_after_timer_is_an_incident_if_its_assignment_or_its_chain_fails() {
 }
 
 #[test]
-fn a_timeout_takes_its_last_transition_without_the_assignments_if_all_fail() {
-    for (entry, state, log) in [("LOG(entered)", "C", "entered"), ("{ n = '1001' }", "B", "")] {
-        let mut chart = Chart::new(&format!(
-            r#"
-            initial = "A"
-            states.A.timeout = "1m"
-            states.A.onTimeout = {{ target = "B", assign = [LOG(lost), {{ n = "1001" }}] }}
-            states.B = {{ entry = {entry}, always = "C" }}
-            states.C = {{}}
-            "#
-        ));
-        chart.wait_minutes(1);
-        assert_eq!(chart.fired(), [&format!("timeout -> {state}"), "incident timeout"]);
-        assert_eq!(chart.log(), log);
-    }
+fn a_timer_is_an_incident_if_the_timer_of_its_target_cannot_be_computed() {
+    let mut chart = Chart::new(
+        r#"
+        initial = "A"
+        states.A.after.1m = "B"
+        states.B.after.renewal = { delay = "60000 / ctx.n", target = "Charging" }
+        states.Charging = {}
+        "#,
+    );
+    chart.wait_minutes(3);
+    assert_eq!(chart.fired(), ["incident 1m"]);
 }
 
 #[test]

@@ -304,7 +304,11 @@ fn play_chart(random: &mut fastrand::Rng, definition: &Definition) {
         for timer in definition.timers(leaf).map(|timer| definition.timer(timer)) {
             let key = (timer.state.map(|state| definition.state_name(state)), &*timer.name);
             let position = running.iter().position(|it| *it == key);
-            assert!(position.is_some() || key.1 != "timeout", "a timeout is never spent");
+            let is_blocked = !(instance.incidents.is_empty() && instance.waiting.is_empty());
+            assert!(
+                position.is_some() || key.1 != "timeout" || is_blocked,
+                "a timeout is never spent"
+            );
             position.map(|position| running.remove(position));
         }
         assert_eq!(running, [], "only active states have timers, and each runs once");

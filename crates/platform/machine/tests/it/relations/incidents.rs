@@ -392,14 +392,46 @@ fn timed_chart(keys: &str) -> String {
 }
 
 #[test]
-fn a_timeout_that_fails_leaves_its_state_and_can_only_be_discarded() {
-    let mut machines =
-        timed("timeout = '1s'\nonTimeout = { target = 'Late', assign.n = '1 / ctx.n' }");
+fn neither_a_task_nor_a_later_timer_overtakes_a_timeout_that_is_an_incident() {
+    let chart = "context.n = { type = 'int', default = 0 }
+        states.A.invoke = { task = 'pay', onDone = 'Paid' }
+        states.A.after.2s = 'Paid'
+        states.A.timeout = '1s'
+        states.A.onTimeout = { target = 'Expired', assign.n = '1 / ctx.n' }
+        states.Paid.type = 'final'
+        states.Expired.type = 'final'";
+    let mut machines = Machines::new(&[("m", chart)]);
+    machines.create("m/p", json!({}));
+    let task = machines.poll("m/pay").remove(0);
+    machines.wait(2_000);
+    machines.report("m", &task, json!({ "action": "complete" }));
+    assert_eq!(machines.state("m/p"), "A");
+    assert_eq!(machines.incidents("m").matches("transition_failed").count(), 3);
+}
+
+#[test]
+fn an_instance_whose_timeout_is_an_incident_rejects_events_until_it_is_repaired() {
+    let chart = |value: &str| {
+        format!(
+            "context.n = {{ type = 'int', default = 0 }}
+            states.A.on.pay = 'Paid'
+            states.A.timeout = '1s'
+            states.A.onTimeout = {{ target = 'Expired', assign.n = '{value}' }}
+            states.Paid.type = 'final'
+            states.Expired.type = 'final'"
+        )
+    };
+    let mut machines = Machines::new(&[("m", &chart("1 / ctx.n"))]);
+    machines.create("m/p", json!({}));
     machines.wait(1_000);
-    assert_eq!(machines.state("m/p"), "Late");
     assert_eq!(machines.incidents("m"), "p timer timeout: transition_failed");
-    assert_eq!(machines.retry("m"), "0 repaired, conflict");
-    assert_eq!(machines.discard("m"), "1 repaired");
+    let reply = machines.propose("m/p pay");
+    assert!(reply.starts_with("conflict: the state has timed out"), "{reply}");
+    assert_eq!(machines.discard("m"), "0 repaired, conflict");
+
+    machines.upgrade("m", &chart("1"));
+    assert_eq!(machines.retry("m"), "1 repaired");
+    assert_eq!(machines.state("m/p"), "Expired");
 }
 
 #[test]
@@ -503,7 +535,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "f9761015ff42fa5b60ac98952f0424acef24934ffbc5a348c0bb85a7fd9eb47c",
+        "80f0b41dcc71cffebbf75654bb5586c8c9bce25498297f0febd17dbfb1109dd7",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

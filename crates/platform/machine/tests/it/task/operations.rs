@@ -272,7 +272,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "3412802eaa7f4d6c8fac26142d5a2f836ee4c97f0c5a999b9ae2fe13cca2e3a6",
+        "ca53c153860f6a0e41659e29e3725e8b01263b14ef6e7fddd8eb3b53de55b1c3",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

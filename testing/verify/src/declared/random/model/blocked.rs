@@ -19,8 +19,7 @@ pub(super) enum Work {
         state: String,
         name: &'static str,
     },
-    /// What a timeout has left out. This and the next two have a sequence number.
-    Timeout(u64),
+    /// This and the next have a sequence number.
     Message(u64),
     Report(u64),
     Stopped(Address),

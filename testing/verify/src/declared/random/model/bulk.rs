@@ -232,6 +232,7 @@ impl Model {
             BulkAction::Delete { .. } => self.remove(instance.key),
             BulkAction::Purge { .. } => self.erase(instance.key),
             BulkAction::Propose { trigger: Trigger::Event(event), .. } => {
+                self.check_not_timed_out(instance)?;
                 match self.select(instance, event, None)? {
                     Selected::Take(step) => _ = self.commit(*step),
                     Selected::Ignore => {

@@ -90,7 +90,7 @@ pub const COUNTERS: [&str; 107] = [
     TASK_PURGED,
     TASK_RETRIED,
     TASK_WAITED,
-    TIMEOUT_FELL_BACK,
+    TIMEOUT_BLOCKED,
     TIMERS_LEFT,
     TIMER_CAUGHT_UP,
     TIMER_INCIDENT,
@@ -199,7 +199,7 @@ pub(super) const TASK_IN_TRANSACTION: &str = "machine: task completed in a trans
 pub(super) const TASK_PURGED: &str = "machine: purge ended a lease";
 pub(super) const TASK_RETRIED: &str = "machine: task retried";
 pub(super) const TASK_WAITED: &str = "machine: task waited";
-pub(super) const TIMEOUT_FELL_BACK: &str = "machine: timeout dropped its assignments";
+pub(super) const TIMEOUT_BLOCKED: &str = "machine: timeout was blocked";
 pub(super) const TIMERS_LEFT: &str = "machine: timers left for a later entry";
 pub(super) const TIMER_CAUGHT_UP: &str = "machine: repeating timer skipped periods";
 pub(super) const TIMER_INCIDENT: &str = "machine: timer became an incident";

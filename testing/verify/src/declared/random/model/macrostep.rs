@@ -11,6 +11,7 @@ use crate::declared::random::Key;
 use crate::declared::random::chart::{
     Actions, FINISH, ROOT, SendAction, Transition, is_within, lineage, parent,
 };
+use crate::declared::random::data::Context;
 use crate::declared::random::data::Field;
 
 /// The most `always` and `onDone` transitions in a row.
@@ -32,6 +33,31 @@ pub(super) fn kept_state<'a>(source: &'a str, target: &str, reenter: bool) -> &'
         return source;
     }
     lineage(source).skip(1).find(|path| *path != target && is_within(target, path)).unwrap_or(ROOT)
+}
+
+/// Evaluates the guard of a transition. One that fails is neither true nor false.
+pub(super) fn is_enabled(
+    transition: &Transition,
+    context: &Context,
+    payload: Option<u64>,
+) -> Result<bool, RejectionCode> {
+    match transition.guard {
+        Some(guard) if guard.fails(context) => Err(RejectionCode::GuardFailed),
+        guard => Ok(guard.is_none_or(|guard| guard.holds(context, payload))),
+    }
+}
+
+pub(super) fn first_enabled<'a>(
+    transitions: &'a [Transition],
+    context: &Context,
+    payload: Option<u64>,
+) -> Result<Option<&'a Transition>, RejectionCode> {
+    for transition in transitions {
+        if is_enabled(transition, context, payload)? {
+            return Ok(Some(transition));
+        }
+    }
+    Ok(None)
 }
 
 /// A transition and those that follow it, on a copy of an instance.
@@ -127,19 +153,25 @@ impl Macrostep {
         while !self.is_forced && !self.instance.has_ended() {
             let leaf = self.instance.leaf.clone();
             let context = self.instance.context;
-            let is_enabled = |it: &&Transition| it.guard.is_none_or(|it| it.holds(&context, None));
-            let always = chart.active(&leaf).filter(|_| tries_always).find_map(|path| {
-                Some((path.to_owned(), chart.states[path].always.iter().find(is_enabled)?))
-            });
-            let is_always = always.is_some();
-            let on_done = || {
-                let parents = std::iter::from_fn(|| self.done.pop_front());
-                parents.filter(|path| is_within(&leaf, path)).find_map(|path| {
-                    let transition = chart.states[&path].on_done.iter().find(is_enabled)?;
-                    Some((path, transition))
-                })
-            };
-            let Some((source, transition)) = always.or_else(on_done) else { break };
+            let mut selected = None;
+            for path in chart.active(&leaf).filter(|_| tries_always) {
+                if let Some(transition) = first_enabled(&chart.states[path].always, &context, None)?
+                {
+                    selected = Some((path.to_owned(), transition));
+                    break;
+                }
+            }
+            let is_always = selected.is_some();
+            while selected.is_none()
+                && let Some(path) = self.done.pop_front()
+            {
+                let on_done = &chart.states[&path].on_done;
+                if is_within(&leaf, &path) && !on_done.is_empty() {
+                    let transition = first_enabled(on_done, &context, None)?;
+                    selected = Some((path, transition.ok_or(RejectionCode::GuardFailed)?));
+                }
+            }
+            let Some((source, transition)) = selected else { break };
             steps += 1;
             if steps > MAX_MICROSTEPS {
                 return Err(RejectionCode::CostExceeded);

@@ -201,6 +201,7 @@ impl Model {
         } else if let Some(instance) = self.instances.get(&receiver) {
             if self.is_waiting(&Work::Deferred(instance.address()))
                 && instance.deferred.has_released_from(message.owner)
+                && self.check_not_timed_out(instance).is_ok()
             {
                 return Ok(Some(WaitReason::Busy));
             }

@@ -478,6 +478,7 @@ impl Model {
         let step = match trigger {
             Trigger::Event(event) => {
                 let payload = data.as_deref().and_then(parse_payload);
+                self.check_not_timed_out(&instance)?;
                 match self.select(&instance, event, payload)? {
                     Selected::Take(step) => *step,
                     Selected::Ignore => return Ok(text::IGNORED.to_owned()),

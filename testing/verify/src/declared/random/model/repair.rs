@@ -9,6 +9,7 @@ use super::Model;
 use super::blocked::Work;
 use super::bulk::Job;
 use super::coverage::{DISCARDED, REPAIR_FAILED, RESOLVED, RETRIED};
+use crate::declared::random::chart::TIMEOUT;
 use crate::declared::random::observe::{BlockedSummary, Cause, JobPosition, Step};
 
 const REPAIRS_SELECTION: &str = "an operator repairs what was selected";
@@ -81,7 +82,7 @@ impl Model {
             (Work::Item(item), _) => self.remedy_item(*item, remedy),
             (Work::Run(number), _) => self.remedy_run(*number, remedy),
             (_, Remedy::Resolve(_) | Remedy::RetryWith { .. })
-            | (Work::Timeout(_), Remedy::Retry { .. })
+            | (Work::Timer { name: TIMEOUT, .. }, Remedy::Discard)
             | (Work::Stopped(_), Remedy::Discard) => {}
             (Work::Message(number), Remedy::Retry { .. }) => self.resend(*number),
             (_, Remedy::Retry { .. }) => {

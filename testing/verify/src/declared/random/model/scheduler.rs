@@ -180,9 +180,7 @@ impl Model {
             Work::Run(number) => self.advance_run(number),
             Work::Message(number) => self.forward(number),
             Work::Report(number) => self.take_report(number),
-            Work::Timer { .. } | Work::Timeout(_) | Work::Stopped(_) | Work::Deferred(_) => {
-                self.retry_own_step(work)
-            }
+            Work::Timer { .. } | Work::Stopped(_) | Work::Deferred(_) => self.retry_own_step(work),
         }
         self.count(WAIT_ENDED, was_waiting && !self.blocked.contains_key(work));
     }

@@ -2,7 +2,7 @@
 
 use quorate_machine::RejectionCode;
 
-use super::macrostep::{Macrostep, acting_source};
+use super::macrostep::{Macrostep, acting_source, is_enabled};
 use super::{Instance, Model};
 use crate::declared::random::chart::{FINISH, Handler, Transition};
 
@@ -38,10 +38,6 @@ impl Model {
                 return Ok(Selected::Take(step.into()));
             }
             if matches!(handler, Handler::TakeOrIgnore(_)) {
-                let mut guards = transitions.iter().filter_map(|it| it.guard);
-                if guards.any(|guard| guard.fails(&instance.context)) {
-                    return Err(RejectionCode::GuardFailed);
-                }
                 return Ok(Selected::Ignore);
             }
         }
@@ -85,18 +81,14 @@ impl Model {
         is_last: bool,
     ) -> Result<Option<Macrostep>, RejectionCode> {
         for (source, transitions) in handlers {
+            self.check_not_timed_out(instance)?;
             if let Some(step) =
                 self.first_permitted(instance, source, transitions, Some(payload), is_last)?
             {
                 return Ok(Some(step));
             }
         }
-        let mut guards = handlers.iter().flat_map(|(_, all)| *all).filter_map(|it| it.guard);
-        if guards.any(|guard| guard.fails(&instance.context)) {
-            Err(RejectionCode::GuardFailed)
-        } else {
-            Ok(None)
-        }
+        Ok(None)
     }
 
     /// `None` if no guard holds, which alone leads on to the next handler.
@@ -110,7 +102,7 @@ impl Model {
     ) -> Result<Option<Macrostep>, RejectionCode> {
         let mut result = Ok(None);
         for transition in transitions {
-            if transition.guard.is_none_or(|guard| guard.holds(&instance.context, payload)) {
+            if is_enabled(transition, &instance.context, payload)? {
                 let step = Macrostep::new(instance, self.now_ms)
                     .with_leaf_done(is_last && transition.target.is_none())
                     .take(acting_source(&instance.leaf, source, transition), transition, payload)?;

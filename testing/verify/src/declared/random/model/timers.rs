@@ -1,15 +1,14 @@
 //! When timers fire, and what they do.
 
 use quorate_api::incident::WorkKind;
-use quorate_api::task::error_code;
 use quorate_machine::RejectionCode;
 
 use super::blocked::Work;
 use super::coverage::{
-    ALREADY_PAST, CRON_FIRED, SEVERAL_TIMERS, TIMEOUT_FELL_BACK, TIMER_CAUGHT_UP, TIMER_REPEATED,
+    ALREADY_PAST, CRON_FIRED, SEVERAL_TIMERS, TIMEOUT_BLOCKED, TIMER_CAUGHT_UP, TIMER_REPEATED,
     TIMER_SPENT,
 };
-use super::macrostep::Macrostep;
+use super::macrostep::{Macrostep, is_enabled};
 use super::scheduler::Chore;
 use super::{Address, Instance, Model};
 use crate::declared::random::Key;
@@ -182,16 +181,15 @@ impl Model {
         let owner = instance.address();
         let work = timer.work(owner);
         let subject = Subject::new(WorkKind::Timer, timer.name);
-        let (step, failure) = self.expire(&instance, timer);
+        let result = self.expire(&instance, timer);
+        let failure = result.as_ref().err().copied();
+        let step = result.ok().flatten();
+        self.count(TIMEOUT_BLOCKED, timer.name == TIMEOUT && failure.is_some());
         self.count(TIMER_SPENT, step.is_none() && failure.is_none());
         // A later occurrence of a repeating timer does not make up for one that has failed.
         let keeps_incident = self.is_incident(&work) && !is_retry;
         match failure.map(Cause::of_transition) {
-            Some(_) if timer.name == TIMEOUT => {
-                let work = Work::Timeout(self.next_sequence());
-                self.block(work, owner, subject, Cause::incident(error_code::TRANSITION_FAILED));
-            }
-            Some(cause) if step.is_none() && !(keeps_incident && cause.passes()) => {
+            Some(cause) if !(keeps_incident && cause.passes()) => {
                 self.expired_timers.insert(work.clone(), timer.clone());
                 self.block(work, owner, subject, cause);
             }
@@ -203,58 +201,38 @@ impl Model {
         }
     }
 
-    /// Returns the first transition of a timer that works, or else what has failed. A timeout takes a
-    /// transition even then. A full state is a failure only if nothing else happens.
+    /// Takes the first transition of a timer whose guard holds and whose target is not full.
     fn expire(
-        &mut self,
+        &self,
         instance: &Instance,
         running: &RunningTimer,
-    ) -> (Option<Macrostep>, Option<RejectionCode>) {
+    ) -> Result<Option<Macrostep>, RejectionCode> {
         let timer = instance.declaration(running);
-        let is_timeout = timer.name == TIMEOUT;
-        let now_ms = self.now_ms;
-        let take = |step: Macrostep, transition: &Transition| {
-            let reenter = transition.reenter || is_timeout;
-            step.take(
+        let mut result = Ok(None);
+        for transition in &timer.transitions {
+            if !is_enabled(transition, &instance.context, None)? {
+                continue;
+            }
+            let reenter = transition.reenter || timer.name == TIMEOUT;
+            let step = Macrostep::new(instance, self.now_ms).take(
                 &running.state,
                 &Transition { reenter, ..transition.clone() },
                 running.original_deadline_ms,
-            )
-        };
-        let attempt = |model: &Model, transition: &Transition| {
-            let step = take(Macrostep::new(instance, now_ms), transition)?;
-            model
-                .admits(Some(instance), &step.instance)
-                .then_some(step)
-                .ok_or(RejectionCode::LimitReached)
-        };
-        let mut failure = None;
-        let mut is_full = false;
-        for transition in &timer.transitions {
-            if transition.guard.is_some_and(|guard| guard.fails(&instance.context)) {
-                failure = Some(RejectionCode::GuardFailed);
-            } else if transition.guard.is_none_or(|guard| guard.holds(&instance.context, None)) {
-                match attempt(self, transition) {
-                    Ok(step) => return (Some(step), None),
-                    Err(RejectionCode::LimitReached) => is_full = true,
-                    Err(code) => failure = Some(code),
+            )?;
+            if self.admits(Some(instance), &step.instance) {
+                if timer.name != TIMEOUT {
+                    self.check_not_timed_out(instance)?;
                 }
+                return Ok(Some(step));
             }
+            result = Err(RejectionCode::LimitReached);
         }
-        self.count(TIMEOUT_FELL_BACK, is_timeout);
-        let fallback = timer.transitions.last().filter(|_| is_timeout).and_then(|last| {
-            let mut without_append = last.clone();
-            without_append.actions.append = 0;
-            let mut without_assign = last.clone();
-            without_assign.actions.assign.clear();
-            let mut bare = without_assign.clone();
-            bare.actions.append = 0;
-            attempt(self, &without_append)
-                .or_else(|_| attempt(self, &without_assign))
-                .or_else(|_| attempt(self, &bare))
-                .or_else(|_| take(Macrostep::new(instance, now_ms).forced(), &bare))
-                .ok()
-        });
-        (fallback, failure.or(is_full.then_some(RejectionCode::LimitReached)))
+        result
+    }
+
+    /// Refuses a step of an instance whose timeout is blocked.
+    pub(super) fn check_not_timed_out(&self, instance: &Instance) -> Result<(), RejectionCode> {
+        let mut blocked = self.blocked_timers(instance.address());
+        if blocked.any(|it| it.name == TIMEOUT) { Err(RejectionCode::Conflict) } else { Ok(()) }
     }
 }

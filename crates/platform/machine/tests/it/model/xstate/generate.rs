@@ -23,9 +23,13 @@ struct Node {
 
 #[derive(Copy, Clone, PartialEq, Eq)]
 enum Trigger {
-    Event { has_payload: bool },
+    Event {
+        has_payload: bool,
+    },
     Always,
     Timeout,
+    /// The `onDone` of a state.
+    StateDone,
     Done,
     Error,
     Other,
@@ -111,7 +115,7 @@ impl Generator<'_> {
         let children = self.nodes[index].children.clone();
         let can_finish = index != ROOT && children.iter().any(|child| self.nodes[*child].is_final);
         if can_finish && !self.random.one_in(4) {
-            state["onDone"] = self.transitions(index, Trigger::Other);
+            state["onDone"] = self.transitions(index, Trigger::StateDone);
         }
         for child in &children {
             let name = *self.nodes[*child].path.last().unwrap();
@@ -167,6 +171,8 @@ impl Generator<'_> {
                 Trigger::Always => !self.random.one_in(8),
                 // An error that no transition takes would stop XState.
                 Trigger::Timeout | Trigger::Error => false,
+                // Unlike XState, Quorate refuses a state that is done and cannot go anywhere.
+                Trigger::StateDone => false,
                 Trigger::Event { .. } | Trigger::Done | Trigger::Other => self.random.one_in(3),
             };
             self.transition(source, trigger, is_guarded)
@@ -180,7 +186,7 @@ impl Generator<'_> {
             Trigger::Event { has_payload } => has_payload.then_some("event.x"),
             Trigger::Done => Some("event.output.x"),
             Trigger::Error => Some("int(event.error.code)"),
-            Trigger::Always | Trigger::Timeout | Trigger::Other => None,
+            Trigger::Always | Trigger::Timeout | Trigger::StateDone | Trigger::Other => None,
         };
         if is_guarded {
             let guard = match carried {

@@ -218,6 +218,7 @@ fn the_guard_of_the_on_done_of_a_state() {
     complete_tasks(&mut machines);
     assert_eq!(machines.state("m/p"), "A");
     machines.migrate_to(&chart("ctx.x >= 0"));
+    assert_eq!(machines.retry("m"), "1 repaired");
     assert_eq!(machines.state("m/p"), "Done");
 }
 

@@ -236,7 +236,10 @@ impl Model {
             Some(_) if self.runs[&id.run].origin.invoke().abandon => {
                 self.abandon(key).expect("it is a child");
             }
-            Some(child) => match self.select(child, CANCEL, None) {
+            Some(child) => match self
+                .check_not_timed_out(child)
+                .and_then(|()| self.select(child, CANCEL, None))
+            {
                 Ok(Selected::Take(step)) => {
                     self.count(CHILD_CANCELLED, true);
                     self.commit(*step);

@@ -14,7 +14,9 @@ use crate::declared::random::model::blocked::Work;
 use crate::declared::random::model::coverage::{
     LIST_DONE, NEIGHBOR_CANCELLED, ON_ERROR_TAKEN, STOPPED_WAITED,
 };
-use crate::declared::random::model::macrostep::{Macrostep, acting_source, kept_state};
+use crate::declared::random::model::macrostep::{
+    Macrostep, acting_source, first_enabled, kept_state,
+};
 use crate::declared::random::observe::Cause;
 
 /// Why a run whose items have all ended takes no transition.
@@ -123,9 +125,8 @@ impl Model {
         let on_error = &run.current.invoke().on_error;
         let payload = Some(u64::from(code == DECLINED));
         let chosen =
-            on_error.iter().find(|it| it.guard.is_none_or(|guard| guard.holds(context, payload)));
-        let is_broken = on_error.iter().filter_map(|it| it.guard).any(|guard| guard.fails(context));
-        chosen.cloned().ok_or(if is_broken { error_code::TRANSITION_FAILED } else { code })
+            first_enabled(on_error, context, payload).map_err(|_| error_code::TRANSITION_FAILED)?;
+        chosen.cloned().ok_or(code)
     }
 
     /// The other open runs of the same parent that have not ended.

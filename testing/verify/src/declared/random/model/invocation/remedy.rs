@@ -1,6 +1,5 @@
 //! What an operator can do about an item or a run that is an incident.
 
-use quorate_api::incident::WaitReason;
 use quorate_api::task::error_code;
 use quorate_machine::Remedy;
 
@@ -9,7 +8,6 @@ use crate::declared::random::data::Effect;
 use crate::declared::random::model::Model;
 use crate::declared::random::model::blocked::Work;
 use crate::declared::random::model::task::value_of;
-use crate::declared::random::observe::Cause;
 
 impl Model {
     pub(in crate::declared::random::model) fn remedy_item(&mut self, id: ItemId, remedy: &Remedy) {

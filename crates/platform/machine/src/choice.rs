@@ -89,7 +89,7 @@ pub enum RunChoice {
     SkipItems,
     /// Asks a child to stop.
     CancelChild(u32),
-    /// Goes on with the retry of an item that has waited for a place.
+    /// Continues the retry of an item that has waited for a limit.
     RetryItem(u32),
     /// Takes the oldest report of a child.
     TakeReport(u32),

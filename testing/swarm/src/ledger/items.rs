@@ -409,7 +409,7 @@ impl Ledger {
             });
             is_at_work || waits_to_reach(backlog, &child.address, &run.parent)
         });
-        // An item that an operator has retried counts as running while it waits for a place.
+        // An item that an operator has retried counts as running while it waits for a limit.
         let waits_for_place = run.is_repaired && run.is_blocked(backlog);
         ensure!(
             will_report || waits_for_place,

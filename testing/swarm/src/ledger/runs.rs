@@ -318,9 +318,7 @@ impl Ledger {
                 ONE_RUN,
                 "a run has the wrong number of items: {listed:?} for {run:?}"
             );
-            // A retried task needs no place if it holds up an ordered key.
             let is_within_limit = listed.machine.is_some()
-                || (run.is_repaired && has_ordered_tasks(view, address.0))
                 || run.opened().max_concurrency.is_none_or(|max| listed.running <= max);
             ensure!(is_within_limit, ONE_RUN, "more than `maxConcurrency` tasks run: {listed:?}");
         }
@@ -392,7 +390,10 @@ impl Ledger {
                     continue;
                 };
                 let started = listed.running + listed.completed + listed.failed + listed.incidents;
-                let is_full = run.opened().max_concurrency.is_some_and(|max| listed.running >= max);
+                let is_full = run
+                    .opened()
+                    .max_concurrency
+                    .is_some_and(|max| listed.running + listed.incidents >= max);
                 let waits = backlog
                     .waiting
                     .iter()
@@ -440,10 +441,4 @@ impl Ledger {
         }
         self.check_tasks_are_wanted(view)
     }
-}
-
-fn has_ordered_tasks(view: &View, machine: &str) -> bool {
-    let mut versions = (1..).map_while(|version| view.definition(machine, Some(version)).ok());
-    versions
-        .any(|it| it.invocations().iter().filter_map(|it| it.work.task()).any(|task| task.ordered))
 }

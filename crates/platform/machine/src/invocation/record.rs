@@ -74,7 +74,7 @@ pub(crate) struct Run {
     pub(super) total: Option<u32>,
     /// Items start in order, so this is also the index of the next one.
     pub(super) started: u32,
-    /// How many items are incidents, or have been retried and wait for a place.
+    /// How many items are incidents, or have been retried and wait for a limit or the quota.
     pub(super) incidents: u32,
     /// How many items have ended, by their [`OutcomeKind`].
     pub(super) ended: [u32; 4],
@@ -163,7 +163,7 @@ pub(super) struct Item {
     pub(super) input: Option<String>,
     /// The incident that an operator has retried. Another failure continues it.
     pub(super) retried: Option<Hold>,
-    /// Its incident, or its wait: for a place after a retry, or for a child to take its cancellation.
+    /// Its incident, or its wait: for a limit after a retry, or for a child to take its cancellation.
     pub(super) hold: Option<Hold>,
     /// The logical size with which the item was read, or 0 if it has no record.
     #[serde(skip)]
@@ -271,7 +271,7 @@ impl Run {
         self.ended[kind as usize]
     }
 
-    /// An incident takes no place under `maxConcurrency`, so that the other items go on.
+    /// The number of open items that are not incidents.
     pub(super) fn running(&self) -> u32 {
         self.started - self.ended() - self.incidents
     }
@@ -301,9 +301,13 @@ impl Run {
             && self.ended_as(OutcomeKind::Completed) + self.ended_as(OutcomeKind::Unknown) > 0
     }
 
+    /// An incident keeps its slot under `maxConcurrency`, so a rollout stops at its first failure.
+    fn has_free_slot(&self) -> bool {
+        self.started - self.ended() < self.max_running
+    }
+
     pub(super) fn can_start(&self) -> bool {
-        self.has_unstarted_items()
-            && (self.phase == Phase::Stopping || self.running() < self.max_running)
+        self.has_unstarted_items() && (self.phase == Phase::Stopping || self.has_free_slot())
     }
 
     pub(super) fn can_cancel(&self) -> bool {

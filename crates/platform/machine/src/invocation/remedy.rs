@@ -35,17 +35,8 @@ pub enum Remedy {
     Discard,
 }
 
-impl Run {
-    fn check_free_place(&self) -> Result<(), Reason> {
-        if self.phase == Phase::Running && self.running() >= self.max_running {
-            return Err(self.awaited());
-        }
-        Ok(())
-    }
-}
-
 impl Apply<'_> {
-    /// A retry that needs a place waits for it. If this succeeds, the caller must save the run. If it fails,
+    /// A retry waits if a limit or the quota prevents a new child. If this succeeds, the caller must save the run. If it fails,
     /// nothing has changed.
     pub(crate) fn remedy_item(
         &mut self,
@@ -193,10 +184,6 @@ impl Apply<'_> {
         if !task.has_input() {
             return Err(Reason::NeedsInput.into());
         }
-        // The tasks that take the slots may be waiting for this one.
-        if !self.tasks().holds_up_key(&task) {
-            run.check_free_place()?;
-        }
         self.tasks_mut().retry(&task);
         self.resume_item(run, item);
         Ok(())
@@ -255,7 +242,6 @@ impl Apply<'_> {
         item: Item,
         create: CreateChild,
     ) -> Result<(), Failure> {
-        run.check_free_place()?;
         self.admit_item(run)?;
         self.with_capture(run, |apply, run, template| {
             apply.start_child(run, item, template, create)

@@ -34,7 +34,7 @@ pub(crate) enum Job {
     ReportChild(Box<ChildReport>),
     /// Asks a child to stop.
     CancelChild(ItemKey),
-    /// Repairs an item that has failed. An operator starts this job, which may then wait for a place.
+    /// Repairs an item that has failed. An operator starts this job, which may then wait for a limit.
     RepairItem(ItemKey),
     /// Tries a step of an instance again. It is always blocked, and its hold identifies the step.
     RetryStep(Address),

@@ -172,12 +172,6 @@ impl TaskReader<'_> {
         self.storage.get(&keys::suspect_of(worker)).is_none()
     }
 
-    /// Whether other tasks may have to wait for this one, because they share an `ordered` key.
-    pub(crate) fn holds_up_key(&self, task: &Task) -> bool {
-        self.tasks.queue(task.queue).settings.ordered
-            && self.key_state(task.queue, &task.key).is_some_and(|state| state.open > 1)
-    }
-
     fn oldest_task(&self, queue: QueueId, key: &str, from: u64) -> Task {
         if let Some(task) = self.read_task(from).filter(|task| *task.key == *key) {
             return task;

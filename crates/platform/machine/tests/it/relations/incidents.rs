@@ -541,24 +541,6 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
 }
 
 #[test]
-fn a_retry_does_not_wait_for_the_place_of_a_task_that_it_holds_up() {
-    let chart = r#"
-        tasks.work = { key = "id", ordered = true }
-        states.A.invoke = { task = "work", forEach = 3, maxConcurrency = 1, input.n = "index" }
-    "#;
-    let mut machines = Machines::new(&[("m", chart)]);
-    machines.create("m/p", json!({}));
-    let task = machines.poll("m/work").remove(0);
-    machines.fail("m", &task, "offline");
-    assert_eq!(machines.retry("m"), "1 repaired");
-    for n in 0..3 {
-        let [task] = &machines.poll("m/work")[..] else { panic!("item {n} must run alone") };
-        assert_eq!(task.input["n"], n);
-        machines.report("m", task, json!({ "action": "complete" }));
-    }
-}
-
-#[test]
 fn a_filter_replaces_a_real_output_only_if_it_asks_for_transitions() {
     let mut machines = timed("invoke = { task = 'work', onDone.assign.n = '1 / ctx.n' }");
     let task = machines.poll("m/work").remove(0);

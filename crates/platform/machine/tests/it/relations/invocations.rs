@@ -159,41 +159,23 @@ fn a_failure_that_no_on_error_matches_is_an_incident_of_its_item() {
 }
 
 #[test]
-fn an_incident_takes_no_place_under_max_concurrency_and_its_retry_waits_for_one() {
+fn an_incident_keeps_its_slot_under_max_concurrency() {
     for shape in Shape::of(&[Form::ForEach]) {
-        for is_exited in [false, true] {
-            let chart = shape.chart("'Done'", &["maxConcurrency = 1"], &shape.stoppable());
-            let mut invoker = Invoker::start(shape, &chart);
-            invoker.fail(0, "offline");
-            assert_eq!(invoker.begin(), [1]);
+        let chart = shape.chart("'Done'", &["maxConcurrency = 1"], &shape.stoppable());
+        let mut invoker = Invoker::start(shape, &chart);
+        invoker.fail(0, "offline");
+        assert!(invoker.begin().is_empty());
 
-            if let Some(child) = invoker.children.remove(&0) {
-                invoker.machines.delete(&child);
-            }
-            let rerun = json!({ "action": "retry", "rerun": true, "filter": {} });
-            assert_eq!(invoker.machines.repair("m", rerun), "1 repaired");
-            assert_eq!(
-                invoker.machines.waiting("m"),
-                format!("p {} work: invocation", shape.kind())
-            );
-            if is_exited {
-                invoker.machines.propose("m/p stop");
-            }
-            let mut running = vec![1];
-            while !running.is_empty() {
-                assert_eq!(running.len(), 1);
-                assert!(invoker.begin().is_empty());
-                invoker.complete(&running);
-                invoker.machines.retry_waiting();
-                running = invoker.begin();
-            }
-            if is_exited {
-                assert_eq!(invoker.seen(), json!(["failed", "completed", "not_started"]));
-            } else {
-                assert_eq!(invoker.state(), "Done");
-            }
-            assert_eq!(invoker.machines.driver.registry.blocked_counts(), []);
+        if let Some(child) = invoker.children.remove(&0) {
+            invoker.machines.delete(&child);
         }
+        let rerun = json!({ "action": "retry", "rerun": true, "filter": {} });
+        assert_eq!(invoker.machines.repair("m", rerun), "1 repaired");
+        for index in 0..3 {
+            assert_eq!(invoker.begin(), [index]);
+            invoker.complete(&[index]);
+        }
+        assert_eq!(invoker.state(), "Done");
     }
 }
 

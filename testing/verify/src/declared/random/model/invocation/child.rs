@@ -260,7 +260,7 @@ impl Model {
     pub(super) fn retry_child(&mut self, id: ItemId, rerun: bool) {
         let Some(child) = self.child_of(id) else {
             let may_create = rerun || self.item_mut(id).child.is_none();
-            if may_create && self.claim_place(id) && !self.start_child(id) {
+            if may_create && !self.start_child(id) {
                 self.block_item(id, Cause::Waiting(WaitReason::Limit));
             } else if !may_create && self.item_mut(id).effect == Effect::Completed {
                 // The output that the child has left still does not fit.

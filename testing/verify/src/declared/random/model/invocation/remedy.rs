@@ -35,25 +35,14 @@ impl Model {
                 if self.input(id).is_none() {
                     return self.raise_on_item(id, item.effect, error_code::INPUT_INVALID);
                 }
-                if self.tasks.holds_up_key(task.number) || self.claim_place(id) {
-                    self.retry_task(task.number);
-                    self.item_mut(id).has_kept_output = false;
-                    self.unblock_item(id);
-                }
+                self.retry_task(task.number);
+                self.item_mut(id).has_kept_output = false;
+                self.unblock_item(id);
             }
             (Remedy::Retry { rerun }, None) => self.retry_child(id, *rerun),
             (Remedy::RetryWith { .. }, _) => unreachable!("only the swarm draws it"),
         }
         self.conclude(id.run);
-    }
-
-    /// Makes a retried item wait unless `maxConcurrency` has room for it.
-    pub(super) fn claim_place(&mut self, id: ItemId) -> bool {
-        let has_place = self.has_place(id.run);
-        if !has_place {
-            self.block_item(id, Cause::Waiting(WaitReason::Invocation));
-        }
-        has_place
     }
 
     /// Goes on with a retry that has waited, or else with a cancellation.

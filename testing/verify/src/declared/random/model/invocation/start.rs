@@ -97,10 +97,10 @@ impl Model {
         Ok(())
     }
 
-    /// An incident takes no place, so that the other items go on.
-    pub(super) fn has_place(&self, number: u64) -> bool {
+    /// An incident keeps its slot.
+    fn has_place(&self, number: u64) -> bool {
         let run = &self.runs[&number];
-        let running = self.open_items(number).filter(|(_, item)| !item.has_failed);
+        let running = self.open_items(number);
         let has_room = run.origin.invoke().max_concurrency.is_none_or(|max| running.count() < max);
         has_room || run.is_cancelled
     }

@@ -126,12 +126,6 @@ impl Tasks {
         self.open.values().map(|task| task.id)
     }
 
-    pub(super) fn holds_up_key(&self, number: u64) -> bool {
-        let task = &self.open[&number];
-        self.queues[&task.queue].settings.ordered
-            && self.of_queue(task.queue).filter(|other| other.key == task.key).count() > 1
-    }
-
     fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence

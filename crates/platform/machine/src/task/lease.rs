@@ -54,6 +54,9 @@ impl TaskWriter<'_> {
         terms.expires_ms = self.tasks.lease_end_ms(old.queue, terms);
         terms.is_renewed_late = has_timed_out;
         let expires_in_ms = terms.expires_ms - now_ms;
+        // A suspect is cleared once its worker has survived it for one lease period.
+        let is_cleared = terms.started_ms.saturating_add(terms.lease_ms) <= self.tasks.now_ms();
+        new.is_suspect &= !is_cleared;
         if let Some(progress) = &renewal.progress {
             self.write_part(&mut new, Part::Progress, progress.as_bytes());
         }

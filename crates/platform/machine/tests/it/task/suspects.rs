@@ -36,6 +36,17 @@ fn each_worker_gets_one_suspect_and_the_other_tasks_pass_the_rest() {
 }
 
 #[test]
+fn a_suspect_is_cleared_once_its_worker_has_renewed_it_for_one_lease_period() {
+    let mut jobs = after_crash("long short");
+    let lease = jobs.poll(9)[0].lease;
+    for expected in ["", "short"] {
+        jobs.wait(20_000);
+        jobs.renew(lease, None);
+        assert_eq!(instances(&jobs.poll(9)), expected);
+    }
+}
+
+#[test]
 fn an_operator_can_let_suspects_run_together() {
     let mut jobs = after_crash("a b c");
     assert!(jobs.queue().has_suspects);

@@ -74,6 +74,7 @@ impl Model {
             terms.expires_ms.max(terms.timeout_at_ms.min(self.now_ms) + terms.lease_ms);
         let is_renewed_late = terms.timeout_at_ms <= self.now_ms;
         task.phase = Phase::Leased(LeaseTerms { expires_ms, is_renewed_late, ..terms });
+        task.is_suspect &= self.now_ms < terms.started_ms + terms.lease_ms;
         task.progress = renewal.progress.clone().or(task.progress.take());
         if task.is_cancelled || is_renewed_late {
             LeaseStatus::Cancelled

@@ -316,6 +316,7 @@ impl Model {
         task.worker.clone_from(&request.worker);
         task.phase = Phase::Leased(LeaseTerms {
             lease,
+            started_ms: now_ms,
             lease_ms,
             expires_ms: now_ms + lease_ms,
             is_renewed_late: false,

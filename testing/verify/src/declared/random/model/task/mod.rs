@@ -81,6 +81,7 @@ enum Phase {
 #[derive(Copy, Clone, Debug)]
 struct LeaseTerms {
     lease: Lease,
+    started_ms: u64,
     lease_ms: u64,
     expires_ms: u64,
     timeout_at_ms: u64,

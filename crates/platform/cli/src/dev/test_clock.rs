@@ -14,9 +14,9 @@ const MARKER_FILE: &str = "TEST_CLOCK";
 /// Reads the value of `--test-clock`, as milliseconds since the Unix epoch.
 pub(super) fn parse_start(text: &str) -> Result<u64, String> {
     let time_ms = if text == "now" { now_ms() } else { utc_ms(text)? };
-    // In other years, a cron timer with a zone would silently ignore daylight saving time.
+    // The rules of time zones end with 2199, and a much earlier start is probably a typing error.
     if !(utc_ms("2020-01-01")?..utc_ms("2200-01-01")?).contains(&time_ms) {
-        return Err("the rules of time zones cover only the years 2020 to 2199".to_owned());
+        return Err("a test clock must start in the years 2020 to 2199".to_owned());
     }
     Ok(time_ms)
 }

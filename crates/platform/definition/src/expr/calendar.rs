@@ -8,8 +8,8 @@ use jiff::civil::DateTime;
 
 use crate::expr::{EvalErrorKind, Timestamp};
 
-/// The years 2020 to 2199 in Unix seconds, for which a cluster has the rules of time zones.
-pub const ZONE_RULE_SECONDS: Range<i64> = 1_577_836_800..7_258_118_400;
+/// The years 1970 to 2199 in Unix seconds, for which a cluster has the rules of time zones.
+pub const ZONE_RULE_SECONDS: Range<i64> = 0..7_258_118_400;
 
 const DAY_SECONDS: i64 = 86_400;
 

@@ -118,7 +118,7 @@ pub enum EvalErrorKind {
     #[error("unknown time zone (use an IANA name, such as Europe/Berlin)")]
     UnknownTimeZone,
     /// A function with a time zone got a time for which there are no rules, or would yield one.
-    #[error("the rules of time zones cover only the years 2020 to 2199")]
+    #[error("the rules of time zones cover only the years 1970 to 2199")]
     NoZoneRules,
     /// A value cannot be converted to `json`.
     #[error("JSON value is nested too deeply, or has a reserved key")]

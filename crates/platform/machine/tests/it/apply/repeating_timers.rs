@@ -321,10 +321,10 @@ fn an_update_with_too_many_zones_is_refused() {
 }
 
 #[test]
-fn all_rules_fit_in_a_quarter_of_a_log_entry() {
+fn all_rules_fit_in_half_of_a_log_entry() {
     let mut bytes = Vec::new();
     Command::UpdateTimeZones(TimeZones::bundled()).encode(&mut bytes);
-    assert!(bytes.len() < 256 << 10, "{} bytes", bytes.len());
+    assert!(bytes.len() < 512 << 10, "{} bytes", bytes.len());
 }
 
 #[test]

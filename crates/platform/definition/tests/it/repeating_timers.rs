@@ -125,6 +125,23 @@ fn a_timer_that_keeps_restarting_the_timeout_gets_a_warning() {
     assert_eq!(with_timer("delay = '31d', reenter = true").strict().errors, []);
 }
 
+#[test]
+fn a_timer_whose_field_changes_while_it_runs_gets_a_warning() {
+    let warnings = |beat: &str| {
+        let text = format!(
+            "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'Online'
+            context.seen = {{ type = 'timestamp', defaultExpr = 'time' }}
+            states.Online.after.silent = {{ at = 'ctx.seen', target = 'Offline' }}
+            states.Online.on.beat = {{ {beat} }}
+            states.Offline.on.beat = {{ target = 'Online', assign.seen = 'time' }}"
+        );
+        parse(&text, Format::Toml).warnings
+    };
+    let stale = warnings("assign.seen = 'time'");
+    assert!(stale[0].message.starts_with(r#"timer "silent" reads `ctx.seen`"#), "{stale:?}");
+    assert_eq!(warnings("assign.seen = 'time', target = 'Online', reenter = true"), []);
+}
+
 proptest! {
     #[test]
     fn every_schedule_that_parses_fires_within_forty_years(

@@ -4,6 +4,7 @@
 mod deferrals;
 mod outcomes;
 mod restarts;
+mod stale_timers;
 
 use std::collections::BTreeSet;
 
@@ -79,6 +80,7 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
     deferrals::rejected_deferrals(definition, draft, &exits, report);
     outcomes::impossible_sources(definition, draft, report);
     restarts::restarts_before_undo(definition, draft, &exits, report);
+    stale_timers::stale_timers(definition, draft, report);
     endless_chains(definition, draft, report);
     skipped_tasks(definition, draft, report);
     large_integers(root, &mut KeyPath::default(), report);

@@ -84,7 +84,7 @@ fn interruptions(definition: &Definition, state: StateId) -> impl Iterator<Item 
 }
 
 /// The leaf to which a transition leads, if it exits `state`.
-fn leaf_after_exit(
+pub(super) fn leaf_after_exit(
     definition: &Definition,
     state: StateId,
     transition: &Transition,

@@ -191,4 +191,4 @@ def test_an_outage_does_not_keep_a_worker_from_stopping(
     worker = client.worker(machine, stop_timeout=0)
     worker.task("work", lambda task: task.append("log", [1]))
     worker.run()
-    assert [task["status"] for task in client.list_tasks(machine)] == ["ready"]
+    assert "outcome_unknown" in str(list(client.history(machine, "1")))

@@ -316,7 +316,7 @@ def test_a_worker_that_was_stopped_leases_nothing(client: Client, jobs: str) -> 
         worker.run()
 
 
-def test_cancelling_run_interrupts_the_handlers_and_releases_their_tasks(
+def test_cancelling_run_interrupts_the_handlers_with_an_unknown_outcome(
     server: Server, client: Client, jobs: str
 ) -> None:
     async def main() -> None:
@@ -342,7 +342,7 @@ def test_cancelling_run_interrupts_the_handlers_and_releases_their_tasks(
 
     client.create(jobs, "a")
     asyncio.run(main())
-    assert next(client.list_tasks(jobs))["status"] == "ready"
+    assert "outcome_unknown" in str(list(client.history(jobs, "a")))
 
 
 def test_a_task_does_not_fail_because_no_thread_can_be_started(
@@ -460,4 +460,4 @@ def test_a_signal_stops_the_worker(server: Server, client: Client, jobs: str, nu
         assert read_line(child) == "started"
         child.send_signal(number)
         assert (read_line(child), child.wait()) == ("cancelled True", 0)
-    assert next(client.list_tasks(jobs))["status"] == "ready"
+    assert "outcome_unknown" in str(list(client.history(jobs, "a")))

@@ -4118,10 +4118,7 @@ export interface components {
             /** @description The instance's state in the new version. */
             to: string;
         };
-        /**
-         * @description A rejected proposal, a transition of a timer that failed, or the outcome of a task that had
-         *     been cancelled.
-         */
+        /** @description A rejected proposal, or the outcome of a task that had been cancelled. */
         HistoryKind_rejected: {
             /** @description The reason for the rejection. */
             code: components["schemas"]["RejectionCode"];
@@ -7828,7 +7825,7 @@ export interface components {
         TaskError: {
             /**
              * @description What guards read as `event.error.code`. Quorate's own codes are `lease_expired`, `timeout`,
-             *     `input_invalid`, `output_invalid` and `transition_failed`.
+             *     `outcome_unknown`, `input_invalid`, `output_invalid` and `transition_failed`.
              */
             code: string;
             /** @description An explanation for people. */

@@ -195,7 +195,7 @@ test("stop returns despite a handler that ignores its signal, or a silent node",
   assert.equal((await open())[0]?.status, "running");
 });
 
-test("the stop timeout does not make a cancelled task look as if it never started", async (t) => {
+test("the stop timeout does not make a task look as if it never started", async (t) => {
   const { machine, start } = await queue(t, 2);
   const timedOut = gate();
   const signals = new Map<string, AbortSignal>();
@@ -215,7 +215,7 @@ test("the stop timeout does not make a cancelled task look as if it never starte
   await client.propose(machine, "0", "cancel");
   await until(() => signals.get("0")?.aborted);
   await worker.stop();
-  assert.deepEqual([...actions].sort(), ["fail", "release"]);
+  assert.deepEqual([...actions], ["fail"]);
 });
 
 test("an error hook that rejects is logged", async (t) => {

@@ -2555,7 +2555,7 @@ class TaskError(TypedDict):
     code: str
     """
     What guards read as `event.error.code`. Quorate's own codes are `lease_expired`, `timeout`,
-    `input_invalid`, `output_invalid` and `transition_failed`.
+    `outcome_unknown`, `input_invalid`, `output_invalid` and `transition_failed`.
     """
     message: str
     """
@@ -4820,8 +4820,7 @@ class HistoryKindIncident(TypedDict):
 
 class HistoryKindRejected(TypedDict):
     """
-    A rejected proposal, a transition of a timer that failed, or the outcome of a task that had
-    been cancelled.
+    A rejected proposal, or the outcome of a task that had been cancelled.
     """
 
     code: RejectionCode

@@ -261,8 +261,11 @@ export class Dispatcher {
       return failure(execution, timeout);
     }
     if (error instanceof Release) return release(execution, error.delayMs);
-    // A deployment should not use up the attempts of the tasks that it interrupts.
-    if (execution.isInterrupted && !(error instanceof PermanentError)) return release(execution);
+    if (execution.isInterrupted && !(error instanceof PermanentError)) {
+      // The worker has cut the attempt short, so another one can start immediately.
+      const retry = { delayMs: 0, cause: error };
+      return failure(execution, new TaskError("outcome_unknown", "the worker was stopped", retry));
+    }
     // Throwing is the usual way to follow a cancellation.
     if (!execution.cancellation) this.#warn(error, execution);
     if (error instanceof Error && error === execution.appends?.failure) {

@@ -81,9 +81,9 @@ export class Worker<T extends MachineTypes = MachineTypes> {
    * Takes no more tasks, releases those that have not started, and resolves when the handlers have
    * returned and the cluster has their outcomes.
    *
-   * After `stopTimeoutMs` the handlers are cancelled, and the task of one that then throws is
-   * released, unless the error is permanent. Five seconds later the worker gives up, and the
-   * remaining leases expire.
+   * After `stopTimeoutMs` the handlers are cancelled, and the attempt of one that then throws fails
+   * with `outcome_unknown`, unless the error is permanent. Five seconds later the worker gives up,
+   * and the remaining leases expire.
    */
   stop(): Promise<void> {
     return this.#dispatcher.stop();

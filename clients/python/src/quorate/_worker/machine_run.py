@@ -234,8 +234,10 @@ class MachineRun:
         is_cancelled = lease in self._cancelled
         may_run_again = not is_cancelled and not isinstance(result, PermanentError)
         if self._is_past_deadline and execution.is_held() and may_run_again:
-            # The worker has cut the attempt short, so that is not held against the task.
-            return of_exception(lease, Release())
+            # The worker has cut the attempt short, so another one can start immediately.
+            unknown = TaskError("outcome_unknown", "the worker was stopped", delay=0)
+            unknown.__cause__ = result
+            return of_exception(lease, unknown)
         was_interrupted = self._is_past_deadline or not execution.is_held()
         if was_interrupted and isinstance(result, asyncio.CancelledError):
             # Nobody knows whether the work was done. A lease that expires says just that.

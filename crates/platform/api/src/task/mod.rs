@@ -38,6 +38,8 @@ pub mod error_code {
     pub const LEASE_EXPIRED: &str = "lease_expired";
     /// The attempt took longer than the task's `timeout`.
     pub const TIMEOUT: &str = "timeout";
+    /// The handler was cut off, so its work may or may not have been done.
+    pub const OUTCOME_UNKNOWN: &str = "outcome_unknown";
     /// The input, the key or the priority could not be evaluated.
     pub const INPUT_INVALID: &str = "input_invalid";
     /// The handler succeeded, but its output cannot be used. The task is not retried.

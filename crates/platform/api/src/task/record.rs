@@ -112,7 +112,7 @@ impl TaskStatus {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TaskError {
     /// What guards read as `event.error.code`. Quorate's own codes are `lease_expired`, `timeout`,
-    /// `input_invalid`, `output_invalid` and `transition_failed`.
+    /// `outcome_unknown`, `input_invalid`, `output_invalid` and `transition_failed`.
     pub code: String,
     /// An explanation for people.
     pub message: String,

@@ -305,7 +305,7 @@ fn a_stopping_worker_finishes_its_tasks_until_its_timeout_or_a_second_signal() {
     stop(&worker);
     assert_eq!(exit_code(&worker), Some(0));
     wait_until_dead(&pid);
-    assert_eq!(job.task("c")["attempts"][0]["outcome"], "released");
+    assert_eq!(job.task("c")["attempts"][0]["error"]["code"], "outcome_unknown");
 
     let worker = job.worker("--stop-timeout 10m", "sleep 600 & echo $! > second; wait");
     let pid = job.wait_for_file("second");

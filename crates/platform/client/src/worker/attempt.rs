@@ -76,16 +76,13 @@ pub(super) async fn attempt(
         Err(mut error) => {
             if Instant::now() >= held.timeout_at {
                 error = error.after_timeout();
+            } else if is_interrupted {
+                error = error.after_stop();
             }
             run.flush_progress(&held).await;
             error.into_report(lease)
         }
     };
-    // A deployment must not use up a task's attempts. But a permanent error is not caused by it,
-    // and one about the output even means that the work is done.
-    if is_interrupted && matches!(report, Report::Fail { permanent: false, .. }) {
-        return Some(Outcome::new(held, Report::Release { lease, delay_ms: None }));
-    }
     Some(Outcome::new(held, report))
 }
 

@@ -316,8 +316,8 @@ impl Worker {
     /// Makes the worker stop polling, for good, and release the tasks that it has not started.
     ///
     /// Handlers that are still running after the [stop timeout](Self::stop_timeout) are
-    /// [cancelled](Task::cancelled). If one then returns an error, its task is released without
-    /// using up an attempt. Those that have not returned 5 s later are dropped.
+    /// [cancelled](Task::cancelled). If one then returns an error, its attempt fails with
+    /// `outcome_unknown`. Those that have not returned 5 s later are dropped.
     pub fn stop(&self) {
         self.stop.cancel();
     }

@@ -216,6 +216,15 @@ impl TaskError {
         }
     }
 
+    /// The error of a handler that a stopping worker has cancelled. Its work may have been done, and
+    /// another worker can start it immediately.
+    pub(super) fn after_stop(self) -> TaskError {
+        let Kind::Failure { error, permanent: false } = self.kind else { return self };
+        TaskError::unexpected(error_code::OUTCOME_UNKNOWN, "the worker was stopped")
+            .stack(error.stack.unwrap_or_default())
+            .delay(Duration::ZERO)
+    }
+
     fn failure(code: impl Into<String>, message: impl Display, permanent: bool) -> TaskError {
         let error = task::TaskError {
             code: truncate(code.into(), MAX_TEXT_BYTES),

@@ -30,7 +30,11 @@ impl<'a> Ending<'a> {
             Ending::Failed { failure, .. } if failure.code() == error_code::OUTPUT_INVALID => {
                 OutcomeKind::Completed
             }
-            Ending::Failed { failure, .. } if failure.is_lost_lease() => OutcomeKind::Unknown,
+            Ending::Failed { failure, .. }
+                if failure.is_lost_lease() || failure.code() == error_code::OUTCOME_UNKNOWN =>
+            {
+                OutcomeKind::Unknown
+            }
             Ending::Failed { .. } => OutcomeKind::Failed,
             Ending::Released { .. } => OutcomeKind::NotStarted,
         }

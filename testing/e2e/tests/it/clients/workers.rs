@@ -651,7 +651,7 @@ fn a_stopping_worker_finishes_or_releases_its_tasks(clients: &[&'static str]) {
         queue.client.wait_event("started", "3");
         queue.stop(worker);
         queue.wait_end("3", "Done");
-        assert_eq!(attempts(&queue.wait_status("2", "ready")), ["released"]);
+        assert_eq!(attempts(&queue.wait_status("2", "ready")), ["outcome_unknown"]);
 
         // The worker stops while the response to its poll is missing.
         let node = node.to_owned();
@@ -668,7 +668,7 @@ fn a_stopping_worker_finishes_or_releases_its_tasks(clients: &[&'static str]) {
         let worker = queue.work(&json!({}));
         wait_until("a response is withheld", || is_withheld.load(Ordering::SeqCst)).unwrap();
         queue.stop(worker);
-        assert_eq!(attempts(&queue.wait_status("2", "ready")), ["released", "released"]);
+        assert_eq!(attempts(&queue.wait_status("2", "ready")), ["outcome_unknown", "released"]);
         assert_eq!(queue.client.starts("2").len(), 1);
     });
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_api::task::error_code;
 use quorate_client::{Task, TaskError};
 use quorate_server::integration::root_cause;
 use reqwest::{Response, StatusCode};
@@ -59,7 +60,7 @@ pub(super) async fn attempt(webhook: &Webhook, task: &Task, is_stopping: &Atomic
 }
 
 fn no_response(reason: &str) -> Attempt {
-    Attempt::failed(reason, TaskError::new("no_response", reason).stack(""))
+    Attempt::failed(reason, TaskError::new(error_code::OUTCOME_UNKNOWN, reason).stack(""))
 }
 
 async fn exchange(webhook: &Webhook, task: &Task) -> reqwest::Result<Attempt> {

@@ -60,6 +60,7 @@ fn the_event_says_what_is_known_about_all_attempts() {
         ("start cancel fail", "failed"),
         ("start cancel wait", "unknown"),
         ("start wait wait start fail cancel", "unknown"),
+        ("start interrupt start fail cancel", "unknown"),
         ("start misfit cancel", "completed"),
         // The wildcard of `Held` does not match, and the outcome is kept until a state asks.
         ("start hold fail wait cancel", "failed"),
@@ -72,6 +73,11 @@ fn the_event_says_what_is_known_about_all_attempts() {
                 "start" => lease = Some(jobs.start()),
                 "wait" => _ = jobs.wait(30_000),
                 "fail" => _ = jobs.report(lease.unwrap(), failure("flaky")),
+                "interrupt" => {
+                    let mut report = failure("outcome_unknown");
+                    report["delay_ms"] = 0.into();
+                    jobs.report(lease.unwrap(), report);
+                }
                 "release" => _ = jobs.report(lease.unwrap(), json!({ "action": "release" })),
                 "misfit" => _ = jobs.report(lease.unwrap(), success(json!({ "id": 1 }))),
                 event => _ = jobs.propose(&format!("a {event}")),

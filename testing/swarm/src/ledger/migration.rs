@@ -28,6 +28,9 @@ pub(super) struct Migration {
     items: MigrationCounts,
     /// Whether the ledger could not count the items of some run.
     is_incomplete: bool,
+    /// Whether the job has continued in a timer entry. Such an entry can end an item before it migrates
+    /// the instance, and the ledger learns of that only afterwards.
+    has_continued: bool,
 }
 
 impl Migration {
@@ -208,6 +211,7 @@ impl Ledger {
     /// Compares the counts of a migration with what the feed and the instances show.
     pub(super) fn check_migrated(&mut self, command: &MigrateCommand, reply: &BulkJob) -> Check {
         let seen = self.migration.clone();
+        self.migration.has_continued = true;
         ensure!(
             reply.counts.changed == seen.moved
                 && command.limit.is_none_or(|limit| seen.moved <= limit),
@@ -226,9 +230,10 @@ impl Ledger {
         if seen.is_incomplete {
             return Ok(());
         }
+        let agree = |counted, open| counted == open || (seen.has_continued && counted < open);
         ensure!(
-            items.kept == seen.items.kept
-                && items.cancelled == seen.items.cancelled
+            agree(items.kept, seen.items.kept)
+                && agree(items.cancelled, seen.items.cancelled)
                 && items.started == seen.items.started,
             EXACT,
             "a migration miscounts items: {reply:?}, not {seen:?}"

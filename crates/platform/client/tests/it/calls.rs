@@ -346,7 +346,8 @@ async fn admin_calls_go_to_a_node_that_reaches_the_leader() {
         ])
         .await;
         let mut config = config_of(&[cut_off.address, works.address]);
-        config.hedge_after = Duration::from_millis(20);
+        // On a busy host, a shorter delay would hedge against the working node, and use up its script.
+        config.hedge_after = Duration::from_secs(2);
         let client = Client::new(config).expect("endpoints are given");
         assert_eq!(
             client.cluster().await.expect("one of two responds").leader,

@@ -222,10 +222,6 @@ impl Model {
         new: &mut Instance,
         kept: Vec<(u64, Declaration)>,
     ) {
-        for number in old.invocations.readable() {
-            let name = self.runs[&number].name;
-            self.run_mut(number).name = self.new_name(&old.chart, name).unwrap_or(name);
-        }
         new.invocations.successors.clear();
         let latest = &mut new.invocations.latest;
         *latest = latest
@@ -233,10 +229,15 @@ impl Model {
             .filter_map(|(name, run)| Some((self.new_name(&old.chart, name)?, *run)))
             .collect();
         latest.retain(|name, _| keeps_name(&new.chart, name));
+        // A run that the migration has cancelled keeps its name, unless it is the latest of that name.
+        for (name, number) in latest.iter().filter_map(|(name, run)| Some((*name, (*run)?))) {
+            self.run_mut(number).name = name;
+        }
         for (number, declaration) in kept {
             if is_kept(&new.chart, declaration.invoke()) {
                 latest.entry(declaration.invoke().name).or_insert(Some(number));
             }
+            self.run_mut(number).name = declaration.invoke().name;
             self.count(RUN_MIGRATED, true);
             self.count(
                 RUN_RENAMED,

@@ -19,7 +19,7 @@ async function define({ client }: Cluster, name: string) {
         invoke: { machine: `${name}-part`, forEach: "2", id: "index", onDone: "Done" },
         on: { stop: "Stopping", note: "defer" },
       },
-      Stopping: { on: { "invoke.stopped": "Done", note: "ignore" } },
+      Stopping: { compensate: true, onDone: "Done", on: { note: "ignore" } },
       Done: { type: "final" },
     },
   });

@@ -186,18 +186,19 @@ test("the simulator completes, fails and cancels tasks", async ({ page, cluster 
   await charge.getByLabel("Error code").fill("declined");
   await charge.getByLabel("Permanent").check();
   await click(charge, "Fail charge");
-  await expect(state).toHaveText("Releasing");
+  await expect(page.getByRole("article", { name: "Task refund" })).toBeVisible();
+  await expect(page.getByRole("region", { name: "Undo log" })).toContainText("reserve");
 
   await click(page, "Undo");
   await click(charge, "Start");
   await expect(charge).toContainText("running");
   await click(page, "cancel");
   await click(page, "Send cancel");
-  await expect(state).toHaveText("Cancelling");
+  await expect(state).toHaveText("Undoing");
   await click(charge, "Complete…");
   await charge.getByLabel("id string").fill("ch-1");
   await click(charge, "Complete charge");
-  await expect(state).toHaveText("Refunding");
+  await expect(page.getByRole("article", { name: "Task refund" })).toBeVisible();
   await expect(page.getByRole("list", { name: "History" })).toContainText(
     /late \(done charge\).*ch-1/,
   );

@@ -107,6 +107,30 @@ def test_a_bulk_job_is_started_once_and_awaited(client: Client) -> None:
     assert client.list_bulk_jobs("m")["jobs"] == [job]
 
 
+def test_skip_undo_overrides_the_protection_of_the_undo_log(client: Client) -> None:
+    states = {
+        "Booking": {"invoke": {"task": "book", "undo": "cancel", "onDone": "Reserved"}},
+        "Reserved": {"on": {"abort": "Undoing"}},
+        "Undoing": {"compensate": True, "onDone": "Failed"},
+        "Failed": {"type": "final"},
+    }
+    header = {"format": 1, "machine": "trip", "version": 1, "initial": "Booking"}
+    client.apply("trip", {**header, "states": states})
+    client.create("trip", "1")
+    assert client.poll_tasks("trip", "w", ["book"])["tasks"]
+
+    with pytest.raises(quorate.ConflictError):
+        client.propose("trip", "1", to="Failed", force="a test")
+    client.propose("trip", "1", to="Failed", force="a test", skip_undo=True)
+    with pytest.raises(quorate.ConflictError):
+        client.delete("trip", "1")
+    client.delete("trip", "1", skip_undo=True)
+    with pytest.raises(quorate.ConflictError):
+        client.create("trip", "2", state="Reserved")
+    client.create_and_wait("trip", "2", state="Reserved", created_ms=7, skip_undo=True, wait=0)
+    assert client.get("trip", "2")["created_ms"] == 7
+
+
 def use_machines(client: Client) -> None:
     assert client.apply("q", {**client.get_machine("q")["definition"], "version": 2})["created"]
     assert client.get_machine("q", version=1)["version"] == 1

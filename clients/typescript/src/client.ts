@@ -205,7 +205,7 @@ export interface BatchOptions extends Omit<WriteOptions, "key" | "request"> {
 /** The options of `bulk`: a filter or `all`, and one of `event`, `to` and `delete`. */
 export type BulkOptions<T extends MachineTypes = MachineTypes> = JobOptions &
   Filter<T> &
-  Pick<Schemas["Bulk"], "all" | "force" | "purge"> &
+  Pick<Schemas["Bulk"], "all" | "force" | "skip_undo" | "purge"> &
   (EventWithData<T> | { to: StateName<T>; data?: JsonObject } | { delete: true });
 
 /**
@@ -393,13 +393,18 @@ export class Client {
 
   /**
    * Proposes the event that leads to the state `to`. With `force`, which is a reason, an operator
-   * can set a state that no transition leads to.
+   * can set a state that no transition leads to. That also needs `skip_undo` if the effects in the
+   * undo log might then be neither committed nor undone.
    */
   async proposeTo<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
     id: string,
     to: NoInfer<StateName<T>>,
-    options: NoInfer<ProposeOptions<T>> & { data?: JsonObject; force?: string } = {},
+    options: NoInfer<ProposeOptions<T>> & {
+      data?: JsonObject;
+      force?: string;
+      skip_undo?: boolean;
+    } = {},
   ): Promise<Proposed<T>> {
     return (await this.#writes().propose(machine, id, "to", to, options)) as Proposed<T>;
   }
@@ -498,14 +503,19 @@ export class Client {
 
   /**
    * Deletes an instance in a final state, with its history. With `force`, which is a reason, an
-   * operator can delete one in any state. With `etag`, it throws `ConflictError` if the instance
-   * has changed since it had that etag. With `purge`, an operator also erases its events and data,
-   * even if it was deleted earlier.
+   * operator can delete one in any state, and with `skip_undo` one whose undo log has entries. With
+   * `etag`, it throws `ConflictError` if the instance has changed since it had that etag. With
+   * `purge`, an operator also erases its events and data, even if it was deleted earlier.
    */
   async delete(
     machine: MachineRef,
     id: string,
-    options: WriteOptions & { force?: string; etag?: string; purge?: boolean } = {},
+    options: WriteOptions & {
+      force?: string;
+      skip_undo?: boolean;
+      etag?: string;
+      purge?: boolean;
+    } = {},
   ) {
     const { force, ...rest } = options;
     const forced = force === undefined ? {} : { force: true, reason: force };

@@ -2254,6 +2254,11 @@ export interface components {
              *     the next compaction. Requires the operator role.
              */
             purge?: boolean;
+            /**
+             * @description With `force` or `delete`: proceeds even if effects in the undo log may then be neither kept nor
+             *     undone.
+             */
+            skip_undo?: boolean;
             /** @description Only instances in this state or its descendants. */
             state?: string | null;
             /** @description The target state to propose. */
@@ -2706,6 +2711,11 @@ export interface components {
             entered_ms?: number | null;
             /** @description The id of the new instance; if it is absent, the server chooses a random one. */
             id?: string | null;
+            /**
+             * @description With `state`: imports the instance even if that state comes after a step with `undo`, whose
+             *     effects are then not in the undo log.
+             */
+            skip_undo?: boolean;
             /** @description Operators only: imports the instance in this state, without running any assignment. */
             state?: string | null;
         };
@@ -3206,7 +3216,7 @@ export interface components {
             deferred_ms?: number | null;
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
-             *     for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
+             *     for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
              */
             event: string;
             /** @description The state before the transition. */
@@ -4023,7 +4033,7 @@ export interface components {
         HistoryKind_committed: {
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
-             *     for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
+             *     for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
              */
             event: string;
             /** @description The state before the transition. */
@@ -4217,7 +4227,7 @@ export interface components {
             deferred_ms?: number | null;
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
-             *     for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
+             *     for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
              */
             event: string;
             /** @description The state before the transition. */
@@ -4988,8 +4998,8 @@ export interface components {
              */
             index: number;
             /**
-             * @description The invocations that are running or stopping, and then those that have ended and are kept;
-             *     absent if there are none.
+             * @description The invocations that are running, undoing or stopping, and then those that have ended and are
+             *     kept; absent if there are none.
              */
             invocations?: components["schemas"]["Invocation"][];
             /** @description The machine name. */
@@ -5019,6 +5029,8 @@ export interface components {
             tasks?: components["schemas"]["Task"][];
             /** @description The running timers, in the order in which they fire; absent if there are none. */
             timers?: components["schemas"]["Timer"][];
+            /** @description The newest 100 runs in the undo log, newest first; absent if the log is empty. */
+            undo_log?: components["schemas"]["LoggedRun"][];
             /**
              * Format: int64
              * @description The definition version that the instance uses.
@@ -5174,12 +5186,12 @@ export interface components {
          * @description Where an invocation is in its life.
          * @enum {string}
          */
-        InvocationStatus: "running" | "stopping" | "ended";
+        InvocationStatus: "running" | "undoing" | "stopping" | "ended";
         /**
          * @description What has become of an item of an invocation.
          * @enum {string}
          */
-        ItemStatus: "running" | "cancelling" | "cancel_rejected" | "completed" | "failed" | "not_started" | "unknown" | "incident";
+        ItemStatus: "running" | "cancelling" | "cancel_rejected" | "completed" | "failed" | "not_started" | "unknown" | "cancelled" | "incident";
         /** @description The response to `POST /v1/cluster/transfer`. */
         LeadershipTransferred: {
             /** @description The current leader. */
@@ -5743,6 +5755,29 @@ export interface components {
             /** @description The previous log level. */
             previous: string;
         };
+        /** @description A run whose items are in the undo log (`docs/reference/compensation.md`). */
+        LoggedRun: {
+            /**
+             * Format: int32
+             * @description How many of its items have ended, and are neither committed nor undone.
+             */
+            entries: number;
+            /**
+             * Format: int64
+             * @description The `number` of the run.
+             */
+            invocation: number;
+            /** @description The name of the invocation. */
+            name: string;
+            /**
+             * Format: int32
+             * @description How many of its items have not ended. Each is in the log once a worker has leased it, or its child
+             *     has been created.
+             */
+            open_items: number;
+            /** @description The task that undoes each of its items. */
+            undo: string;
+        };
         /** @description Work that has waited for long. */
         LongWait: {
             /** @description The id of the instance that has caused the work. */
@@ -6220,6 +6255,11 @@ export interface components {
             records?: components["schemas"]["StreamRecord"][];
             /** @description Batches only: the request id of this line, as in the `Quorate-Request` header. */
             request?: string | null;
+            /**
+             * @description With `state`: imports the instance even if that state comes after a step with `undo`, whose
+             *     effects are then not in the undo log.
+             */
+            skip_undo?: boolean;
             /** @description For a creation, and operators only: imports the instance in this state. */
             state?: string | null;
             /** @description The name of the stream to append to. */
@@ -6315,8 +6355,8 @@ export interface components {
          *     can be too low.
          *
          *     The kinds are `tasks`, `children`, `unstarted_items`, `cancelled_items`, `outcomes`,
-         *     `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`, `waiting_work`,
-         *     `incidents` and `unchecked_jobs`. Later versions may add others.
+         *     `undo_entries`, `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`,
+         *     `waiting_work`, `incidents` and `unchecked_jobs`. Later versions may add others.
          */
         OpenWork: {
             /** @description The counts of each instance of the page that has open work, by id. */
@@ -6944,6 +6984,11 @@ export interface components {
              *     transition leads there. The value is the operator's reason, which the history keeps.
              */
             force?: string | null;
+            /**
+             * @description With `force`: proceeds even if effects in the undo log may then be neither kept nor
+             *     undone.
+             */
+            skip_undo?: boolean;
             /**
              * @description The target state, as an alternative to `event`. If several events lead to this state, the
              *     cluster chooses the first by name.
@@ -10558,6 +10603,11 @@ export interface operations {
                 force?: boolean;
                 /** @description Why the deletion is forced. It is recorded in the audit log. */
                 reason?: string;
+                /**
+                 * @description Delete the instance even if its undo log has entries, which are then never undone. Requires
+                 *     the operator role.
+                 */
+                skip_undo?: boolean;
                 /** @description Reject the deletion with `conflict` unless the instance still has this etag. */
                 etag?: string;
                 /**

@@ -197,6 +197,8 @@ export type CreationFields<T extends MachineTypes> = Field<"context", T["input"]
   entered_ms?: number | undefined;
   /** With `state`: imports it even if a timer fires immediately. */
   allow_overdue?: boolean | undefined;
+  /** With `state`: imports it even if it is past a step with `undo`. */
+  skip_undo?: boolean | undefined;
 };
 
 /** Any one event of a machine, with its data. */

@@ -79,6 +79,32 @@ test("machines and instances", async () => {
   assert.equal((await client.machines.delete("m")).outcome, "deleted");
 });
 
+test("skip_undo overrides the protection of the undo log", async () => {
+  const states = {
+    Booking: { invoke: { task: "book", undo: "cancel", onDone: "Reserved" } },
+    Reserved: { on: { abort: "Undoing" } },
+    Undoing: { compensate: true, onDone: "Failed" },
+    Failed: { type: "final" },
+  };
+  await client.apply("trip", {
+    format: 1,
+    machine: "trip",
+    version: 1,
+    initial: "Booking",
+    states,
+  });
+  await client.create("trip", { id: "1" });
+  await client.tasks.poll("trip", { worker: "w", tasks: ["book"] });
+
+  const conflict = { code: "conflict" };
+  await assert.rejects(client.proposeTo("trip", "1", "Failed", { force: "test" }), conflict);
+  await client.proposeTo("trip", "1", "Failed", { force: "test", skip_undo: true });
+  await assert.rejects(client.delete("trip", "1"), conflict);
+  await client.delete("trip", "1", { skip_undo: true });
+  await assert.rejects(client.create("trip", { state: "Reserved" }), conflict);
+  await client.create("trip", { state: "Reserved", skip_undo: true });
+});
+
 test("tasks, their queues and their incidents", async () => {
   const { tasks, incidents } = client;
   await client.apply("jobs", await readFile(`${ROOT}examples/jobs.toml`, "utf8"));

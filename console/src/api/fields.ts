@@ -51,8 +51,7 @@ export function eventNames(definition: JsonObject): string[] {
     ...Object.keys(state.on ?? {}),
     ...Object.values((state.states ?? {}) as Record<string, JsonObject>).flatMap(within),
   ];
-  const builtIn = ["invoke.stopped", "send.rejected"];
-  return [...new Set(within(definition))].filter((name) => !builtIn.includes(name)).sort();
+  return [...new Set(within(definition))].filter((name) => name !== "send.rejected").sort();
 }
 
 export const isRequired = (field: Field) =>

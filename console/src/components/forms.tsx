@@ -198,3 +198,13 @@ export function DialogButtons({ onClose, children }: { onClose: () => void; chil
     </div>
   );
 }
+
+/** The override for forcing or deleting an instance whose undo log is not empty. */
+export function SkipUndo() {
+  return (
+    <label className="inline">
+      <input type="checkbox" name="skipUndo" />
+      Skip undo: proceed even if logged steps are then never undone
+    </label>
+  );
+}

@@ -155,6 +155,9 @@ export function StateDetails({ state, figures, arrows, machine, onSelect }: Stat
         )}
         {usualMs !== undefined && <Fact name="Usual wait">{exactly(usualMs)}</Fact>}
         {state.final && <Fact name="Type">final</Fact>}
+        {state.undo && <Fact name="Undone by">{state.undo}</Fact>}
+        {state.commit && <Fact name="Undo log">commits it</Fact>}
+        {state.compensate && <Fact name="Undo log">compensates it</Fact>}
       </dl>
       <Link to={routes.instances(machine, { state: state.path })}>Show the instances</Link>
       <List title="Incidents">

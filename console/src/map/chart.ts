@@ -3,8 +3,11 @@
 /** The path of the top level, whose transitions apply in every state. */
 export const ROOT = "";
 
-/** The event that an instance gets when its cancelled tasks have ended. No wildcard matches it. */
-export const STOPPED = "invoke.stopped";
+/** The event with which a `compensate` state takes its `onDone`. */
+export const COMPENSATED = "(compensated)";
+
+/** The event that records an undone run. It is not a transition of the chart. */
+export const UNDONE = "(undone)";
 
 export interface State {
   /** The full path, such as `Billing.PastDue`. */
@@ -18,6 +21,12 @@ export interface State {
   description?: string;
   /** The name of the task that it invokes. With several invocations, or children, all their names. */
   task?: string;
+  /** The names of the tasks that undo its invocations. */
+  undo?: string;
+  /** The undo tasks that it can start, if it is a `compensate` state. */
+  compensate?: string[];
+  /** Whether entering it empties the undo log. */
+  commit?: boolean;
 }
 
 export interface Transition {
@@ -66,12 +75,20 @@ interface RawInvocation {
   name?: string;
   task?: string;
   machine?: string;
+  undo?: string;
   onDone?: Many<RawTransition>;
   onError?: Many<RawTransition>;
 }
 
 const invocationsOf = (state: RawState) => [state.invoke ?? []].flat();
 const workOf = ({ task, machine }: RawInvocation) => task ?? machine;
+const nameOf = (invocation: RawInvocation) => invocation.name ?? workOf(invocation) ?? "";
+const undoTasksOf = (all: RawInvocation[]) => [...new Set(all.flatMap(({ undo }) => undo ?? []))];
+
+const invocationsWithin = (state: RawState): RawInvocation[] => [
+  ...invocationsOf(state),
+  ...Object.values(state.states ?? {}).flatMap(invocationsWithin),
+];
 
 interface RawState {
   type?: string;
@@ -80,6 +97,8 @@ interface RawState {
   states?: Record<string, RawState>;
   on?: Record<string, Many<RawTransition | "ignore"> | "defer">;
   invoke?: Many<RawInvocation>;
+  compensate?: true | string[];
+  commit?: boolean;
   always?: Many<RawTransition>;
   onDone?: Many<RawTransition>;
   after?: Record<string, Many<RawTransition> | RawTimer>;
@@ -91,6 +110,9 @@ interface RawState {
 export function toChart(definition: object): Chart {
   const states: State[] = [];
   const transitions: Transition[] = [];
+  const root = definition as RawState;
+  const selectedBy = (names: true | string[]) =>
+    invocationsWithin(root).filter((it) => names === true || names.includes(nameOf(it)));
 
   function read(raw: RawState, path: string) {
     const add = (all: Many<RawTransition>, kind: Transition["kind"], key: string, label = key) => {
@@ -110,15 +132,18 @@ export function toChart(definition: object): Chart {
         initial: child.initial && `${childPath}.${child.initial}`,
         description: child.description,
         task: invocationsOf(child).map(workOf).join(", ") || undefined,
+        undo: undoTasksOf(invocationsOf(child)).join(", ") || undefined,
+        compensate: child.compensate && undoTasksOf(selectedBy(child.compensate)),
+        commit: child.commit,
       });
       read(child, childPath);
     }
     for (const [event, handler] of Object.entries(raw.on ?? {})) {
       const alternatives = [handler ?? []].flat().filter((it) => typeof it !== "string");
-      add(alternatives, event === STOPPED ? "task" : "event", event);
+      add(alternatives, "event", event);
     }
     for (const invocation of invocationsOf(raw)) {
-      const name = invocation.name ?? workOf(invocation);
+      const name = nameOf(invocation);
       add(invocation.onDone, "task", `(done ${name})`, `done ${name}`);
       add(invocation.onError, "task", `(error ${name})`, `error ${name}`);
     }
@@ -131,10 +156,10 @@ export function toChart(definition: object): Chart {
     }
     add(raw.onTimeout, "timer", "timeout", `timeout ${fixed(raw.timeout) ?? ""}`.trim());
     add(raw.always, "always", "always");
-    add(raw.onDone, "done", "done");
+    if (raw.compensate) add(raw.onDone, "task", COMPENSATED, "compensated");
+    else add(raw.onDone, "done", "done");
   }
 
-  const root = definition as RawState;
   read(root, ROOT);
   const byPath = new Map(states.map((state) => [state.path, state]));
   return { initial: root.initial ?? ROOT, states, byPath, transitions };
@@ -145,6 +170,12 @@ function timerLabel(key: string, { at, delay, every, cron, zone }: RawTimer): st
   if (every) return `every ${fixed(every) ?? `${key} interval`}`;
   return at ? `at ${key}` : `after ${fixed(delay) ?? `${key} delay`}`;
 }
+
+/** The title of the tasks in the box of a state. */
+export const workIn = ({ task, compensate }: State) => (compensate ? "compensate" : task);
+
+/** What the box of a state says about the undo log. A state cannot have both `undo` and `commit`. */
+export const noteIn = ({ undo, commit }: State) => (commit ? "commit" : undo && `undo: ${undo}`);
 
 /** Whether a transition is the `onError` of an invocation. */
 export const isFailure = ({ kind, key }: Transition) =>

@@ -18,7 +18,7 @@ export interface Figures {
   former?: boolean;
   /** The instances relative to those of the fullest state that is not final, from 0 to 1. */
   load: number;
-  /** One entry for each task name. There are several only if versions invoke different tasks. */
+  /** One entry for each task name. Several occur in a `compensate` state, or if versions differ. */
   tasks?: StateTasks[];
   /** The causes of the incidents of the state's own work, the most frequent first. */
   causes?: Schemas["IncidentCause"][];
@@ -95,7 +95,9 @@ export function toFigures(
     }
   }
   for (const queue of queues) {
-    const invoking = chart.states.filter(({ task }) => task === queue.task);
+    const invoking = chart.states.filter(
+      ({ task, compensate }) => task === queue.task || compensate?.includes(queue.task),
+    );
     const byState = new Map([
       ...invoking.map(({ path }) => [path, NO_TASKS] as const),
       ...Object.entries(queue.states),

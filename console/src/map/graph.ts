@@ -10,7 +10,6 @@ import {
   matchesEvent,
   parentsOf,
   ROOT,
-  STOPPED,
   type State,
   type Transition,
 } from "./chart";
@@ -200,7 +199,7 @@ function isCause({ kind, key }: Transition, trigger?: string): boolean {
   if (trigger === undefined || trigger === "(other)") return true;
   if (kind === "timer") return trigger === `(after ${key})` || trigger === `(${key})`;
   if (kind === "task") return trigger === key;
-  return !trigger.startsWith("(") && trigger !== STOPPED && matchesEvent(key, trigger);
+  return !trigger.startsWith("(") && matchesEvent(key, trigger);
 }
 
 /**

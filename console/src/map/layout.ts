@@ -3,7 +3,7 @@
 
 import type { ElkExtendedEdge, ElkNode } from "elkjs/lib/elk-api.js";
 import { type RefObject, useEffect, useState } from "react";
-import { lineage, ROOT, type State } from "./chart";
+import { lineage, noteIn, ROOT, type State, workIn } from "./chart";
 import { recall, remember, runElk, runElkWithLabelNodes } from "./elk";
 import { ANY, type Arrow, type Graph, isInnerStart, isStart, startOf } from "./graph";
 import { type Box, drawOnGrid, type Point, type Size } from "./grid";
@@ -98,7 +98,7 @@ export function useLayout(graph: Graph, options: Options, frame: RefObject<HTMLE
   const [result, setResult] = useState<{ layout?: Layout; error?: Error }>({});
   const shape = JSON.stringify([
     options,
-    graph.states.map((it) => [it.path, it.final, it.task]),
+    graph.states.map((it) => [it.path, it.final, workIn(it), noteIn(it)]),
     graph.arrows.map((it) => [it.id, it.declared, options.captions && [it.transitions, it.causes]]),
   ]);
   // biome-ignore lint/correctness/useExhaustiveDependencies: the shape stands for the graph.
@@ -152,20 +152,24 @@ async function choose(graph: Graph, options: Options, room: Size, signal: AbortS
 }
 
 /** The lines of a state's name, and the size of a leaf or of a parent's title. */
-function measureState({ name, leaf, final, task }: State, { figures }: Options, nameWidth: number) {
+function measureState(state: State, { figures }: Options, nameWidth: number) {
+  const { name, leaf, final } = state;
+  const [task, note] = [workIn(state), noteIn(state)];
   const lines = leaf ? wrap(name, NAME_FONT, nameWidth) : [name];
   const width = measure(lines, NAME_FONT) + 28;
   const taskWidth = task ? measure([task], LABEL_FONT) + 20 : 0;
   const countsWidth = task && figures ? TASK_COUNTS_WIDTH : 0;
+  const noteWidth = note ? measure([note], LABEL_FONT) + 12 : 0;
   if (!leaf) {
-    return { lines, width: width + (figures ? 70 : 0) + taskWidth + countsWidth, height: 36 };
+    const rest = (figures ? 70 : 0) + taskWidth + countsWidth + noteWidth;
+    return { lines, width: width + rest, height: 36 };
   }
   const least = !figures ? 72 : final ? 96 : 140;
   const taskHeight = task ? TASK_LINE * (figures ? 2 : 1) + 4 : 0;
   return {
     lines,
-    width: Math.max(width, least, taskWidth + 24, countsWidth + 24),
-    height: lines.length * NAME_LINE + (figures ? 33 : 20) + taskHeight,
+    width: Math.max(width, least, taskWidth + 24, countsWidth + 24, noteWidth + 12),
+    height: lines.length * NAME_LINE + (figures ? 33 : 20) + taskHeight + (note ? TASK_LINE : 0),
   };
 }
 

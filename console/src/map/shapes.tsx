@@ -6,7 +6,7 @@ import { useNow } from "../api/clock";
 import { countIncidents } from "../api/incidents";
 import { Age, formatAge } from "../components/Age";
 import { formatCount, formatDuration, plural } from "../format";
-import type { State } from "./chart";
+import { noteIn, type State, workIn } from "./chart";
 import type { Figures } from "./figures";
 import { type Arrow, isErrorArrow, nodeName } from "./graph";
 import { type Route, TIP } from "./layout";
@@ -55,6 +55,7 @@ function control(id: string, name: string, selected: boolean, { onSelect, onHove
 export function StateBox(props: StateProps) {
   const { state, lines, figures, selected, active, visited } = props;
   const { path, leaf, final } = state;
+  const [work, note] = [workIn(state), noteIn(state)];
   const { instances = 0, oldestSince, stuck, load = 0, tasks } = figures ?? {};
   const incidents = countIncidents(figures?.causes);
   const now = useNow();
@@ -64,6 +65,7 @@ export function StateBox(props: StateProps) {
     oldestSince && `oldest: ${formatAge(oldestSince, now)}`,
     stuck && "stuck",
     describeTasks(tasks),
+    note,
     incidents > 0 && plural(incidents, "incident"),
   ];
   const Tag = props.onSelect ? "button" : "div";
@@ -101,7 +103,8 @@ export function StateBox(props: StateProps) {
             )}
           </span>
         )}
-        {state.task && <Invocation name={state.task} tasks={tasks} />}
+        {work && <Invocation name={work} tasks={tasks} />}
+        {note && <span className="map-undo">{note}</span>}
         {incidents > 0 && (
           <span className="map-incidents" title={plural(incidents, "incident")}>
             {shortCount(incidents)}

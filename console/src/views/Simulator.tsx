@@ -12,7 +12,7 @@ import { Values } from "../components/Values";
 import { formatDuration } from "../format";
 import { Diagram } from "../map";
 import { IncidentDetails, WaitingDetails } from "./incidents/details";
-import { invocationsOf, Progress } from "./instance/Relations";
+import { invocationsOf, Progress, UndoLog } from "./instance/Relations";
 import { Records } from "./instance/Streams";
 import { pathOf, Timeline } from "./instance/Timeline";
 import { SimulatedTask } from "./tasks/SimulatedTask";
@@ -163,6 +163,7 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
             ))}
           </Card>
         )}
+        {instance && <UndoLog instance={instance} />}
         {run?.result.others?.map((other) => (
           <OtherInstance
             key={`${other.machine}/${other.id}`}

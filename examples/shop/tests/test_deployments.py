@@ -204,6 +204,9 @@ def test_three_releases_cause_no_incident_and_no_wrong_entry(new_shop: Shop, fir
         load.finish()
 
     assert load.migrations("shipping-4.0") == [("Dispatching", 2)]
+    # The key of a dispatch is its parcel, so only the feed would show a second task.
+    ended = [task for event in load.events["shipping-4.0"] for task in event.get("tasks", [])]
+    assert [(task["task"], task["outcome"]) for task in ended] == [("dispatch", "completed")]
     # The ledger has an entry for each key, so work that was repeated under a new id shows twice.
     with closing(sqlite3.connect(new_shop.directory / "ledger.db")) as db:
         ledger = {id: sorted(Ledger(db).entries(id)) for id in load.carts}

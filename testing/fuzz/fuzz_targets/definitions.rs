@@ -38,7 +38,8 @@ fn run(definition: &Definition) {
     for state in definition.states().take(8) {
         let path = definition.state_name(state).to_owned();
         let events = definition.allowed(state).take(4).map(|it| it.replace('*', "x"));
-        let triggers = [Trigger::State(path.clone()), Trigger::Force(path)];
+        let triggers =
+            [Trigger::State(path.clone()), Trigger::Force { state: path, skip_undo: true }];
         for trigger in
             triggers.into_iter().chain(events.map(Trigger::Event)).map(Some).chain([None])
         {

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 
 use bytes::Bytes;
+use quorate_api::instance::Instance;
 use quorate_machine::task::{Operation, TaskCommand, TaskReply};
 use quorate_machine::{
     AppendCommand, BulkAction, BulkCommand, BulkJob, ClockCommand, Command, EventFilter, Expect,
@@ -444,7 +445,7 @@ impl Checked {
                 }
                 self.send(&Command::Bulk(BulkCommand::new(
                     machine,
-                    BulkAction::Delete { force: true },
+                    BulkAction::Delete { force: true, skip_undo: true },
                 )))?;
             }
             self.send(&Command::Drop { machine: machine.to_owned(), force: true })?;
@@ -526,6 +527,12 @@ pub(crate) fn address(step: &Command) -> Option<(&str, &str)> {
         Command::Propose(proposal) => Some((&proposal.machine, &proposal.id)),
         _ => None,
     }
+}
+
+/// Returns a command that is refused for an unfinished instance, but first lets it catch up.
+pub(crate) fn catch_up(Instance { machine, id, .. }: &Instance) -> Command {
+    let (machine, id) = (machine.clone(), id.clone());
+    Command::Delete { machine, id, force: false, skip_undo: false, etag: None }
 }
 
 pub(crate) fn starts_job(command: &Command) -> bool {

@@ -47,13 +47,16 @@ pub(crate) fn check(
     for (machine, task) in
         running.iter().filter(|(_, it)| it.lease_expires_ms > Some(old_ms + elapsed_ms))
     {
-        // A cancelled task keeps its lease, but the task of a purged instance is removed.
-        let may_be_purged = || {
-            let purges = before.purges(0, usize::MAX).expect("the store is intact");
+        // A cancelled task keeps its lease, but the task of a purged instance is removed. The step
+        // can itself purge it, by continuing a bulk job.
+        let is_purged = |view: &View| {
+            let purges = view.purges(0, usize::MAX).expect("the store is intact");
             purges.iter().any(|it| it.machine == *machine && it.id == task.instance)
         };
         ensure!(
-            after.task(machine, task.id).is_ok_and(|it| it.lease == task.lease) || may_be_purged(),
+            after.task(machine, task.id).is_ok_and(|it| it.lease == task.lease)
+                || is_purged(before)
+                || is_purged(after),
             LEASES_LAST,
             "a lease has ended: {task:?}"
         );

@@ -38,6 +38,8 @@ enum Situation {
     ItemRetried,
     InvocationHalfStarted,
     InvocationStopping,
+    EffectsLogged,
+    Undoing,
     ChildIncident,
     TimerIncident,
     MessageIncident,
@@ -96,6 +98,10 @@ impl Situation {
                 it.status == InvocationStatus::Running && (1..it.total).contains(&started)
             }),
             Situation::InvocationStopping => runs.any(|it| it.status == InvocationStatus::Stopping),
+            Situation::EffectsLogged => {
+                instance(&|it| it.undo_log.iter().any(|run| run.entries > 0))
+            }
+            Situation::Undoing => runs.any(|it| it.status == InvocationStatus::Undoing),
             Situation::ChildIncident => has_incident(WorkKind::Child),
             Situation::TimerIncident => has_incident(WorkKind::Timer),
             Situation::MessageIncident => has_incident(WorkKind::Message),

@@ -18,6 +18,7 @@ pub(crate) enum Feature {
     Annotations,
     Assignments,
     Children,
+    Compensation,
     Deferral,
     EventlessTransitions,
     /// Expressions that fail for some values.
@@ -42,10 +43,12 @@ pub(crate) enum Feature {
 
 /// The features of which a run can have much more than usual. With an even mix, few commands cause work,
 /// and two pieces of work hardly ever meet.
-const FOCUSES: [&[Feature]; 3] = [
+const FOCUSES: [&[Feature]; 5] = [
     &[Feature::Messages, Feature::Deferral, Feature::StateLimits],
     &[Feature::Tasks, Feature::FanOuts, Feature::Streams],
     &[Feature::Children, Feature::FanOuts, Feature::Messages],
+    &[Feature::Compensation, Feature::Tasks],
+    &[Feature::Compensation, Feature::Children, Feature::Tasks],
 ];
 
 /// The size of the definitions and the data of a run.
@@ -130,6 +133,10 @@ impl Setup {
                 .for_each(|versions| *versions = vec![edits::prepare(&versions[0])]);
             setup.mix.extend([Kind::Define, Kind::Define, Kind::Migrate, Kind::Retry].repeat(10));
             setup.mix.extend([Kind::ReportComplete, Kind::ReportFail].repeat(30));
+        }
+        // An item enters the undo log only if a worker leases it before the next event cancels it.
+        if focus.contains(&Feature::Compensation) {
+            setup.mix.extend([Kind::Poll, Kind::ReportComplete].repeat(setup.mix.len() / 4));
         }
         if features.contains(&Feature::Streams) {
             setup.mix.extend([Kind::Append, Kind::AppendWithLease].repeat(setup.mix.len() / 16));

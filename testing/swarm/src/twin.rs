@@ -16,15 +16,16 @@ use quorate_sim::check::Violation;
 use serde_json::{Value, json};
 use strum::VariantArray;
 
-use crate::checked::Checked;
+use crate::checked::{Checked, catch_up};
 use crate::commands::Kind;
 use crate::definitions::journal::for_each_table;
-use crate::definitions::{MACHINES, Version, is_expected};
+use crate::definitions::{MACHINES, Version};
+use crate::ledger::skips_undo;
 use crate::setup::Setup;
 
 const EQUAL: &str = "equivalent runs have equal results";
 
-/// The pause of a loop through timers or `invoke.stopped`, which a migration can end.
+/// The pause of a loop through timers or compensations, which a migration can end.
 const LOOP_PAUSE_MS: u64 = 1_000;
 /// The number of timers in a row after which a loop is paused.
 const LOOP_LEN: u64 = 100;
@@ -66,56 +67,23 @@ impl Variant {
         // The twin numbers its own versions, and a `forEach` cannot continue a single task.
         setup.machines.values_mut().for_each(|versions| versions.truncate(1));
         setup.mix.retain(|kind| *kind != Kind::Migrate);
-        if self == Variant::ForEach {
-            setup.machines.values_mut().flatten().for_each(|it| add_readers(it, setup.has_ledger));
-        }
     }
 
-    fn rewrite(self, table: &mut Value, source: &Value) {
+    fn rewrite(self, table: &mut Value) {
         let Some(invoke) = table.get_mut("invoke").filter(|it| it.is_object()) else { return };
 
         if self == Variant::List {
             *invoke = json!([invoke.take()]);
         } else if self == Variant::ForEach
-            && single_task_name(invoke)
-                .is_some_and(|name| source["states"].get(reader_of(name)).is_some())
+            && invoke["task"].is_string()
+            && invoke["input"].is_object()
+            && invoke["forEach"].is_null()
         {
             let text = invoke.to_string().replace("event.output.", "event.outputs[0].");
             *invoke = text.parse().expect("it is still JSON");
             invoke["forEach"] = json!(1);
         }
     }
-}
-
-/// The name of an invocation that can be written as a `forEach` of one.
-fn single_task_name(invoke: &Value) -> Option<&str> {
-    let task = invoke
-        .get("task")
-        .filter(|_| invoke.get("input").is_some() && invoke.get("forEach").is_none())?;
-    invoke.get("name").unwrap_or(task).as_str()
-}
-
-fn reader_of(name: &str) -> String {
-    format!("Reading_{name}")
-}
-
-/// Adds a state that reads the outcome of each single task. An instance then keeps its run, as it does
-/// that of a `forEach`. Otherwise the jobs that remove old runs would differ, and with them the order of
-/// all background work.
-fn add_readers(version: &mut Version, has_journal: bool) {
-    for_each_table(&mut version.source.clone(), &mut |table| {
-        let Some(invoke) = table.get("invoke") else { return };
-        let Some(name) = single_task_name(invoke) else { return };
-        let mut source = version.source.clone();
-        let for_each = json!({ "invocation": name, "outcomes": ["completed"] });
-        source["states"][reader_of(name)]["invoke"] =
-            json!({ "task": invoke["task"], "name": "reader", "forEach": for_each, "input": {} });
-        source["on"][format!("read_{name}")] = json!(format!("#{}", reader_of(name)));
-        match Version::compile(source, has_journal) {
-            Ok(extended) => *version = extended,
-            Err(errors) => assert!(errors.iter().all(is_expected), "{errors:?}"),
-        }
-    });
 }
 
 /// Learns after how many steps a registry has paused a loop because of its cost.
@@ -155,19 +123,21 @@ pub(crate) struct Twin {
     pub(crate) checked: Checked,
     /// Each definition of the first registry, with the one that the twin gets in its place.
     definitions: Vec<(Command, Command)>,
+    /// Whether an operator may have forced an instance into a state in which the proof fails.
+    has_skipped_undo: bool,
 }
 
 impl Twin {
     pub(crate) fn new(variant: Variant, setup: &Setup) -> Twin {
         let translate = |version: &Version| {
             let mut source = version.source.clone();
-            for_each_table(&mut source, &mut |table| variant.rewrite(table, &version.source));
+            for_each_table(&mut source, &mut |table| variant.rewrite(table));
             let rewritten = Version::compile(source, setup.has_ledger)
                 .expect("an equivalent definition is valid");
             (version.define.clone(), rewritten.define)
         };
         let definitions = setup.machines.values().flatten().map(translate).collect();
-        Twin { variant, checked: Checked::new(&setup.limits), definitions }
+        Twin { variant, checked: Checked::new(&setup.limits), definitions, has_skipped_undo: false }
     }
 
     /// Applies a command to which the first registry, which has made `pauses`, has given the reply
@@ -181,6 +151,8 @@ impl Twin {
     ) -> Result<ControlFlow<()>, Violation> {
         let translated = self.definitions.iter().find(|(original, _)| original == command);
         let reply = self.checked.apply(entry, translated.map_or(command, |(_, it)| it))?;
+        self.has_skipped_undo |=
+            matches!(reply, Reply::Committed(_) | Reply::Transacted(_)) && skips_undo(command);
         if self.has_paused_elsewhere(pauses) {
             return Ok(ControlFlow::Break(()));
         }
@@ -263,7 +235,7 @@ impl Twin {
                     .any(|it| it.deadline_ms == instance.changed_ms + LOOP_PAUSE_MS);
             latest.may_continue(leaf)
                 || is_paused_loop
-                || (latest.handles_stopped(leaf)
+                || (latest.node(leaf).compensate.is_some()
                     && instance.changed_ms + LOOP_PAUSE_MS >= entry.timestamp_ms)
                 || (instance.is_final && !instance.timers.is_empty())
                 || instance.incidents.len() >= 20
@@ -286,7 +258,10 @@ impl Twin {
         self.checked.apply(entry.clone(), &next.define)?;
         let reply =
             self.checked.apply(entry.clone(), &Command::Migrate(MigrateCommand::new(machine)))?;
-        let is_refused = matches!(&reply, Reply::Job(it) if matches!(it.refusal(), Some((_, Reason::Hazard(hazard))) if **hazard != Hazard::Stopping));
+        let is_excused = |hazard: &Hazard| {
+            self.has_skipped_undo && matches!(hazard, Hazard::UndoUnproven { .. })
+        };
+        let is_refused = matches!(&reply, Reply::Job(it) if matches!(it.refusal(), Some((_, Reason::Hazard(hazard))) if !is_excused(hazard)));
         ensure!(!is_refused, EQUAL, "an identical version is refused: {reply:?}");
         // Further steps would take turns of the scheduler, which the first registry does not.
         if let Reply::Job(job) = reply {
@@ -297,9 +272,8 @@ impl Twin {
         let deferring: Vec<_> = instances(&self.checked.registry, machine)
             .filter(|it| !it.deferred.is_empty())
             .collect();
-        for Instance { machine, id, .. } in deferring {
-            self.checked
-                .apply(entry.clone(), &Command::Delete { machine, id, force: false, etag: None })?;
+        for instance in deferring {
+            self.checked.apply(entry.clone(), &catch_up(&instance))?;
         }
         Ok(())
     }
@@ -333,7 +307,7 @@ fn essence(instance: Instance) -> impl PartialEq + std::fmt::Debug {
         incidents,
         waiting,
         runs,
-        instance.streams,
+        (instance.streams, instance.undo_log),
     )
 }
 

@@ -272,6 +272,11 @@ class Bulk(TypedDict):
     With `delete`, also erases their events from the feed, and all their data from the disks at
     the next compaction. Requires the operator role.
     """
+    skip_undo: NotRequired[bool]
+    """
+    With `force` or `delete`: proceeds even if effects in the undo log may then be neither kept nor
+    undone.
+    """
     state: NotRequired[str | None]
     """
     Only instances in this state or its descendants.
@@ -398,6 +403,11 @@ class CreateInstance(TypedDict):
     id: NotRequired[str | None]
     """
     The id of the new instance; if it is absent, the server chooses a random one.
+    """
+    skip_undo: NotRequired[bool]
+    """
+    With `state`: imports the instance even if that state comes after a step with `undo`, whose
+    effects are then not in the undo log.
     """
     state: NotRequired[str | None]
     """
@@ -913,7 +923,7 @@ class IndexEntry(TypedDict):
     summary: str
 
 
-InvocationStatus: TypeAlias = Literal["running", "stopping", "ended"]
+InvocationStatus: TypeAlias = Literal["running", "undoing", "stopping", "ended"]
 """
 Where an invocation is in its life.
 """
@@ -925,6 +935,7 @@ ItemStatus: TypeAlias = Literal[
     "failed",
     "not_started",
     "unknown",
+    "cancelled",
     "incident",
 ]
 """
@@ -1287,6 +1298,34 @@ class LogLevelChanged(TypedDict):
     """
 
 
+class LoggedRun(TypedDict):
+    """
+    A run whose items are in the undo log (`docs/reference/compensation.md`).
+    """
+
+    entries: int
+    """
+    How many of its items have ended, and are neither committed nor undone.
+    """
+    invocation: int
+    """
+    The `number` of the run.
+    """
+    name: str
+    """
+    The name of the invocation.
+    """
+    open_items: int
+    """
+    How many of its items have not ended. Each is in the log once a worker has leased it, or its child
+    has been created.
+    """
+    undo: str
+    """
+    The task that undoes each of its items.
+    """
+
+
 class MachineDefinition(TypedDict):
     """
     The response to `GET /v1/machines/{machine}`: one definition.
@@ -1544,8 +1583,8 @@ class OpenWork(TypedDict):
     can be too low.
 
     The kinds are `tasks`, `children`, `unstarted_items`, `cancelled_items`, `outcomes`,
-    `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`, `waiting_work`,
-    `incidents` and `unchecked_jobs`. Later versions may add others.
+    `undo_entries`, `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`,
+    `waiting_work`, `incidents` and `unchecked_jobs`. Later versions may add others.
     """
 
     instances: dict[str, dict[str, int]]
@@ -1876,6 +1915,11 @@ class Propose(TypedDict):
     """
     If present, the proposal forces the instance into the target state (field `to`), even if no
     transition leads there. The value is the operator's reason, which the history keeps.
+    """
+    skip_undo: NotRequired[bool]
+    """
+    With `force`: proceeds even if effects in the undo log may then be neither kept nor
+    undone.
     """
     to: NotRequired[str | None]
     """
@@ -4102,7 +4146,7 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     event: str
     """
     The name of the event. If the proposal named a target state, the event that was chosen
-    for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
+    for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
     """
     id: str
     """
@@ -7303,8 +7347,8 @@ class Instance(TypedDict, Generic[StateT, ContextT]):
     """
     invocations: NotRequired[list[Invocation]]
     """
-    The invocations that are running or stopping, and then those that have ended and are kept;
-    absent if there are none.
+    The invocations that are running, undoing or stopping, and then those that have ended and are
+    kept; absent if there are none.
     """
     machine: str
     """
@@ -7336,6 +7380,10 @@ class Instance(TypedDict, Generic[StateT, ContextT]):
     timers: NotRequired[list[Timer]]
     """
     The running timers, in the order in which they fire; absent if there are none.
+    """
+    undo_log: NotRequired[list[LoggedRun]]
+    """
+    The newest 100 runs in the undo log, newest first; absent if the log is empty.
     """
     version: int
     """
@@ -7594,6 +7642,11 @@ class Mutation(TypedDict):
     request: NotRequired[str | None]
     """
     Batches only: the request id of this line, as in the `Quorate-Request` header.
+    """
+    skip_undo: NotRequired[bool]
+    """
+    With `state`: imports the instance even if that state comes after a step with `undo`, whose
+    effects are then not in the undo log.
     """
     state: NotRequired[str | None]
     """

@@ -15,6 +15,7 @@ const CREATION_FIELDS = new Set([
   "created_ms",
   "entered_ms",
   "allow_overdue",
+  "skip_undo",
 ]);
 const PROPOSAL_FIELDS = new Set(["context", "data", "expect", "create"]);
 

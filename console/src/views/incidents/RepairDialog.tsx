@@ -8,7 +8,7 @@ import { DialogButtons, FieldInputs, Form, readFields, SubmitButton } from "../.
 import { ErrorNotice, Loaded, Notice } from "../../components/Notice";
 import { Dialog } from "../../components/parts";
 import { formatCount, plural } from "../../format";
-import { STOPPED } from "../../map";
+import { COMPENSATED } from "../../map";
 
 type Action = Schemas["RepairAction"];
 type Request = Omit<Schemas["RepairIncidents"], "action">;
@@ -49,7 +49,8 @@ export function RepairButtons(props: {
 }) {
   const { subject, onChoose } = props;
   // An `onDone` that fails on an output can be resolved with another output.
-  const hasOutput = isItem(subject) || (subject.kind === "transition" && subject.name !== STOPPED);
+  const hasOutput =
+    isItem(subject) || (subject.kind === "transition" && subject.name !== COMPENSATED);
   const actions: Action[] = hasOutput ? ["retry", "resolve"] : ["retry"];
   // Without its transition, an instance would wait for ever.
   const isTimeout = subject.kind === "timer" && subject.name === "timeout";

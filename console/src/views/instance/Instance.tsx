@@ -19,6 +19,7 @@ import {
   EventForm,
   Form,
   type Proposal,
+  SkipUndo,
   SubmitButton,
 } from "../../components/forms";
 import { useMachineName, useUrlState } from "../../components/hooks";
@@ -202,19 +203,27 @@ function Events(props: { instance: Current; definition: JsonObject; mayWrite: bo
   );
 }
 
+interface Overrides {
+  force?: string;
+  skip_undo?: boolean;
+}
+
 /** `instance` is as the user saw it. If it has changed since, the deletion is rejected. */
 function DeleteDialog({ instance, onClose }: { instance: Current; onClose: () => void }) {
-  const { machine, id, etag, state, final } = instance;
+  const { machine, id, etag, state, final, undo_log, invocations } = instance;
+  const hasUndoWork = undo_log || invocations?.some(({ status }) => status === "undoing");
   const client = useClient();
   const navigate = useNavigate();
   const isOperator = useRole("operator", machine);
-  const remove = useWrite(["delete", machine, id, etag], (force: string | undefined, identity) =>
-    client.delete(machine, id, { force, etag, ...identity }),
+  const remove = useWrite(["delete", machine, id, etag], (overrides: Overrides, identity) =>
+    client.delete(machine, id, { ...overrides, etag, ...identity }),
   );
   const onSuccess = () => navigate(routes.instances(machine));
+  const submit = ({ reason, skipUndo }: Record<string, string>) =>
+    remove.mutate({ force: reason, skip_undo: skipUndo ? true : undefined }, { onSuccess });
   return (
     <Dialog title={`Delete ${id}?`} onClose={onClose}>
-      <Form label="Delete" onSubmit={({ reason }) => remove.mutate(reason, { onSuccess })}>
+      <Form label="Delete" onSubmit={submit}>
         <p>
           The instance and its history{instance.streams && " and streams"} are deleted. This cannot
           be undone.
@@ -230,6 +239,7 @@ function DeleteDialog({ instance, onClose }: { instance: Current; onClose: () =>
             <input name="reason" required autoComplete="off" />
           </label>
         )}
+        {isOperator && hasUndoWork && <SkipUndo />}
         <ErrorNotice error={remove.error} />
         <DialogButtons onClose={onClose}>
           {(final || isOperator) && (

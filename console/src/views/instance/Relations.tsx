@@ -22,7 +22,7 @@ const ITEMS = 20;
 export const invocationsOf = ({ invocations = [] }: Instance) =>
   invocations.filter(({ machine, total }) => machine || total !== 1);
 
-/** The parent, the invocations and the deferred events of an instance, if it has any. */
+/** The parent, the invocations, the undo log and the deferred events of an instance, if it has any. */
 export function Relations({ instance }: { instance: Instance }) {
   const { parent, deferred = [] } = instance;
   const moreDeferred = (instance.deferred_count ?? 0) - deferred.length;
@@ -41,6 +41,7 @@ export function Relations({ instance }: { instance: Instance }) {
           <Invocations instance={instance} />
         </Card>
       )}
+      <UndoLog instance={instance} />
       {deferred.length > 0 && (
         <Card title="Deferred events">
           {deferred.map(({ event, time_ms, actor }, index) => (
@@ -52,6 +53,23 @@ export function Relations({ instance }: { instance: Instance }) {
         </Card>
       )}
     </>
+  );
+}
+
+/** The runs that a `compensate` state would undo, in the order in which it would undo them. */
+export function UndoLog({ instance: { undo_log: runs = [] } }: { instance: Instance }) {
+  if (runs.length === 0) return null;
+  return (
+    <Card title="Undo log">
+      <ol className="plain">
+        {runs.map(({ invocation, name, undo, entries, open_items }) => (
+          <li key={invocation} className="break">
+            <b>{name}</b>: {formatCount(entries)} to undo with <code>{undo}</code>
+            {open_items > 0 && `, ${formatCount(open_items)} still open`}
+          </li>
+        ))}
+      </ol>
+    </Card>
   );
 }
 
@@ -147,6 +165,7 @@ function Items({
 const TONES = {
   running: "accent",
   cancelling: "warn",
+  cancelled: undefined,
   cancel_rejected: "danger",
   completed: undefined,
   failed: "danger",

@@ -5,6 +5,7 @@ import { InstanceLink } from "../../components/InstanceLink";
 import { Badge, Time } from "../../components/parts";
 import { Values } from "../../components/Values";
 import { formatDuration, formatValue, plural } from "../../format";
+import { UNDONE } from "../../map";
 import { Attempts } from "../tasks/TaskDetails";
 
 type Current = Schemas["Instance"];
@@ -17,7 +18,7 @@ const isMove = (record: HistoryRecord): record is Move =>
 export const pathOf = (records: HistoryRecord[]) =>
   records
     .filter(isMove)
-    .filter(({ outcome }) => outcome !== "migrated")
+    .filter((it) => it.outcome !== "migrated" && !("event" in it && it.event === UNDONE))
     .map((record) => ({ from: "from" in record ? record.from : undefined, to: record.to }));
 
 /** The time from one transition to the next. */

@@ -4,7 +4,14 @@ import { Link } from "react-router";
 import { eventNames } from "../../api/fields";
 import { useBulkJob } from "../../api/jobs";
 import { useClient, useRole } from "../../api/session";
-import { DialogButtons, EventInputs, Form, readEvent, SubmitButton } from "../../components/forms";
+import {
+  DialogButtons,
+  EventInputs,
+  Form,
+  readEvent,
+  SkipUndo,
+  SubmitButton,
+} from "../../components/forms";
 import { ErrorNotice, Notice } from "../../components/Notice";
 import { Dialog } from "../../components/parts";
 import { formatCount, plural } from "../../format";
@@ -90,8 +97,9 @@ function ActionForm(props: {
   const [action, setAction] = useState("");
   function read(values: Record<string, string>): Schemas["Bulk"] {
     const force = values.reason || undefined;
-    if (action === DELETE) return { delete: true, force };
-    return action === FORCE ? { to: values.to, force } : readEvent(definition, values);
+    const skip_undo = values.skipUndo ? true : undefined;
+    if (action === DELETE) return { delete: true, force, skip_undo };
+    return action === FORCE ? { to: values.to, force, skip_undo } : readEvent(definition, values);
   }
   return (
     <Form label="Action" onSubmit={(values) => props.onSubmit(read(values))}>
@@ -127,6 +135,7 @@ function ActionForm(props: {
           <input name="reason" required={action === FORCE} autoComplete="off" />
         </label>
       )}
+      {isOperator && action.startsWith(":") && <SkipUndo />}
       <DialogButtons onClose={props.onClose}>
         <SubmitButton isPending={props.isPending}>Dry run</SubmitButton>
       </DialogButtons>

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use quorate_definition::Span;
 use quorate_definition::internal::{
-    Item, Member, Report, SCHEDULE_KEYS, SEND_REJECTED_EVENT, STOPPED_EVENT, Value, canonical,
-    duration_ms, find, format_duration, is_effect, join,
+    Item, Member, Report, SCHEDULE_KEYS, SEND_REJECTED_EVENT, Value, canonical, duration_ms, find,
+    format_duration, is_effect, join,
 };
 
 use crate::import::{fixed_ms, is_timer_name};
@@ -51,12 +51,17 @@ const TRANSITION_KEYS: [&str; 12] = [
     "cron",
     "zone",
 ];
+/// The keys of an invocation that are saved in `meta.quorate.invocations` of its state, under its
+/// name, because an invocation has no `meta` in XState.
+const SAVED_INVOCATION_KEYS: [&str; 2] = ["undo", "accumulate"];
 /// Saved keys that change what an instance does, and how XState differs.
-const DIFFERENCES: [(&str, &str); 8] = [
+const DIFFERENCES: [(&str, &str); 10] = [
     ("streams", "XState has no streams"),
     ("append", "XState does not append this item"),
     ("send", "XState does not send this message"),
     ("tasks", "XState does not retry, limit or time out an actor, and does not validate its data"),
+    ("undo", "XState does not undo this task"),
+    ("compensate", "XState undoes nothing here, and never takes the `onDone` of this state"),
     ("roles", "XState lets every caller take this transition"),
     ("limit", "XState does not enforce this limit"),
     ("retain", "XState does not delete finished actors"),
@@ -128,8 +133,10 @@ impl<'a> Exporter<'a, '_> {
                 saved.members.push(found.clone());
             }
             Some(found) => {
-                let all = as_list(&found.item).iter().map(|it| self.invoke(index, it).item());
-                out.list("invoke", all.collect());
+                let mut invocations = Table::new(span);
+                let convert = |it| self.invoke(index, it, &mut invocations).item();
+                out.list("invoke", as_list(&found.item).iter().map(convert).collect());
+                saved.nest("invocations", invocations);
             }
             None => {}
         }
@@ -182,7 +189,7 @@ impl<'a> Exporter<'a, '_> {
         }
     }
 
-    fn invoke(&mut self, index: usize, invoke: &Item) -> Table {
+    fn invoke(&mut self, index: usize, invoke: &Item, saved: &mut Table) -> Table {
         let members = as_object(invoke).unwrap_or_default();
         let place = join(&self.tree.nodes[index].place, "invoke");
         let task = get_str(members, "task").unwrap_or_default();
@@ -198,6 +205,10 @@ impl<'a> Exporter<'a, '_> {
                 out.list(key, self.transitions(index, found, &join(&place, key), false));
             }
         }
+        let mut own = Table::new(invoke.span);
+        own.copy(members, &SAVED_INVOCATION_KEYS);
+        own.members.iter().for_each(|member| self.warn_of_difference(member, &place));
+        saved.nest(get_str(members, "name").unwrap_or(task), own);
         out
     }
 
@@ -242,10 +253,6 @@ impl<'a> Exporter<'a, '_> {
                 tree.check_wildcard(index, *key_span, &place, self.report);
             } else if key == SEND_REJECTED_EVENT {
                 self.report.warning(*key_span, &place, "XState does not raise this event", None);
-            } else if key == STOPPED_EVENT {
-                let message = "XState does not raise this event";
-                let hint = Some("send it yourself once the cancelled work has ended".to_owned());
-                self.report.warning(*key_span, &place, message, hint);
             }
             let mut own = Vec::new();
             let mut copies: BTreeMap<usize, Vec<Item>> = BTreeMap::new();

@@ -38,6 +38,9 @@ const STATE_KEYS: [&str; 16] = [
     "invoke",
     "states",
 ];
+/// The keys of a state's `meta.quorate` that cannot be copied to the state as they are.
+const SPECIAL_SAVED_KEYS: [&str; 9] =
+    ["context", "delays", "after", "timeout", "on", "machines", "entry", "exit", "invocations"];
 const TRANSITION_KEYS: [&str; 8] =
     ["target", "guard", "cond", "actions", "reenter", "internal", "description", "meta"];
 /// Options of XState 4 that select the behavior of XState 5.
@@ -237,12 +240,7 @@ impl Importer<'_, '_> {
         if let Some(tags) = get(members, "tags").filter(|tags| !is_blank(tags)) {
             out.put("tags", Item { value: Value::Array(as_list(tags).to_vec()), span: tags.span });
         }
-        self.meta(
-            members,
-            place,
-            &["context", "delays", "after", "timeout", "on", "machines", "entry", "exit"],
-            &mut out,
-        );
+        self.meta(members, place, &SPECIAL_SAVED_KEYS, &mut out);
         for keys in [["entry", "onEntry"], ["exit", "onExit"]] {
             let found = keys.iter().filter_map(|key| find(members, key));
             let assignments = found.flat_map(|found| self.actions(found, place));
@@ -431,17 +429,28 @@ impl Importer<'_, '_> {
     /// Converts the `invoke` of a state. What cannot be converted goes to `todo`.
     fn invocations(&mut self, index: usize, out: &mut Table, todo: &mut Table) {
         let node = &self.tree.nodes[index];
-        let Some(found) = find(node.members, "invoke") else { return };
+        let found = find(node.members, "invoke");
         let mut converted = Vec::new();
         let mut rest = Vec::new();
         let mut names = BTreeSet::new();
-        for (item, place) in alternatives(found, &node.place) {
+        for (item, place) in found.iter().flat_map(|found| alternatives(found, &node.place)) {
             if as_object(item).is_some() {
                 converted.push(self.invocation(index, item, &place, &mut names).item());
             } else {
                 let hint = "it is kept under `TODO`".to_owned();
                 self.report.todo(item.span, &place, "cannot convert \"invoke\"", Some(hint));
                 rest.push(item.clone());
+            }
+        }
+        for lost in get_object(saved(node.members), "invocations") {
+            if !names.contains(&lost.key) {
+                let message = format!(
+                    "left out the `undo` of {}, which is not invoked here",
+                    quoted(&lost.key)
+                );
+                let hint =
+                    Some("rename it to the `id` of an invocation, or else its `src`".to_owned());
+                self.report.warning(lost.key_span, &join(&node.place, "meta"), message, hint);
             }
         }
         self.tree.check_on_done(index, self.report);
@@ -472,6 +481,8 @@ impl Importer<'_, '_> {
         if name != task {
             out.put("name", text(&name, item.span));
         }
+        let invocations = get_object(saved(self.tree.nodes[index].members), "invocations");
+        out.members.extend(get_object(invocations, &name).iter().cloned());
         if actor.is_none() {
             let hint =
                 format!("move its code to a handler of the task {task:?}, and remove `TODO`");

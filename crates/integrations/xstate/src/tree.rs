@@ -206,7 +206,8 @@ impl<'a> Tree<'a> {
     /// Warns of an `onDone` that waits for the invocations of a leaf, which only Quorate does.
     pub(crate) fn check_on_done(&self, index: usize, report: &mut Report) {
         let node = &self.nodes[index];
-        if let Some(found) = find(node.members, "onDone").filter(|_| node.children.is_empty()) {
+        let is_invoking_leaf = node.children.is_empty() && self.declares(index, &["invoke"]);
+        if let Some(found) = find(node.members, "onDone").filter(|_| is_invoking_leaf) {
             let message = "Quorate takes this when all invocations are done, but XState never does";
             let hint = "move it into `invoke`, which means the same in both".to_owned();
             report.warning(found.key_span, &join(&node.place, "onDone"), message, Some(hint));

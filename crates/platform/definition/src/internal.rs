@@ -4,7 +4,7 @@
 pub use crate::check::schema::keys::{SCHEDULE_KEYS, is_effect};
 pub use crate::expr::field::is_identifier;
 pub use crate::foundation::duration::{duration_ms, format_duration};
-pub use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT, check_state_name};
+pub use crate::foundation::names::{SEND_REJECTED_EVENT, check_state_name};
 pub use crate::syntax::canonical::canonical;
 pub use crate::syntax::diagnostic::Report;
 pub use crate::syntax::json::read as read_json;

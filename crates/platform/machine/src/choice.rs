@@ -61,8 +61,8 @@ pub enum InstanceChoice<'a> {
         /// The name of the timer.
         name: &'a str,
     },
-    /// Tries `invoke.stopped` again.
-    RetryStopped,
+    /// Tries the `onDone` of its `compensate` state again.
+    RetryCompensation,
     /// Tries its next deferred event again.
     RetryDeferred,
     /// Pauses whatever is due next, because its steps in a row have spent their budget.
@@ -83,9 +83,9 @@ pub enum RunChoice {
     CancelItem(u32),
     /// Evaluates `forEach`.
     CountItems,
-    /// Starts the next item, or records it as not started.
+    /// Starts the next item.
     StartItem,
-    /// Leaves out the remaining items, because nothing can read their outcomes.
+    /// Leaves out the remaining children of an abandoned run, because its parent has been erased.
     SkipItems,
     /// Asks a child to stop.
     CancelChild(u32),

@@ -109,7 +109,7 @@ pub use quorate_api::token::Etag;
 pub use quorate_definition::expr::{EvalError, EvalErrorKind, Kind, Timestamp};
 pub use quorate_definition::field::{Field, FieldError, FieldErrorKind};
 pub use quorate_definition::meter::Meter;
-pub use quorate_definition::task::{STOPPED_EVENT, Task as TaskDefinition};
+pub use quorate_definition::task::Task as TaskDefinition;
 pub use quorate_definition::{
     BUILT_IN, Checked, Definition, Diagnostic, Format, Hash, JSON_SCHEMA, MAX_ID_BYTES,
     MAX_NAME_BYTES, MAX_SOURCE_BYTES, NameError, Severity, Span, StateId, check_event, check_id,

@@ -14,7 +14,7 @@ use crate::blocked::{Blocked, Hold, Status};
 use crate::bulk::BulkJobs;
 use crate::choice::{Choice, RunChoice};
 use crate::instance::{Apply, Database};
-use crate::invocation::Remedy;
+use crate::invocation::{Remedy, drop_logged_runs};
 use crate::job::{Channel, Job};
 use crate::task::QueueId;
 
@@ -81,7 +81,7 @@ impl Scheduler {
                 apply.with_meter(&meter).do_due_work(&machine, due, &mut self.bulk_jobs);
                 apply.meter.charge(meter.spent());
             }
-            apply.deliver_newly_stopped();
+            apply.compensate_newly_due();
             apply.publish_notices();
             apply.db.suspensions.end_work(outer);
             self.last_turn = machine;
@@ -197,6 +197,7 @@ impl Apply<'_> {
             Job::RepairItem(key) => self.continue_retry(key),
             Job::RetryStep(address) => self.retry_step(&address, hold.expect("it is never queued")),
             Job::DropDeferred(address) => self.drop_deferred(&address),
+            Job::DropUndoLog(key) => drop_logged_runs(self, key),
             Job::Drain(channel) => self.drain(machine, channel),
             Job::EraseIncidents { id, last } => self.erase_incidents(machine, id, last),
         }

@@ -5,13 +5,13 @@ import type { Machine } from "quorate";
 /** The states that an instance can be in. */
 export type EpisodeState =
   | "Cancelled"
-  | "Cancelling"
   | "Discarding"
   | "Encoding"
   | "Failed"
   | "Leveling"
   | "Published"
   | "Splitting"
+  | "Stopping"
   | "Tidying";
 
 /** The parents. In a filter, each stands for its descendants. */

@@ -106,6 +106,7 @@ async def get_order(id: str, client: Client) -> Order:
         Step.model_validate({"state": record.get("to"), "time_ms": record["time_ms"]})
         async for record in client.history("checkout", id)
         if record["outcome"] not in ("rejected", "incident")
+        and record.get("from") != record.get("to")
         and record["revision"] <= order["revision"]
     ]
     return Order(

@@ -10,7 +10,7 @@ CREATE TABLE IF NOT EXISTS entries (
     key TEXT, order_id TEXT, action TEXT, quantity INTEGER, item TEXT, UNIQUE (key, action, item)
 );
 CREATE INDEX IF NOT EXISTS entries_by_order ON entries (order_id);
-CREATE TABLE IF NOT EXISTS undone (order_id TEXT, action TEXT, UNIQUE (order_id, action));
+CREATE TABLE IF NOT EXISTS undone (key TEXT, action TEXT, UNIQUE (key, action));
 """
 
 
@@ -25,18 +25,18 @@ class Ledger:
         """
         cursor = self._db.execute(
             """INSERT OR IGNORE INTO entries SELECT ?, ?, ?, ?, ?
-               WHERE NOT EXISTS (SELECT * FROM undone WHERE order_id = ? AND action = ?)""",
-            [key, order, action, quantity, item, order, action],
+               WHERE NOT EXISTS (SELECT * FROM undone WHERE key = ? AND action = ?)""",
+            [key, order, action, quantity, item, key, action],
         )
         return cursor.rowcount == 1
 
-    def undo(self, order: str, action: str, opposite: str) -> None:
-        """Adds the opposite of each entry that the order has for this action, once."""
-        self._db.execute("INSERT OR IGNORE INTO undone VALUES (?, ?)", [order, action])
+    def undo(self, key: str, action: str, opposite: str) -> None:
+        """Adds the opposite of each entry with this key and action, once."""
+        self._db.execute("INSERT OR IGNORE INTO undone VALUES (?, ?)", [key, action])
         self._db.execute(
             """INSERT OR IGNORE INTO entries SELECT key, order_id, ?, quantity, item FROM entries
-               WHERE order_id = ? AND action = ? ORDER BY rowid""",
-            [opposite, order, action],
+               WHERE key = ? AND action = ? ORDER BY rowid""",
+            [opposite, key, action],
         )
 
     def total(self, action: str, item: str) -> int:

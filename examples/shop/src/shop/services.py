@@ -1,7 +1,7 @@
 """Stand-ins for the warehouse, the payment provider and the carrier. Replace them with yours.
 
 They know nothing of Quorate. Like the real ones, they take a moment, and they act only once for
-each idempotency key. Undoing what never happened does nothing.
+each idempotency key. That key also names what to undo. Undoing what never happened does nothing.
 """
 
 import os
@@ -28,10 +28,10 @@ def reserve_stock(order: str, skus: list[str], *, key: str) -> None:
                 raise RefusedError(f"{sku} is sold out")
 
 
-def release_stock(order: str) -> None:
+def release_stock(*, key: str) -> None:
     time.sleep(LATENCY_SECONDS)
     with open_ledger() as ledger:
-        ledger.undo(order, "reserved", "released")
+        ledger.undo(key, "reserved", "released")
 
 
 def charge_card(order: str, card: str, cents: int, *, key: str) -> None:
@@ -45,10 +45,10 @@ def charge_card(order: str, card: str, cents: int, *, key: str) -> None:
         time.sleep(20)
 
 
-def refund_card(order: str) -> None:
+def refund_card(*, key: str) -> None:
     time.sleep(LATENCY_SECONDS)
     with open_ledger() as ledger:
-        ledger.undo(order, "charged", "refunded")
+        ledger.undo(key, "charged", "refunded")
 
 
 def dispatch_parcel(order: str, sku: str, *, key: str) -> None:
@@ -59,7 +59,7 @@ def dispatch_parcel(order: str, sku: str, *, key: str) -> None:
         ledger.record(key, order, "dispatched", 1, sku)
 
 
-def recall_parcels(order: str) -> None:
+def recall_parcel(*, key: str) -> None:
     time.sleep(LATENCY_SECONDS)
     with open_ledger() as ledger:
-        ledger.undo(order, "dispatched", "recalled")
+        ledger.undo(key, "dispatched", "recalled")

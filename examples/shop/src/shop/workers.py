@@ -2,6 +2,8 @@
 
 A handler can run more than once, for example after a crash. `task.id` is the same in all attempts,
 so it serves as the idempotency key. Any exception but `PermanentError` leads to a retry.
+
+An undo task receives the id of the task or the child that it undoes as `task.input.id`.
 """
 
 from quorate import Client, PermanentError, Task
@@ -24,7 +26,7 @@ def reserve(task: Task) -> None:
 
 @checkout.task
 def release(task: Task) -> None:
-    services.release_stock(task.instance)
+    services.release_stock(key=task.input.id)
 
 
 @checkout.task
@@ -37,17 +39,18 @@ def charge(task: Task) -> None:
 
 @checkout.task
 def refund(task: Task) -> None:
-    services.refund_card(task.instance)
+    services.refund_card(key=task.input.id)
 
 
 @parcel.task
 def dispatch(task: Task) -> None:
     try:
-        services.dispatch_parcel(task.input.order, task.input.sku, key=task.id)
+        # The key is the id of the parcel, because that is what `recall` receives.
+        services.dispatch_parcel(task.input.order, task.input.sku, key=task.instance)
     except services.RefusedError as error:
         raise PermanentError("undeliverable") from error
 
 
 @checkout.task
 def recall(task: Task) -> None:
-    services.recall_parcels(task.instance)
+    services.recall_parcel(key=task.input.id)

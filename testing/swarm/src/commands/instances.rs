@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::{Draft, IDS, Kind, Subject};
 use crate::checked::encode;
+use crate::definitions::saga::UNDO;
 use crate::definitions::{EVENTS, MACHINES, ROLE};
 use crate::edits::{EDITED_FIELDS, Team, value_for};
 use crate::setup::Scale;
@@ -117,19 +118,28 @@ impl Draft<'_> {
         let is_first_allowed = allowed.any(|event| event == candidates[0]);
         let mut event = if is_first_allowed { candidates[0] } else { candidates[1] };
         if self.rng.chance(30) {
-            event = self.one_of(&["log.other", "other", "invoke.stopped", "send.rejected", ""]);
+            event = self.one_of(&["log.other", "other", "(compensated)", "send.rejected", ""]);
         }
         Trigger::Event(event.to_owned())
     }
 
     pub(super) fn state(&mut self) -> String {
-        self.one_of(&["A", "A", "B", "B", "C", "A.A", "A.Done", "B.B", "Done", "Failed"]).to_owned()
+        self.one_of(&["A", "A", "B", "B", "C", "A.A", "A.Done", "B.B", UNDO, "Done", "Failed"])
+            .to_owned()
+    }
+
+    pub(super) fn force(&mut self) -> Trigger {
+        Trigger::Force { state: self.state(), skip_undo: self.skip_undo() }
+    }
+
+    pub(super) fn skip_undo(&mut self) -> bool {
+        self.rng.chance(300)
     }
 
     fn any_trigger(&mut self) -> Trigger {
         match self.rng.below(6) {
             0 => Trigger::State(self.state()),
-            1 => Trigger::Force(self.state()),
+            1 => self.force(),
             _ => self.event(),
         }
     }
@@ -180,6 +190,7 @@ impl Draft<'_> {
             created_ms: None,
             entered_ms,
             allow_overdue: self.rng.chance(500),
+            skip_undo: self.skip_undo(),
             streams: self.maybe(400, Self::extents).unwrap_or_default(),
         };
         let context = self.maybe(700, Self::data);

@@ -72,7 +72,7 @@ impl Kind {
             Command::Propose(proposal) => match proposal.trigger {
                 Trigger::Event(_) => Kind::ProposeEvent,
                 Trigger::State(_) => Kind::ProposeState,
-                Trigger::Force(_) => Kind::Force,
+                Trigger::Force { .. } => Kind::Force,
             },
             Command::Signed(_) => Kind::Signed,
             Command::Import(ImportCommand::Instance { .. }) => Kind::ImportInstance,

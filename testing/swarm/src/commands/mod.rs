@@ -116,7 +116,7 @@ pub(crate) struct Subject {
     pub(crate) machine: &'static str,
     pub(crate) id: String,
     pub(crate) instance: Option<Instance>,
-    /// Some open tasks of an invocation with several items.
+    /// Some open tasks of an invocation with several items, or of a compensation.
     pub(crate) items: Vec<Task>,
 }
 
@@ -125,9 +125,10 @@ impl Subject {
         let instance = view.instance(machine, id).ok();
         let mut runs = instance.iter().flat_map(|instance| &instance.invocations);
         let mut items = Vec::new();
-        if let Some(open) = runs
-            .find(|it| it.task.is_some() && it.total > 1 && it.status != InvocationStatus::Ended)
-        {
+        if let Some(open) = runs.find(|it| {
+            it.status == InvocationStatus::Undoing
+                || (it.task.is_some() && it.total > 1 && it.status != InvocationStatus::Ended)
+        }) {
             let page = view.children(machine, id, Some(open.number), 4, None);
             let ids = page.expect("the instance exists").items.into_iter().filter_map(|it| it.id);
             items.extend(ids.filter_map(|id| view.task(machine, id.parse().ok()?).ok()));
@@ -248,6 +249,7 @@ impl Draft<'_> {
         let machine = self.subject.machine.to_owned();
         let id = self.subject.id.clone();
         let force = self.rng.chance(600);
+        let skip_undo = self.skip_undo();
         match kind {
             Kind::Define => self.define(),
             Kind::Drop => Command::Drop { machine, force: self.must_force() },
@@ -257,19 +259,19 @@ impl Draft<'_> {
             }
             Kind::ProposeEvent => Command::Propose(self.proposal(Self::event)),
             Kind::ProposeState => Command::Propose(self.proposal(|it| Trigger::State(it.state()))),
-            Kind::Force => Command::Propose(self.proposal(|it| Trigger::Force(it.state()))),
+            Kind::Force => Command::Propose(self.proposal(Self::force)),
             Kind::Signed => self.signed(),
             Kind::ImportInstance => self.import_instance(),
             Kind::ImportRecords => self.import_records(),
             Kind::Append => self.append(|_| None),
             Kind::AppendWithLease => self.append(|it| Some(it.lease())),
             Kind::Transact => self.transaction(),
-            Kind::Delete => Command::Delete { machine, id, force, etag: self.etag() },
-            Kind::Purge => Command::Purge { machine, id, force, etag: self.etag() },
+            Kind::Delete => Command::Delete { machine, id, force, skip_undo, etag: self.etag() },
+            Kind::Purge => Command::Purge { machine, id, force, skip_undo, etag: self.etag() },
             Kind::Abandon => Command::Abandon { machine, id },
             Kind::BulkPropose => self.bulk_proposal(),
-            Kind::BulkDelete => self.bulk(BulkAction::Delete { force }),
-            Kind::BulkPurge => self.bulk(BulkAction::Purge { force }),
+            Kind::BulkDelete => self.bulk(BulkAction::Delete { force, skip_undo }),
+            Kind::BulkPurge => self.bulk(BulkAction::Purge { force, skip_undo }),
             Kind::Poll => self.poll(Vec::new()),
             Kind::ReportComplete => self.report(Self::success),
             Kind::ReportFail => self.report(Self::failure),

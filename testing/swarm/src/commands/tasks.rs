@@ -9,12 +9,17 @@ use quorate_machine::task::{
 use quorate_machine::{Command, Remedy, RepairCommand};
 
 use super::Draft;
-use crate::definitions::TASKS;
+use crate::definitions::{TASKS, UNDO_TASKS};
 
 impl Draft<'_> {
     pub(super) fn task_command(&self, operation: Operation) -> Command {
         let machine = self.subject.machine.to_owned();
         Command::Task(TaskCommand { machine, operation })
+    }
+
+    fn task_name(&mut self) -> String {
+        let names = if self.rng.chance(200) { &UNDO_TASKS[..] } else { &TASKS };
+        self.one_of(names).to_owned()
     }
 
     /// Mostly a lease of the subject. Otherwise a recent one, whose instance may be gone by now.
@@ -41,7 +46,7 @@ impl Draft<'_> {
     }
 
     pub(super) fn poll(&mut self, reports: Vec<Report>) -> Command {
-        let mut tasks = vec![self.one_of(&TASKS).to_owned()];
+        let mut tasks = vec![self.task_name()];
         if self.rng.chance(800) && self.subject.tasks().next().is_some() {
             tasks = self.subject.tasks().map(|task| task.task.clone()).collect();
         }
@@ -71,7 +76,9 @@ impl Draft<'_> {
 
     pub(super) fn failure(&mut self) -> Action {
         let error = HandlerError {
-            code: self.one_of(&["declined", "broken", "timeout", "output_invalid"]).to_owned(),
+            code: self
+                .one_of(&["declined", "broken", "timeout", "output_invalid", "outcome_unknown"])
+                .to_owned(),
             message: "on purpose".to_owned(),
             stack: self.maybe(100, |_| "main".to_owned()),
         };
@@ -107,7 +114,10 @@ impl Draft<'_> {
             .and_then(|it| it.input.clone())
             .filter(|it| it.is_object())
             .unwrap_or_default();
-        input["n"] = crate::ledger::GIVEN_INPUT.into();
+        let is_undo = incident.is_some_and(|it| UNDO_TASKS.contains(&&*it.name));
+        if !is_undo {
+            input["n"] = crate::ledger::GIVEN_INPUT.into();
+        }
         Command::Repair(Box::new(RepairCommand {
             machine,
             remedy: Remedy::RetryWith { input: input.to_string(), rerun: self.rng.chance(500) },
@@ -153,20 +163,19 @@ impl Draft<'_> {
             .map(|task| task.id)
             .chain([TaskId { number: 1, epoch: 0 }])
             .collect();
-        let operation =
-            Operation::Retry { task: self.maybe(300, |it| it.one_of(&TASKS).to_owned()), ids };
+        let operation = Operation::Retry { task: self.maybe(300, Self::task_name), ids };
         self.task_command(operation)
     }
 
     pub(super) fn retry_all_tasks(&mut self) -> Command {
-        let task = self.maybe(300, |it| it.one_of(&TASKS).to_owned());
+        let task = self.maybe(300, Self::task_name);
         Command::RetryTasks { machine: self.subject.machine.to_owned(), task }
     }
 
     pub(super) fn update_queue(&mut self) -> Command {
         let counts = [None, None, Some(1), Some(3)];
         let operation = Operation::Update {
-            task: self.one_of(&TASKS).to_owned(),
+            task: self.task_name(),
             paused: self.maybe(700, |it| it.rng.chance(200)),
             overrides: self.maybe(500, |it| FlowLimits {
                 max_running: it.one_of(&counts),

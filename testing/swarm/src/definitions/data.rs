@@ -27,7 +27,7 @@ pub(crate) fn value_of(expression: &str, context: &Map<String, Value>) -> Option
     let list = || context.get("list")?.as_array();
     let converted = expression.strip_prefix("string(").and_then(|it| it.strip_suffix(')'));
     match converted.unwrap_or(expression) {
-        "item" | "index" | "outcome.output.n" => None,
+        "item" | "index" => None,
         "ctx.n" => n(),
         "has(ctx.legacy) ? ctx.legacy : 1" => context.get("legacy").map_or(Some(1), Value::as_i64),
         "(ctx.n + 1) % 5" => Some((n()? + 1) % 5),

@@ -7,6 +7,7 @@
 
 mod data;
 pub(crate) mod journal;
+pub(crate) mod saga;
 mod states;
 pub(crate) mod streams;
 mod work;
@@ -19,27 +20,34 @@ use quorate_sim::rng::Rng;
 use serde_json::{Value, json};
 
 pub(crate) use self::data::{NUMBERS, items_of, value_of};
+use self::saga::Saga;
 use crate::pick;
 use crate::setup::{Feature, Scale};
 
 pub(crate) const MACHINES: [&str; 3] = ["top", "middle", "bottom"];
 pub(crate) const EVENTS: [&str; 5] = ["go", "next", "set", "cancel", "log.line"];
 pub(crate) const TASKS: [&str; 2] = ["work", "check"];
+/// Each task and each machine has an undo task of its own, because their types differ.
+pub(crate) const UNDO_TASKS: [&str; 5] =
+    ["undo_work", "undo_check", "undo_top", "undo_middle", "undo_bottom"];
 pub(crate) const ROLE: &str = "support";
 
 const VERSIONS: u64 = 3;
 
 /// Parts of the errors that a drawn definition may have. It is then drawn again, which is simpler
 /// than avoiding them.
-const EXPECTED_ERRORS: [&str; 5] = [
-    "cannot have run",
+const EXPECTED_ERRORS: [&str; 8] = [
+    "neither kept nor undone",
+    "before it is kept or undone",
+    "while it is partly undone",
+    "is still active in this state",
     "unknown invocation",
     "disagree",
     "never end",
     "cannot target a state with a `limit`",
 ];
 
-pub(crate) fn is_expected(error: &Diagnostic) -> bool {
+fn is_expected(error: &Diagnostic) -> bool {
     EXPECTED_ERRORS.iter().any(|part| error.message.contains(part))
 }
 
@@ -88,6 +96,7 @@ pub(crate) fn draw(
         has_journal,
         rng,
         paths: Vec::new(),
+        saga: None,
         invoked: Vec::new(),
     };
     let mut versions: Vec<Version> = Vec::new();
@@ -126,6 +135,8 @@ struct Author<'a> {
     rng: &'a mut Rng,
     /// The paths of all states.
     paths: Vec<String>,
+    /// Set if the paths include `compensate` states.
+    saga: Option<Saga>,
     /// The names of some invocations that have been drawn for this version.
     invoked: Vec<Value>,
 }
@@ -136,6 +147,9 @@ impl Author<'_> {
         let invoke = self.maybe(150, |it| it.invoke(""));
         let mut root = self.active_state("");
         root["invoke"] = invoke;
+        if self.saga.is_some() {
+            self.close_saga(&mut root, "", true);
+        }
         if let Some(previous) = previous {
             for (name, state) in previous.source["states"].as_object().into_iter().flatten() {
                 if self.rng.chance(600) {
@@ -143,11 +157,12 @@ impl Author<'_> {
                 }
             }
         }
+        self.select_invocations(&mut root);
         // An `entry` can read `event` only if all ways into its state have one, so this state is not
         // among the `paths`.
         root["states"]["Set"] = self.with(
             Feature::Assignments,
-            200,
+            if self.saga == Some(Saga::Committing) { 0 } else { 200 },
             |_| json!({ "entry": { "n": "event.n" }, "on": { "go": "A", "next": "B" } }),
         );
         if !root["states"]["Set"].is_null() {
@@ -171,8 +186,11 @@ impl Author<'_> {
         root["sendRoles"] = self.with(Feature::Roles, 500, |_| json!([ROLE]));
         // Only tasks that are invoked may be declared.
         let text = root.to_string();
-        for name in TASKS.into_iter().filter(|name| text.contains(&format!(r#""task":"{name}""#))) {
+        for name in TASKS.into_iter().filter(|name| uses_task(&text, name)) {
             root["tasks"][name] = self.task();
+        }
+        for name in UNDO_TASKS.into_iter().filter(|name| uses_task(&text, name)) {
+            root["tasks"][name] = self.task_settings();
         }
         if version > 1 {
             root["migrate"] = self.maybe(600, |it| it.migration(version));
@@ -237,6 +255,24 @@ impl Author<'_> {
     fn meta(&mut self) -> Value {
         self.with(Feature::Annotations, 100, |_| json!({ "owner": ["ann", 1.5] }))
     }
+}
+
+/// Whether the JSON `text` of a definition invokes a task, or has it as an `undo`.
+pub(crate) fn uses_task(text: &str, name: &str) -> bool {
+    ["task", "undo"].iter().any(|key| text.contains(&format!(r#""{key}":"{name}""#)))
+}
+
+pub(crate) fn is_message(table: &Value) -> bool {
+    table["machine"].is_string() && table["event"].is_string()
+}
+
+pub(crate) fn is_invocation(table: &Value) -> bool {
+    table["task"].is_string()
+        || (table["machine"].is_string() && !is_message(table) && table["format"].is_null())
+}
+
+pub(crate) fn name_of(invocation: &Value) -> &str {
+    ["name", "task", "machine"].iter().find_map(|key| invocation[key].as_str()).unwrap_or_default()
 }
 
 pub(crate) fn remove_nulls(value: &mut Value) {

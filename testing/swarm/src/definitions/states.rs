@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::saga::compensates;
 use super::{Author, EVENTS, ROLE};
 use crate::pick;
 use crate::setup::{Feature, Scale};
@@ -27,9 +28,16 @@ impl Author<'_> {
         if self.rng.chance(500) {
             self.paths.push("C".to_owned());
         }
-        if !self.has(Feature::Nesting) {
-            return;
+        if self.has(Feature::Nesting) {
+            self.nest();
         }
+        self.saga = None;
+        if self.has(Feature::Compensation) && self.rng.chance(850) {
+            self.outline_saga();
+        }
+    }
+
+    fn nest(&mut self) {
         let depth = if self.scale == Scale::Large { 14 } else { self.rng.between(1, 2) };
         let mut parent = pick(self.rng, &["A", "B"]).to_owned();
         for _ in 0..depth {
@@ -46,7 +54,12 @@ impl Author<'_> {
             return self.final_state(path);
         }
         let mut state = self.active_state(path);
-        state["invoke"] = self.maybe(750, |it| it.invoke(path));
+        if compensates(path) {
+            state["compensate"] = json!(true);
+            state["onDone"] = self.after_compensation(path);
+        } else {
+            state["invoke"] = self.maybe(750, |it| it.invoke(path));
+        }
         let has_final_child = !state["states"]["Done"].is_null();
         if has_final_child || (!state["invoke"].is_null() && state["states"].is_null()) {
             state["onDone"] = self.maybe(800, |it| it.transitions(None));
@@ -76,8 +89,9 @@ impl Author<'_> {
             self.paths.iter().filter(|it| split(it).0 == path).cloned().collect();
         let states: Option<Value> = (!children.is_empty())
             .then(|| children.iter().map(|it| (split(it).1, self.state(it))).collect());
-        // The handlers of a parent apply in many leaves, so it needs fewer.
-        let per_mille = if children.is_empty() { 600 } else { 200 };
+        // The handlers of a parent apply in many leaves, so it needs fewer. With many, a
+        // compensation would rarely finish.
+        let per_mille = if children.is_empty() && !compensates(path) { 600 } else { 200 };
         json!({
             "description": self.description(),
             "meta": self.meta(),
@@ -140,15 +154,6 @@ impl Author<'_> {
         for wildcard in ["log.*", "*"] {
             on[wildcard] = self.maybe(per_mille / 8, |it| it.handler(wildcard));
         }
-        if self.has(Feature::Tasks) || self.has(Feature::Children) {
-            on["invoke.stopped"] =
-                self.maybe(per_mille / 3, |it| it.transitions(Some("size(event.tasks)")));
-            // Most loops through this event would only take time.
-            let is_loop = on["invoke.stopped"].to_string().contains(&format!("#{path}"));
-            if is_loop && self.rng.chance(800) {
-                on["invoke.stopped"] = json!({ "assign": { "n": "size(event.tasks) % 5" } });
-            }
-        }
         on["send.rejected"] = self
             .with(Feature::Messages, per_mille / 3, |it| it.transitions(Some("size(event.id)")));
         if path.is_empty() {
@@ -190,7 +195,7 @@ impl Author<'_> {
         if self.rng.chance(300) { self.target() } else { self.transition(event_number) }
     }
 
-    fn transition(&mut self, event_number: Option<&str>) -> Value {
+    pub(super) fn transition(&mut self, event_number: Option<&str>) -> Value {
         let mut transition = json!({
             "description": self.description(),
             "meta": self.meta(),

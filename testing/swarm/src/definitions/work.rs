@@ -3,26 +3,35 @@
 use serde_json::{Value, json};
 
 use super::data::shared_fields;
+use super::saga::compensates;
 use super::states::depth;
-use super::{Author, EVENTS, MACHINES, TASKS};
+use super::{Author, EVENTS, MACHINES, TASKS, name_of};
 use crate::pick;
 use crate::setup::{Feature, Scale};
 
 impl Author<'_> {
     pub(super) fn task(&mut self) -> Value {
-        let mut task = json!({
-            "description": self.description(),
-            "input": shared_fields(),
-            "output": shared_fields(),
-            "lease": self.one_of(&["1s", "10s"]),
-            "timeout": self.one_of(&["10s", "1m"]),
-            "retry": { "attempts": self.rng.between(1, 3), "delay": self.one_of(&["1ms", "1s"]), "maxDelay": "2s" },
-        });
+        let mut task = self.task_settings();
+        task["input"] = shared_fields();
+        task["output"] = shared_fields();
         task["output"]["note"] = self.maybe(200, |_| json!({ "type": "bool", "optional": true }));
         task["output"]["wide"] = self.wide_declaration();
         if self.has(Feature::FlowControl) {
             task["key"] = json!(format!("string({})", self.number()));
             task["priority"] = self.maybe(400, |it| json!(it.number()));
+        }
+        task
+    }
+
+    /// Draws the settings that an undo task can have too.
+    pub(super) fn task_settings(&mut self) -> Value {
+        let mut task = json!({
+            "description": self.description(),
+            "lease": self.one_of(&["1s", "10s"]),
+            "timeout": self.one_of(&["10s", "1m"]),
+            "retry": { "attempts": self.rng.between(1, 3), "delay": self.one_of(&["1ms", "1s"]), "maxDelay": "2s" },
+        });
+        if self.has(Feature::FlowControl) {
             task["ordered"] = self.maybe(200, |_| json!(true));
             task["concurrency"] =
                 self.maybe(300, |it| it.one_of(&[json!({ "max": 2 }), json!({ "perKey": 1 })]));
@@ -43,6 +52,7 @@ impl Author<'_> {
         let mut position = 0;
         let mut draw = |author: &mut Self| {
             let mut invoke = author.invocation(machine);
+            author.add_undo(&mut invoke, path);
             // The feed gives only the name of an invocation, so those that are active together differ.
             if position > 0 || depth(path) != 1 {
                 invoke["name"] = json!(format!("job{}_{position}", depth(path)));
@@ -52,8 +62,7 @@ impl Author<'_> {
         };
         let invoke = if is_list { self.list(draw) } else { draw(self) };
         let first = invoke.get(0).unwrap_or(&invoke);
-        self.invoked
-            .extend(["name", "task", "machine"].iter().find_map(|key| first.get(key)).cloned());
+        self.invoked.push(json!(name_of(first)));
         invoke
     }
 
@@ -72,16 +81,6 @@ impl Author<'_> {
             invoke["input"] = json!({ "n": self.one_of(&["item", "index"]), "text": "ctx.text" });
             invoke["maxConcurrency"] = self.maybe(400, |it| it.one_of(&[1, 2]));
             invoke["failFast"] = self.maybe(300, |_| json!(false));
-            if !self.invoked.is_empty() && self.rng.chance(400) {
-                let outcomes = self.one_of(&[
-                    vec!["completed", "unknown"],
-                    vec!["failed", "not_started"],
-                    vec!["completed", "failed", "not_started", "unknown"],
-                ]);
-                invoke["forEach"] =
-                    json!({ "invocation": pick(self.rng, &self.invoked), "outcomes": outcomes });
-                invoke["input"]["n"] = self.one_of(&["item", "index", "outcome.output.n"]);
-            }
             result = pick(self.rng, &["event.completed", "size(event.outcomes)"]);
         }
         // With a transition for each of many invocations, a definition would exceed its size limit.
@@ -89,6 +88,10 @@ impl Author<'_> {
         invoke["onDone"] = self.maybe(per_mille, |it| it.transitions(Some(result)));
         invoke["onError"] =
             self.maybe(per_mille, |it| it.transitions(Some("size(event.error.code)")));
+        if self.saga.is_some() && !invoke["onError"].is_null() && self.rng.chance(400) {
+            let states: Vec<_> = self.paths.iter().filter(|it| compensates(it)).collect();
+            invoke["onError"] = json!(format!("#{}", pick(self.rng, &states)));
+        }
         invoke
     }
 

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::{Release, is_invocation, is_message};
-use crate::definitions::EVENTS;
+use super::{Release, find, toggle};
 use crate::definitions::journal::for_each_table;
+use crate::definitions::saga::{UNDO, undoable_names};
+use crate::definitions::{EVENTS, is_invocation, is_message};
 use crate::pick;
 
 /// The names that an unfinished state at the top level can have.
@@ -15,7 +16,7 @@ pub(super) fn declare_event(source: &mut Value, event: &str) {
     source["events"][event] = source["events"]["set"].clone();
     if source["on"][event].is_null() {
         source["on"][event] = if event == "cancel" {
-            json!("#Failed")
+            json!(format!("#{}", if source["states"][UNDO].is_null() { "Failed" } else { UNDO }))
         } else {
             json!({ "assign": { "n": "(ctx.n + 1) % 5" } })
         };
@@ -64,6 +65,24 @@ impl Release<'_> {
         let from = self.state(true)?;
         let to = self.state(true).filter(|to| *to != from).unwrap_or("Done");
         self.own()["migrate"]["states"][from] = json!(to);
+        Some(())
+    }
+
+    pub(super) fn toggle_commit(&mut self) -> Option<()> {
+        let state = self.state(true)?;
+        let state = pick(self.rng, &[state, "Done", "Failed"]);
+        toggle(self.own()["states"].get_mut(state)?, "commit");
+        Some(())
+    }
+
+    /// Lets a `compensate` state select other invocations.
+    pub(super) fn change_compensation(&mut self) -> Option<()> {
+        let mut names = undoable_names(self.own());
+        names.retain(|_| self.rng.chance(600));
+        let states = find(self.own(), &|it| it.get("compensate").is_some());
+        let pointer = self.rng.pick(&states)?;
+        self.own().pointer_mut(pointer)?["compensate"] =
+            if names.is_empty() { json!(true) } else { json!(names) };
         Some(())
     }
 

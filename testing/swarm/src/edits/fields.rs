@@ -5,9 +5,9 @@ use quorate_machine::Field;
 use quorate_sim::rng::Rng;
 use serde_json::{Value, json};
 
-use super::{Release, find, is_invocation, is_message};
+use super::{Release, find};
 use crate::definitions::journal::for_each_table;
-use crate::definitions::{EVENTS, MACHINES, TASKS};
+use crate::definitions::{EVENTS, MACHINES, TASKS, is_invocation, is_message};
 use crate::pick;
 
 /// The drawn expressions read none of these, so they can have any type. First versions have the first.

@@ -2,17 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::{Release, find, is_invocation};
+use super::{Release, find};
 use crate::definitions::journal::{as_list, for_each_table};
-use crate::definitions::{EVENTS, NUMBERS, TASKS};
+use crate::definitions::saga::undo_task_of;
+use crate::definitions::{EVENTS, NUMBERS, TASKS, is_invocation, name_of};
 use crate::pick;
 
 /// Some are in use in first versions, so that a rename can swap two names.
 const NAMES: [&str; 5] = ["work", "job1_1", "pay", "pack", "ship"];
-
-fn name_of(invocation: &Value) -> &str {
-    ["name", "task", "machine"].iter().find_map(|key| invocation[key].as_str()).unwrap_or_default()
-}
 
 impl Release<'_> {
     /// Returns the pointer of an invocation that has `key`. Mostly, the subject has a run of it.
@@ -27,7 +24,7 @@ impl Release<'_> {
         self.rng.pick(&found).cloned()
     }
 
-    fn invocation(&mut self, key: Option<&str>) -> Option<&mut Value> {
+    pub(super) fn invocation(&mut self, key: Option<&str>) -> Option<&mut Value> {
         let pointer = self.locate(key)?;
         self.own().pointer_mut(&pointer)
     }
@@ -82,8 +79,13 @@ impl Release<'_> {
             if let Some((from, to)) = other(name_of(table)).filter(|_| is_invocation(table)) {
                 table["name"] = json!(to);
                 renames[from] = json!(to);
-            } else if let Some((_, to)) = table["invocation"].as_str().and_then(other) {
-                table["invocation"] = json!(to);
+            }
+            for name in
+                table.get_mut("compensate").and_then(Value::as_array_mut).into_iter().flatten()
+            {
+                if let Some((_, to)) = name.as_str().and_then(other) {
+                    *name = json!(to);
+                }
             }
         });
         if self.rng.chance(750) {
@@ -111,10 +113,7 @@ impl Release<'_> {
     }
 
     pub(super) fn change_items(&mut self) -> Option<()> {
-        let outcomes = pick(self.rng, &[["completed", "unknown"], ["failed", "not_started"]]);
-        let source = json!({ "invocation": name_of(self.invocation(None)?), "outcomes": outcomes });
-        let items =
-            pick(self.rng, &[json!(5), json!("ctx.list"), json!("ctx.n"), source, Value::Null]);
+        let items = pick(self.rng, &[json!(5), json!("ctx.list"), json!("ctx.n"), Value::Null]);
         self.invocation(None)?["forEach"] = items;
         Some(())
     }
@@ -143,6 +142,15 @@ impl Release<'_> {
         if let Value::String(task) = invocation["task"].clone() {
             self.own()["tasks"][task]["output"]["n"]["max"] = json!(self.rng.between(3, 4));
         }
+        Some(())
+    }
+
+    pub(super) fn change_undo(&mut self) -> Option<()> {
+        let invocation = self.invocation(None)?;
+        let task = undo_task_of(invocation);
+        let has_undo = invocation["undo"] != task;
+        invocation["undo"] = json!(has_undo.then_some(task));
+        invocation["accumulate"] = json!(has_undo.then_some(true));
         Some(())
     }
 

@@ -21,7 +21,7 @@ use strum::VariantArray;
 pub(crate) use self::fields::{EDITED_FIELDS, value_for};
 use crate::commands::Subject;
 use crate::definitions::journal::{as_list, for_each_table};
-use crate::definitions::{EVENTS, Version, compile, remove_nulls};
+use crate::definitions::{EVENTS, Version, compile, remove_nulls, uses_task};
 use crate::pick;
 use crate::setup::Setup;
 
@@ -51,6 +51,11 @@ pub(crate) enum Edit {
     KeyOrPriority,
     CollectOutputs,
     CancelEvent,
+    /// Adds an `undo`, removes it, or names another task.
+    Undo,
+    Accumulate,
+    Compensate,
+    Commit,
     RenameState,
     MapState,
     AddEvent,
@@ -220,7 +225,7 @@ fn finish(mut source: Value, latest: &Value) -> Option<Value> {
     // Only tasks that are invoked may be declared.
     let text = source.to_string();
     if let Some(Value::Object(tasks)) = source.get_mut("tasks") {
-        tasks.retain(|name, _| text.contains(&format!(r#""task":"{name}""#)));
+        tasks.retain(|name, _| uses_task(&text, name));
     }
     Some(source)
 }
@@ -269,6 +274,10 @@ impl Release<'_> {
             Edit::KeyOrPriority => self.change_key_or_priority(),
             Edit::CollectOutputs => self.collect_outputs(),
             Edit::CancelEvent => self.change_cancel_event(),
+            Edit::Undo => self.change_undo(),
+            Edit::Accumulate => self.invocation(Some("undo")).map(|it| toggle(it, "accumulate")),
+            Edit::Compensate => self.change_compensation(),
+            Edit::Commit => self.toggle_commit(),
             Edit::RenameState => self.rename_state(),
             Edit::MapState => self.map_state(),
             Edit::AddEvent => self.add_event(),
@@ -306,6 +315,11 @@ impl Release<'_> {
     }
 }
 
+/// Sets a flag that is absent, or else removes it.
+fn toggle(table: &mut Value, key: &str) {
+    table[key] = json!(table[key].is_null().then_some(true));
+}
+
 /// Returns the pointers (RFC 6901) of the objects within `value` that `selects` accepts.
 fn find(value: &Value, selects: &dyn Fn(&Value) -> bool) -> Vec<String> {
     let mut found = Vec::from_iter((value.is_object() && selects(value)).then(String::new));
@@ -316,13 +330,4 @@ fn find(value: &Value, selects: &dyn Fn(&Value) -> bool) -> Vec<String> {
         found.extend(find(item, selects).iter().map(|rest| format!("/{index}{rest}")));
     }
     found
-}
-
-fn is_message(table: &Value) -> bool {
-    table["machine"].is_string() && table["event"].is_string()
-}
-
-fn is_invocation(table: &Value) -> bool {
-    table["task"].is_string()
-        || (table["machine"].is_string() && !is_message(table) && table["format"].is_null())
 }

@@ -3,15 +3,13 @@
 use quorate_api::task::{Task, TaskStatus};
 use quorate_definition::invocation::Invocation;
 use quorate_machine::View;
-use serde_json::{Map, Value};
 
 use super::feed::Record;
+use super::runs::Run;
 use super::{Case, Check, Ledger};
 use crate::definitions::value_of;
 
 const IMMUTABLE: &str = "an item has the arguments of the revision that has opened its run";
-
-pub(super) type Input = Map<String, Value>;
 
 /// The field `n` of each input that an operator supplies. No expression yields it.
 pub(crate) const GIVEN_INPUT: i64 = -4_711;
@@ -27,12 +25,12 @@ enum Argument {
 
 impl Argument {
     fn expression(self, declared: &Invocation) -> Option<&str> {
-        let task = declared.work.task()?;
+        let task = declared.work.task();
         let expression = match (self, &declared.input) {
-            (Argument::Input, None) => return Some("ctx.n"),
+            (Argument::Input, None) => return task.map(|_| "ctx.n"),
             (Argument::Input, Some(input)) => &input.iter().find(|(name, _)| name == "n")?.1,
-            (Argument::Key, _) => task.key.as_ref()?,
-            (Argument::Priority, _) => task.priority.as_ref()?,
+            (Argument::Key, _) => task?.key.as_ref()?,
+            (Argument::Priority, _) => task?.priority.as_ref()?,
         };
         Some(expression.text())
     }
@@ -67,6 +65,18 @@ impl Arguments {
     }
 }
 
+impl Run {
+    /// The value of an argument of the item `index`, if the ledger can compute it.
+    fn argument(&self, argument: Argument, index: u32) -> Option<i64> {
+        let (_, expression, value) = self.arguments.0.iter().find(|it| it.0 == argument)?;
+        if expression == "item" { Some(self.values.as_ref()?[index as usize]) } else { *value }
+    }
+
+    pub(super) fn input_number(&self, index: u32) -> Option<i64> {
+        self.argument(Argument::Input, index)
+    }
+}
+
 impl Ledger {
     /// Checks a task that a worker has just leased.
     pub(super) fn check_arguments(&mut self, view: &View, number: u64) -> Check {
@@ -81,11 +91,10 @@ impl Ledger {
             self.count_case(Case::InputChangedByRetry);
             return Ok(());
         }
-        let first = known.input.get_or_insert(task.input.clone().unwrap_or_default());
-        ensure!(task.input.as_ref() == Some(first), IMMUTABLE, "{task:?} had the input {first:?}");
-        for (argument, expression, value) in &run.arguments.0 {
-            let item = run.values.as_ref().map(|values| values[known.index as usize]);
-            let value = if expression == "item" { item } else { *value };
+        let first = &known.attempted.get_or_insert_with(|| task.clone()).input;
+        ensure!(task.input == *first, IMMUTABLE, "{task:?} had the input {first:?}");
+        for (argument, _, _) in &run.arguments.0 {
+            let value = run.argument(*argument, known.index);
             // A task whose key or input has failed has no priority.
             let Some((value, found)) =
                 value.zip(argument.read(&task)).filter(|_| !run.has_new_input)

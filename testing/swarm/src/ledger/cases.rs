@@ -26,6 +26,8 @@ pub(crate) enum Case {
     /// A task has started with the arguments of an older version than its instance has.
     ArgumentsKept,
     InputChangedByRetry,
+    /// An item is undone by the task of an older version than its instance has.
+    UndoneAfterMigration,
     RefusedState,
     RefusedContext,
     RefusedDataLoss,
@@ -37,9 +39,9 @@ pub(crate) enum Case {
     RefusedStoredField,
     RefusedStarted,
     RefusedReordered,
-    RefusedStopping,
     RefusedTimer,
-    RefusedOutcomes,
+    RefusedUndoUnproven,
+    RefusedUnlogged,
     RefusedDeferredEvent,
     RefusedDeferredPayload,
     RefusedMessages,
@@ -72,9 +74,9 @@ impl Case {
             },
             Hazard::Started { .. } => Case::RefusedStarted,
             Hazard::Reordered { .. } => Case::RefusedReordered,
-            Hazard::Stopping => Case::RefusedStopping,
             Hazard::TimerOverdue { .. } | Hazard::TimerRepeated { .. } => Case::RefusedTimer,
-            Hazard::Outcomes { .. } => Case::RefusedOutcomes,
+            Hazard::UndoUnproven { .. } => Case::RefusedUndoUnproven,
+            Hazard::Unlogged { .. } => Case::RefusedUnlogged,
             Hazard::DeferredEvent { .. } | Hazard::DeferredRoles { .. } => {
                 Case::RefusedDeferredEvent
             }

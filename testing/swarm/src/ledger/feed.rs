@@ -1,19 +1,18 @@
 //! Follows instances through their revisions.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::incident::{IncidentAction, WorkKind};
 use quorate_api::relations::EventCauseKind;
-use quorate_definition::invocation::FinalResult;
+use quorate_definition::invocation::{COMPENSATED_EVENT, FinalResult, OutcomeKind, UNDONE_EVENT};
 use quorate_definition::message::SEND_REJECTED_EVENT;
 use quorate_machine::{
-    BulkAction, BulkCommand, Command, Definition, EventFilter, ImportCommand, LogPosition,
-    STOPPED_EVENT, StateId, Trigger, View,
+    BulkAction, BulkCommand, Command, Definition, EventFilter, ImportCommand, LogPosition, StateId,
+    Trigger, View,
 };
 
-use super::{Account, Address, Check, Counter, Ledger, address};
+use super::{Account, Address, Check, Counter, Ledger, address, skips_undo};
 use crate::definitions::streams::NOTES;
 
 pub(super) type Record = HistoryRecord<String>;
@@ -25,6 +24,8 @@ pub(super) struct Change<'a> {
     pub(super) old_leaf: StateId,
     /// The active states that it has entered. `None` stands for the top level.
     pub(super) entered: Vec<Option<StateId>>,
+    /// Whether it has entered a state with `commit`, or passed through one.
+    pub(super) commits: bool,
 }
 
 impl Change<'_> {
@@ -49,7 +50,7 @@ fn forced_state(step: &Command) -> Option<&str> {
         Command::Bulk(BulkCommand { action: BulkAction::Propose { trigger, .. }, .. }) => trigger,
         _ => return None,
     };
-    if let Trigger::Force(state) = trigger { Some(state) } else { None }
+    if let Trigger::Force { state, .. } = trigger { Some(state) } else { None }
 }
 
 impl Ledger {
@@ -63,6 +64,7 @@ impl Ledger {
         // A bulk job forces all its instances into the same state.
         let job = self.job.as_ref().map(|job| job.command.clone());
         let mut forced = steps.iter().chain(&job).filter_map(forced_state).cycle();
+        self.skips_undo = steps.iter().chain(&job).any(skips_undo);
         while position < end.log {
             let page =
                 view.feed_after(position, all, 1_000).expect("the feed keeps its newest events");
@@ -95,7 +97,7 @@ impl Ledger {
                         self.account(address).fire_timer(timer, record)?
                     }
                     HistoryKind::Deleted { purged, .. } => {
-                        self.follow_deletion(address, record, *purged)
+                        self.follow_deletion(view, address, record, *purged)?
                     }
                     HistoryKind::Incident { action, incident, work, name, .. } => {
                         self.follow_incident(view, address, *action, *incident, *work, name)?
@@ -145,9 +147,10 @@ impl Ledger {
             journal: Default::default(),
             parent: if is_child { self.check_new_child(view, address)? } else { None },
             active: Vec::new(),
-            closed: Vec::new(),
-            latest: BTreeMap::new(),
-            steps: Default::default(),
+            cancelled: Vec::new(),
+            log: Vec::new(),
+            is_proof_waived: false,
+            timers: Default::default(),
             streams: Default::default(),
         };
         self.instances.insert(address.clone(), account);
@@ -178,8 +181,9 @@ impl Ledger {
                 self.check_rejection_fits(record)?;
                 (Counter::MessageRejected, self.messages.note_return(address, record))
             }
-            None if event == STOPPED_EVENT => {
-                (Counter::ParentStopped, self.check_stopped(view, address, record))
+            None if event == UNDONE_EVENT => (Counter::RunUndone, Ok(())),
+            None if event == COMPENSATED_EVENT => {
+                (Counter::Compensated, self.check_compensated(view, address))
             }
             None if event.starts_with('(') => {
                 (Counter::ParentTold, self.check_outcome(view, address, event, record))
@@ -224,9 +228,8 @@ impl Ledger {
         let notes = account.journal.read(record.context.as_ref().expect("it has the journal"));
         account.streams.note_revision(&definition, &notes.appended);
         // Forcing enters states without their assignments.
-        let domain = forced.and_then(|target| account.definition.state(target));
-        let domain =
-            domain.map(|target| account.definition.domain(Some(account.leaf), target, true));
+        let forced = forced.and_then(|target| definition.state(target));
+        let domain = forced.map(|target| definition.domain(Some(account.leaf), target, true));
         let is_new = record.revision == 1 || account.definition.is_final(account.leaf);
         let is_entered = |state: &StateId| {
             let is_below = |domain: Option<StateId>| {
@@ -242,6 +245,12 @@ impl Ledger {
             .map(Some)
             .chain(is_new.then_some(None))
             .collect();
+        // An `always` can leave the forced state, or any other, within the same revision.
+        let forced_leaf = forced.map(|target| definition.initial_leaf(target));
+        let forced_path = forced_leaf.into_iter().flat_map(|it| definition.ancestors(it));
+        let noted = notes.entered.iter().filter_map(|path| definition.state(path));
+        let commits =
+            forced_path.filter(is_entered).chain(noted).any(|it| definition.node(it).commit);
         let is_final = definition.is_final(leaf);
         let has_failed = matches!(definition.node(leaf).result, Some(FinalResult::Error { .. }));
         let change = Change {
@@ -249,13 +258,19 @@ impl Ledger {
             old_definition: std::mem::replace(&mut account.definition, definition),
             old_leaf: std::mem::replace(&mut account.leaf, leaf),
             entered,
+            commits,
         };
         account.update_timers(&change);
+        let first_new = self.runs.len();
         self.follow_runs(view, address, &change)?;
+        self.update_log(view, address, &change, first_new)?;
         if is_final {
             self.note_child(address, |child| {
-                child.has_failed |= has_failed;
-                child.has_completed |= !has_failed;
+                child.outcomes.insert(match (child.is_cancelled, has_failed) {
+                    (true, _) => OutcomeKind::Cancelled,
+                    (false, true) => OutcomeKind::Failed,
+                    (false, false) => OutcomeKind::Completed,
+                });
             });
         }
         for sent in notes.sent {
@@ -282,7 +297,13 @@ impl Ledger {
         Ok(())
     }
 
-    fn follow_deletion(&mut self, address: &Address, record: &Record, is_purged: bool) {
+    fn follow_deletion(
+        &mut self,
+        view: &View,
+        address: &Address,
+        record: &Record,
+        is_purged: bool,
+    ) -> Check {
         self.note_child(address, |child| child.is_detached = true);
         self.deferred.note_deletion(address);
         if let Some(cursor) = self.instances.get(address).and_then(|it| it.streams.cursor(NOTES)) {
@@ -293,9 +314,14 @@ impl Ledger {
         {
             self.messages.note_hidden_revisions(address);
             self.note_child(address, |child| {
-                child.has_failed = true;
-                child.has_completed = true;
+                child.outcomes.extend([
+                    OutcomeKind::Completed,
+                    OutcomeKind::Failed,
+                    OutcomeKind::Cancelled,
+                ]);
             });
+        } else {
+            self.check_log_may_be_deleted(view, address)?;
         }
         for id in self.instances.remove(address).into_iter().flat_map(|it| it.active) {
             self.runs[id].closed_at = Some(self.step);
@@ -311,6 +337,7 @@ impl Ledger {
                 .filter(|run| is_erased(&run.parent))
                 .for_each(|run| run.may_lack_items = true);
         }
+        Ok(())
     }
 
     fn follow_incident(
@@ -330,7 +357,7 @@ impl Ledger {
         if kind == WorkKind::Timer
             && let Some(account) = self.instances.get_mut(address)
         {
-            account.steps.set_incident(name, open.map(|it| it.id));
+            account.timers.set_incident(name, open.map(|it| it.id));
         }
         if action != IncidentAction::Raised {
             self.count(Counter::IncidentRepaired);
@@ -346,12 +373,12 @@ impl Ledger {
                     .expect("only selected incidents are discarded"),
             ),
             WorkKind::DeferredEvent => self.deferred.discard(address, name),
-            WorkKind::Timer | WorkKind::Transition => {
+            WorkKind::Timer => {
                 if let Some(account) = self.instances.get_mut(address) {
-                    account.steps.discard(name);
+                    account.timers.discard(name);
                 }
             }
-            WorkKind::Task | WorkKind::Child => {}
+            WorkKind::Task | WorkKind::Child | WorkKind::Transition => {}
         }
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! Accounts for tasks and children, by comparing their outcomes with what the workers and the children
 //! themselves have done.
 
+use std::collections::BTreeSet;
+
 use quorate_api::instance::Instance;
 use quorate_api::relations::{InvocationItem, ItemStatus};
 use quorate_api::task::{Lease, ReportStatus, TaskId, TaskStatus};
@@ -10,7 +12,6 @@ use quorate_machine::{Command, Reply, View};
 use quorate_sim::check::Violation;
 use serde_json::Value;
 
-use super::arguments::Input;
 use super::feed::steps_of;
 use super::runs::{Run, TOLD_ONCE};
 use super::{
@@ -20,6 +21,7 @@ use super::{
 use crate::definitions::MACHINES;
 
 const ONCE: &str = "each item runs once";
+const ATTEMPTS: &str = "no handler starts more often than `attempts` allows";
 const TRUE_OUTCOME: &str = "the outcome of an item is what has happened to it";
 const NO_ORPHAN: &str = "no child is an orphan";
 
@@ -28,21 +30,22 @@ pub(super) struct Item {
     /// As it was last listed.
     pub(super) status: Option<ItemStatus>,
     pub(super) incident: Option<u64>,
-    /// Whether an operator has allowed its work to be repeated.
+    /// Whether an operator has allowed its child to be replaced.
     pub(super) may_rerun: bool,
-    task: Option<TaskId>,
+    pub(super) task: Option<TaskId>,
     pub(super) child: Option<Child>,
+    /// The task that undoes it.
+    pub(super) undo: Option<TaskId>,
 }
 
 /// An operator can revive a child, so it can end in several ways.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Child {
     address: Address,
-    pub(super) has_completed: bool,
-    pub(super) has_failed: bool,
+    pub(super) outcomes: BTreeSet<OutcomeKind>,
     /// Whether an operator has deleted or abandoned it.
     pub(super) is_detached: bool,
-    is_cancelled: bool,
+    pub(super) is_cancelled: bool,
 }
 
 /// What the workers know about a task.
@@ -51,27 +54,67 @@ pub(super) struct Task {
     pub(super) id: TaskId,
     pub(super) run: RunId,
     pub(super) index: u32,
-    /// The input with which it has been attempted.
-    pub(super) input: Option<Input>,
+    /// Whether it undoes that item.
+    pub(super) is_undo: bool,
+    /// The task as it was in its first attempt.
+    pub(super) attempted: Option<quorate_api::task::Task>,
     /// The field `n` of the output that was reported last.
-    output: Option<i64>,
+    pub(super) output: Option<i64>,
+    /// Whether it has had a lease.
+    pub(super) has_begun: bool,
+    /// Its leases since an operator has last retried it, without those that were released.
+    pub(super) attempts: u32,
     /// The latest lease, until its worker has reported.
     pub(super) lease: Option<Lease>,
     /// The greatest effect of the other attempts.
     pub(super) effect: OutcomeKind,
     /// Whether the latest attempt has done the work.
-    is_done: bool,
+    pub(super) is_done: bool,
+    /// Whether an operator has allowed its work to be repeated.
+    pub(super) may_rerun: bool,
+    pub(super) may_be_resolved: bool,
 }
 
 impl Task {
+    pub(super) fn new(id: TaskId, run: RunId, index: u32) -> Task {
+        Task {
+            id,
+            run,
+            index,
+            is_undo: false,
+            attempted: None,
+            output: None,
+            has_begun: false,
+            attempts: 0,
+            lease: None,
+            effect: OutcomeKind::NotStarted,
+            is_done: false,
+            may_rerun: false,
+            may_be_resolved: false,
+        }
+    }
+
     fn outcome(&self) -> OutcomeKind {
-        if self.lease.is_some() { self.effect.max(OutcomeKind::Unknown) } else { self.effect }
+        let is_released = self.has_begun && self.effect == OutcomeKind::NotStarted;
+        if self.lease.is_some() || is_released {
+            self.effect.max(OutcomeKind::Unknown)
+        } else {
+            self.effect
+        }
+    }
+}
+
+impl Item {
+    /// The id of its task or child. It is empty if neither was created.
+    pub(super) fn id(&self) -> String {
+        let child = self.child.as_ref().map(|it| it.address.1.clone());
+        self.task.map(|it| it.to_string()).or(child).unwrap_or_default()
     }
 }
 
 impl Child {
-    fn has_ended(&self) -> bool {
-        self.has_completed || self.has_failed || self.is_detached
+    pub(super) fn has_ended(&self) -> bool {
+        !self.outcomes.is_empty() || self.is_detached
     }
 }
 
@@ -82,6 +125,7 @@ pub(super) fn outcome_of(status: ItemStatus) -> Option<OutcomeKind> {
         ItemStatus::Failed => Some(OutcomeKind::Failed),
         ItemStatus::NotStarted => Some(OutcomeKind::NotStarted),
         ItemStatus::Unknown => Some(OutcomeKind::Unknown),
+        ItemStatus::Cancelled => Some(OutcomeKind::Cancelled),
         ItemStatus::Running
         | ItemStatus::Cancelling
         | ItemStatus::CancelRejected
@@ -92,21 +136,31 @@ pub(super) fn outcome_of(status: ItemStatus) -> Option<OutcomeKind> {
 impl Ledger {
     pub(super) fn has_succeeded(&self, item: &Item) -> bool {
         item.task.is_some_and(|id| self.tasks[&id.number].effect == OutcomeKind::Completed)
-            || item.child.as_ref().is_some_and(|it| it.has_completed)
+            || item.child.as_ref().is_some_and(|it| it.outcomes.contains(&OutcomeKind::Completed))
     }
 
     pub(super) fn reported_number(&self, item: &Item) -> Option<i64> {
         self.tasks[&item.task?.number].output
     }
 
-    pub(super) fn check_items_ended(&self, view: &View, id: RunId) -> Check {
-        let run = &self.runs[id];
-        for item in run.items.values().filter(|_| !run.abandons()) {
-            let is_open = item.task.is_some_and(|id| view.task(run.parent.0, id).is_ok())
-                || item.child.as_ref().is_some_and(|it| !it.has_ended());
-            ensure!(!is_open, TOLD_ONCE, "an item is still at work: {run:?}");
+    /// Whether the parent of a task still wants its work.
+    pub(super) fn is_wanted(&self, task: &Task) -> bool {
+        let run = &self.runs[task.run];
+        if task.is_undo {
+            self.instances.get(&run.parent).is_some_and(|it| it.created == run.parent_created)
+        } else {
+            run.is_wanted()
         }
-        Ok(())
+    }
+
+    pub(super) fn is_true_outcome(&self, run: &Run, item: &Item, outcome: OutcomeKind) -> bool {
+        match (item.task, &item.child, outcome) {
+            (_, _, OutcomeKind::Completed) if run.may_be_resolved => true,
+            (Some(task), _, _) => self.tasks[&task.number].outcome() == outcome,
+            (None, None, _) => outcome == OutcomeKind::NotStarted,
+            (None, Some(child), OutcomeKind::Unknown) => child.is_detached || run.abandons(),
+            (None, Some(child), _) => child.outcomes.contains(&outcome),
+        }
     }
 
     /// Checks an item as its parent lists it.
@@ -132,31 +186,11 @@ impl Ledger {
             "an outcome has changed: {before:?} to {listed:?}"
         );
         if let Some(task) = task {
-            self.tasks.entry(task.number).or_insert(Task {
-                id: task,
-                run: id,
-                index: listed.index,
-                input: None,
-                output: None,
-                lease: None,
-                effect: OutcomeKind::NotStarted,
-                is_done: false,
-            });
+            self.tasks.entry(task.number).or_insert(Task::new(task, id, listed.index));
             check_queued_task(view, run, listed, task)?;
         }
         let Some(outcome) = outcome_of(listed.status) else { return Ok(()) };
-        let is_true = match (task, &run.items[&listed.index].child, outcome) {
-            (_, _, OutcomeKind::Completed) if run.may_be_resolved => true,
-            (Some(task), _, _) => self.tasks[&task.number].outcome() == outcome,
-            (None, None, _) => outcome == OutcomeKind::NotStarted,
-            (None, Some(child), OutcomeKind::Completed) => child.has_completed,
-            (None, Some(child), OutcomeKind::Failed) => child.has_failed,
-            // The reference model checks whether a failed child has left work behind.
-            (None, Some(child), OutcomeKind::Unknown) => {
-                child.has_failed || child.is_detached || run.abandons()
-            }
-            (None, Some(_), OutcomeKind::NotStarted) => false,
-        };
+        let is_true = self.is_true_outcome(run, &run.items[&listed.index], outcome);
         ensure!(is_true, TRUE_OUTCOME, "an outcome is false: {listed:?} in {run:?}");
         Ok(())
     }
@@ -214,6 +248,9 @@ impl Ledger {
                             Action::Fail { error, .. } if error.code == "output_invalid" => {
                                 OutcomeKind::Completed
                             }
+                            Action::Fail { error, .. } if error.code == "outcome_unknown" => {
+                                OutcomeKind::Unknown
+                            }
                             // The reference model checks when an attempt times out.
                             Action::Fail { permanent: false, .. } | Action::Release { .. }
                                 if result.error == Some(Failure::Timeout) =>
@@ -260,9 +297,11 @@ impl Ledger {
         }
         task.effect = task.effect.max(effect);
         task.is_done = effect == OutcomeKind::Completed;
+        task.attempts -= u32::from(status == ReportStatus::Released);
+        let task = &self.tasks[&lease.number];
         let run = &self.runs[task.run];
         ensure!(
-            (run.is_open() && !run.is_stopping) || status == ReportStatus::Cancelled,
+            self.is_wanted(task) || status == ReportStatus::Cancelled,
             ONCE,
             "a cancelled task has gone on: {lease} is {status:?} in {run:?}"
         );
@@ -287,22 +326,40 @@ impl Ledger {
                 }
                 self.check_touched(view)?;
             }
-            let Some(task) = self.tasks.get_mut(&lease.number) else {
+            let Some(task) = self.tasks.get(&lease.number) else {
                 return Err(Violation::safety(ONCE, format!("a task belongs to no run: {lease}")));
             };
-            let run = &mut self.runs[task.run];
-            ensure!(
-                (run.is_open() && !run.is_stopping) || run.closed_at == Some(self.step),
-                ONCE,
-                "a cancelled task has started: {lease} in {run:?}"
-            );
-            let may_rerun = std::mem::take(&mut run.items.entry(task.index).or_default().may_rerun);
-            ensure!(!task.is_done || may_rerun, ONCE, "a task is repeated: {lease} in {run:?}");
-            task.effect = task.outcome();
-            task.lease = Some(*lease);
+            self.check_may_start(view, task)?;
+            let task = self.tasks.get_mut(&lease.number).expect("it was just found");
+            if task.lease.replace(*lease).is_some() {
+                task.effect = task.effect.max(OutcomeKind::Unknown);
+            }
+            task.has_begun = true;
+            task.attempts += 1;
             task.is_done = false;
-            self.check_arguments(view, lease.number)?;
+            task.may_rerun = false;
+            if !task.is_undo {
+                self.check_arguments(view, lease.number)?;
+            }
         }
+        Ok(())
+    }
+
+    fn check_may_start(&self, view: &View, task: &Task) -> Check {
+        let run = &self.runs[task.run];
+        ensure!(
+            self.is_wanted(task) || run.closed_at == Some(self.step),
+            ONCE,
+            "a cancelled task has started: {task:?} in {run:?}"
+        );
+        ensure!(!task.is_done || task.may_rerun, ONCE, "a task is repeated: {task:?} in {run:?}");
+        // The newest version supplies `retry`, so any version since the run's own may have applied.
+        let name = view.task(run.parent.0, task.id).expect("a leased task is open").task;
+        let allowed = (run.origin.0.version()..)
+            .map_while(|version| view.definition(run.parent.0, Some(version)).ok())
+            .filter_map(|definition| Some(definition.task(&name)?.retry.attempts))
+            .max();
+        ensure!(Some(task.attempts) < allowed, ATTEMPTS, "it starts again: {task:?} in {run:?}");
         Ok(())
     }
 
@@ -314,12 +371,12 @@ impl Ledger {
                     .ok()
                     .map(|it| (it.tasks, it.cursor))
             }) {
-                let run = self.tasks.get(&task.id.number).map(|it| &self.runs[it.run]);
-                let is_wanted = run.is_some_and(|run| run.is_open() && !run.is_stopping);
+                let known = self.tasks.get(&task.id.number);
+                let is_wanted = known.is_some_and(|it| self.is_wanted(it));
                 ensure!(
                     is_wanted != (task.status == TaskStatus::Cancelling),
                     "cancelled work ends",
-                    "a task disagrees with its run: {task:?} in {run:?}"
+                    "a task disagrees with its run: {task:?} is {known:?}"
                 );
             }
         }
@@ -357,7 +414,7 @@ impl Ledger {
             "a child was not invoked: {address:?} in {run:?}"
         );
         ensure!(
-            (run.is_open() && !run.is_stopping) || (run.abandons() && !run.is_told),
+            run.is_wanted() || (run.abandons() && !run.is_told),
             ONCE,
             "a cancelled child has started: {address:?} in {run:?}"
         );
@@ -432,7 +489,7 @@ impl Ledger {
             return Ok(());
         };
         let is_abandoned = run.abandons() && instance.parent.as_ref().is_some_and(|it| !it.waiting);
-        if run.is_open() && !run.is_stopping {
+        if run.is_wanted() {
             ensure!(
                 !child.is_cancelled && !is_abandoned,
                 NO_ORPHAN,

@@ -105,15 +105,9 @@ impl Ledger {
         let has_moved_on = !change.entered.is_empty() || new.is_final(account.leaf);
         let before = account.active.clone();
         let candidates = new.active_invocations(account.leaf);
-        // An instance need keep only the outcomes that its version reads.
-        account.latest = std::mem::take(&mut account.latest)
-            .into_iter()
-            .filter(|(name, _)| change.old_definition.outcomes_read().contains(name))
-            .filter_map(|(name, id)| Some((renames.apply(&name)?, id)))
-            .collect();
         for run in self.runs.iter_mut().filter(|it| it.parent == *address) {
-            let name = run.names.last().and_then(|it| renames.apply(it));
-            run.names.extend(name);
+            let name = renames.apply(run.name()).unwrap_or_default();
+            run.names.push(name);
             run.names.dedup();
         }
         for &id in &before {
@@ -153,11 +147,6 @@ impl Ledger {
             ensure!(is_allowed, KEEPS_WORK, "a run is started: {run:?}");
             migration.items.started += migration.open_items(run);
         }
-        // A pending `onError` can stop a new run at once, also one that catching up has just opened.
-        let has_new_run =
-            !opened.is_empty() || before.iter().any(|id| self.runs[*id].number.is_none());
-        migration.is_incomplete |=
-            has_new_run && before.iter().any(|id| self.runs[*id].is_stopping);
         migration.moved += 1;
         self.may_misfit |= migration.force;
         Ok(())
@@ -169,21 +158,34 @@ impl Ledger {
             return false;
         }
         let account = &self.instances[&run.parent];
-        // Catching up has just opened the run, so no number tells it from a replacement.
-        if run.number.is_none() {
-            let (old, meter) = (run.declared(), &Meter::default());
-            return (old.for_each.is_some(), old.fail_fast)
-                != (declared.for_each.is_some(), declared.fail_fast)
-                || declared.unreadable_collected_item(old, meter).is_some()
-                || declared.unreadable_output(old, meter).is_some();
-        }
         let instance = describe(view, &run.parent);
         let state = path_of(&account.definition, declared);
         let newest = self.runs_by_number.keys().last().copied();
-        !account.journal.clone().read(&instance.context).entered.contains(&state)
-            && instance.invocations.iter().any(|it| {
-                Some(it.number) > newest && it.name == *declared.name && it.state == state
-            })
+        let is_reentered = account.journal.clone().read(&instance.context).entered.contains(&state);
+        let mut unknown = instance.invocations.iter().filter(|it| {
+            !is_reentered
+                && Some(it.number) > newest
+                && it.name == *declared.name
+                && it.state == state
+        });
+        if run.number.is_some() {
+            return unknown.next().is_some();
+        }
+        // Catching up has just opened the run, so no number tells it from a replacement. It is
+        // replaced if its shape has changed, or if its first task was an incident, which leaves a
+        // newer task.
+        let (old, meter) = (run.declared(), &Meter::default());
+        let shape = |it: &Invocation| (it.for_each.is_some(), it.fail_fast, it.undo.is_some());
+        let first_task = |number| {
+            let page = view.children(run.parent.0, &run.parent.1, Some(number), 1, None).ok()?;
+            view.task(run.parent.0, page.items.first()?.id.as_ref()?.parse().ok()?).ok()
+        };
+        shape(old) != shape(declared)
+            || declared.unreadable_collected_item(old, meter).is_some()
+            || declared.unreadable_output(old, meter).is_some()
+            || unknown
+                .filter_map(|it| first_task(it.number))
+                .any(|task| task.version == account.definition.version())
     }
 
     fn continue_run(&mut self, id: RunId, new: &Arc<Definition>, successor: InvocationId) {

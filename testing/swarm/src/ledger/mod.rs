@@ -8,7 +8,8 @@
 //! |---|---|
 //! | `feed` | follows instances through their revisions |
 //! | `runs`, `items` | invocations, and their tasks and children |
-//! | `steps` | timers and `invoke.stopped` |
+//! | `undo` | compensation |
+//! | `timers` | timers |
 //! | `messages`, `deferred` | messages, and the deferred events of callers |
 //! | `jobs` | the steps of a bulk job |
 //! | `streams` | the records of streams, as a reader gets them |
@@ -30,9 +31,10 @@ mod messages;
 mod migration;
 mod rest;
 mod runs;
-mod steps;
 mod streams;
+mod timers;
 mod types;
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,6 +51,7 @@ use strum::{IntoStaticStr, VariantArray};
 
 pub(crate) use self::arguments::GIVEN_INPUT;
 pub(crate) use self::cases::Case;
+pub(crate) use self::undo::skips_undo;
 use crate::checked::starts_job;
 use crate::definitions::{MACHINES, journal};
 
@@ -71,7 +74,13 @@ pub(crate) enum Counter {
     ChildCancelled,
     TaskReported,
     ParentTold,
-    ParentStopped,
+    RunCommitted,
+    TaskUndone,
+    ChildUndone,
+    /// An item is undone while an older run still has effects.
+    UndoneInOrder,
+    RunUndone,
+    Compensated,
     IncidentRepaired,
     WaitExplained,
     ItemRead,
@@ -84,6 +93,8 @@ pub(crate) struct Ledger {
     /// How far the feed has been read.
     position: Option<LogPosition>,
     now_ms: u64,
+    /// The latest log time so far. It is later than `now_ms` if a restore has set the time back.
+    latest_ms: u64,
     /// The number of commands and timer entries so far.
     step: u64,
     instances: BTreeMap<Address, Account>,
@@ -91,6 +102,10 @@ pub(crate) struct Ledger {
     touched: BTreeSet<Address>,
     /// The incidents that the current step of a job could repair.
     repairable: Vec<Incident>,
+    /// Whether the current step may lose effects; see [`skips_undo`].
+    skips_undo: bool,
+    /// The machine and the name of each undo task that some run has had.
+    undo_queues: BTreeSet<(&'static str, Arc<str>)>,
     /// The running bulk job.
     job: Option<jobs::Job>,
     runs: Vec<runs::Run>,
@@ -125,11 +140,13 @@ struct Account {
     parent: Option<(RunId, u32)>,
     /// The runs of its active states.
     active: Vec<RunId>,
-    /// The runs that it has closed since the last `invoke.stopped`.
-    closed: Vec<RunId>,
-    /// The latest run of each name.
-    latest: BTreeMap<Arc<str>, RunId>,
-    steps: steps::Steps,
+    /// The runs that it has cancelled since its last compensation has finished.
+    cancelled: Vec<RunId>,
+    /// The runs with `undo` that may have effects which are neither kept nor undone, oldest first.
+    log: Vec<RunId>,
+    /// Whether an operator has overridden the proof for the runs in `log`.
+    is_proof_waived: bool,
+    timers: timers::Timers,
     streams: streams::Streams,
 }
 
@@ -256,6 +273,7 @@ impl Ledger {
         self.follow_feed(view, Some(command))?;
         self.note_appends(command, reply);
         self.follow_streams(view)?;
+        self.follow_undo_tasks(view)?;
 
         self.check_leases(view, command, reply)?;
         self.check_touched(view)?;
@@ -268,6 +286,7 @@ impl Ledger {
         let job = self.job.as_ref().map(|job| job.command.clone());
         self.follow_feed(view, job.as_ref().filter(|it| matches!(it, Command::Bulk(_))))?;
         self.follow_streams(view)?;
+        self.follow_undo_tasks(view)?;
 
         self.check_touched(view)?;
         self.check_job()
@@ -285,11 +304,11 @@ impl Ledger {
         if entry.timestamp_ms < self.now_ms {
             self.deferred.has_time_gone_back = true;
             for account in self.instances.values_mut() {
-                account.steps.excuse_stopped();
                 account.streams.note_time_reset();
             }
         }
         self.now_ms = entry.timestamp_ms;
+        self.latest_ms = self.latest_ms.max(self.now_ms);
         self.step += 1;
     }
 
@@ -300,15 +319,10 @@ impl Ledger {
                 continue;
             };
             // An instance in a loop can keep hundreds of older runs, which are left to `check_all`.
-            let relevant = account
-                .active
-                .iter()
-                .flat_map(|id| [Some(*id), self.runs[*id].source])
-                .flatten()
-                .collect::<Vec<_>>();
+            let active = account.active.clone();
             let instance = describe(view, &address);
             self.identify_runs(&address, &instance)?;
-            let first = relevant.iter().filter_map(|id| self.runs[*id].number).min().unwrap_or(0);
+            let first = active.iter().filter_map(|id| self.runs[*id].number).min().unwrap_or(0);
             self.check_runs(view, &address, &instance, first)?;
         }
         Ok(())

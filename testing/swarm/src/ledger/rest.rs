@@ -47,7 +47,7 @@ impl Ledger {
             };
             ensure!(is_true, TRUE_REASON, "{:?} is false: {work:?}", work.reason);
         }
-        for (address, account) in &mut self.instances {
+        for (address, account) in &self.instances {
             let instance = &described[address];
             ensure!(
                 instance.timers.iter().all(|it| it.deadline_ms > self.now_ms),
@@ -60,7 +60,7 @@ impl Ledger {
                 TRUE_REASON,
                 "an event is not released: {instance:?}"
             );
-            account.check_stopped_is_not_overdue(address, instance, backlog, registry, entry)?;
+            self.check_compensation_proceeds(registry, entry, instance, backlog)?;
         }
         Ok(())
     }

@@ -1,47 +1,47 @@
 //! Accounts for the runs of invocations: one for each stay in the state, with one outcome.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_api::history::HistoryKind;
 use quorate_api::incident::{Incident, WorkKind};
 use quorate_api::instance::Instance;
 use quorate_api::relations::{InvocationStatus, ItemStatus};
-use quorate_definition::invocation::{ForEach, Invocation, InvocationId};
-use quorate_machine::{Definition, Remedy, View};
+use quorate_api::task::TaskId;
+use quorate_definition::invocation::{Invocation, InvocationId};
+use quorate_machine::{Definition, LogPosition, Remedy, View};
 use quorate_sim::check::Violation;
 
 use super::arguments::Arguments;
 use super::feed::{Change, Record};
-use super::items::{Item, outcome_of};
+use super::items::Item;
 use super::messages::data_of;
-use super::{Address, Backlog, Case, Check, Described, Ledger, RunId, address, all_pages};
+use super::{Address, Backlog, Case, Check, Described, Ledger, address, all_pages};
 use crate::definitions::items_of;
 
-pub(super) const TOLD_ONCE: &str = "each parent is told once, after its items have ended";
+pub(super) const TOLD_ONCE: &str = "each parent is told once, and truly, how its items have ended";
 const ONE_RUN: &str = "each stay in a state runs its invocations once";
 const NO_WAIT: &str = "no parent waits without a reason";
 
 #[derive(Clone)]
 pub(super) struct Run {
     pub(super) parent: Address,
+    /// See [`Account::created`](super::Account::created).
+    pub(super) parent_created: LogPosition,
     /// Its present declaration.
     pub(super) definition: Arc<Definition>,
     pub(super) id: InvocationId,
     /// All names that it has had, oldest first. An incident keeps the name under which it was raised.
+    /// The last is empty if a migration has given its name to another invocation.
     pub(super) names: Vec<Arc<str>>,
     /// The declaration with which it was opened.
     pub(super) origin: (Arc<Definition>, InvocationId),
-    for_each: Option<ForEach>,
     pub(super) cancel_event: Option<Arc<str>>,
     pub(super) arguments: Arguments,
     /// The registry's number. It stays unknown if one step opens and closes the run.
     pub(super) number: Option<u64>,
     /// The value of each item, unless that is not known.
     pub(super) values: Option<Vec<i64>>,
-    /// The run whose outcomes it reads.
-    pub(super) source: Option<RunId>,
     pub(super) items: BTreeMap<u32, Item>,
     /// Whether the parent has taken `onDone` or `onError`.
     pub(super) is_told: bool,
@@ -57,6 +57,9 @@ pub(super) struct Run {
     pub(super) may_be_resolved: bool,
     /// Whether an operator may have ended items that were never created.
     pub(super) may_lack_items: bool,
+    /// The revisions that have left its parent in a `compensate` state which selects it.
+    pub(super) undo_requests: BTreeSet<u64>,
+    pub(super) is_committed: bool,
 }
 
 impl fmt::Debug for Run {
@@ -73,6 +76,10 @@ impl fmt::Debug for Run {
 /// The path of the invoking state, or an empty one at the top level.
 pub(super) fn path_of<'a>(definition: &'a Definition, declared: &Invocation) -> &'a str {
     declared.state.map_or("", |it| definition.state_name(it))
+}
+
+fn task_of(incident: &Incident) -> Option<TaskId> {
+    incident.target.as_ref()?.parse().ok()
 }
 
 fn cancel_event_of(declared: &Invocation) -> Option<Arc<str>> {
@@ -92,6 +99,10 @@ impl Run {
         path_of(&self.definition, self.declared())
     }
 
+    pub(super) fn name(&self) -> &str {
+        self.names.last().expect("it has had a name since it was opened")
+    }
+
     fn was_called(&self, name: &str) -> bool {
         self.names.iter().any(|it| **it == *name)
     }
@@ -107,6 +118,20 @@ impl Run {
 
     pub(super) fn is_open(&self) -> bool {
         self.closed_at.is_none() && !self.is_told
+    }
+
+    /// Whether the parent still wants the work of its items.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.is_open() && !self.is_stopping
+    }
+
+    /// Whether one of its tasks is still in the queue, or one of its children still runs for it.
+    pub(super) fn is_at_work(&self, view: &View) -> bool {
+        !self.abandons()
+            && self.items.values().any(|item| {
+                item.task.is_some_and(|id| view.task(self.parent.0, id).is_ok())
+                    || item.child.as_ref().is_some_and(|it| !it.has_ended())
+            })
     }
 
     /// Whether the failure of an item can only become an incident.
@@ -132,27 +157,23 @@ impl Ledger {
             }
             let values = match &declared.for_each {
                 None => Some(vec![0]),
-                Some(ForEach::Expression(it)) => {
+                Some(it) => {
                     change.record.context.as_ref().and_then(|context| items_of(it.text(), context))
                 }
-                Some(ForEach::Outcomes { .. }) => None,
             };
-            let source = declared.source().and_then(|name| account.latest.get(name)).copied();
             account.active.push(self.runs.len());
-            account.latest.insert(declared.name.clone(), self.runs.len());
             self.runs.push(Run {
                 parent: address.clone(),
+                parent_created: account.created,
                 definition: Arc::clone(&definition),
                 id,
                 names: vec![declared.name.clone()],
-                for_each: declared.for_each.clone(),
                 cancel_event: cancel_event_of(declared),
                 origin: (Arc::clone(&definition), id),
                 arguments: Arguments::new(declared, change.record),
                 has_new_input: false,
                 number: None,
                 values,
-                source,
                 items: BTreeMap::new(),
                 is_told: false,
                 closed_at: None,
@@ -162,20 +183,15 @@ impl Ledger {
                 is_repaired: false,
                 may_be_resolved: false,
                 may_lack_items: false,
+                undo_requests: BTreeSet::new(),
+                is_committed: false,
             });
         }
         for id in &closed {
             self.runs[*id].closed_at = Some(self.step);
             self.runs[*id].is_closed_by_operator = change.is_by_operator();
         }
-        let runs = || closed.iter().map(|id| &self.runs[*id]);
-        let tasks = runs()
-            .filter(|run| run.opened().work.task().is_some())
-            .flat_map(|run| &run.values)
-            .map(Vec::len)
-            .sum();
-        account.update_stopped(change, runs().any(|run| !run.is_told), tasks);
-        account.closed.append(&mut closed);
+        account.cancelled.append(&mut closed);
     }
 
     /// Checks the `onDone` or `onError` that an instance takes.
@@ -197,18 +213,13 @@ impl Ledger {
                 format!("no such run is open: {address:?} has {record:?}"),
             ));
         };
-        self.check_items_ended(view, id)?;
         self.runs[id].is_told = true;
-        let run = &self.runs[id];
-        if event == run.declared().error_name() {
-            let has_left = matches!(&record.kind, HistoryKind::Committed { from, to, .. } if *from == run.state() && from != to);
-            if has_left && !account.definition.may_continue(account.leaf) {
-                let mut siblings =
-                    account.active.iter().filter(|id| self.runs[**id].state() == run.state());
-                siblings.try_for_each(|id| self.check_items_ended(view, *id))?;
-            }
+        if event == self.runs[id].declared().error_name() {
+            self.account(address).cancelled.push(id);
             return Ok(());
         }
+        let run = &self.runs[id];
+        ensure!(!run.is_at_work(view), TOLD_ONCE, "an item is still at work: {run:?}");
         let Some(total) = run.values.as_ref().map(|it| it.len() as u64) else { return Ok(()) };
         let data = data_of(record);
         let completed = data["completed"].as_u64().unwrap_or(1);
@@ -265,8 +276,10 @@ impl Ledger {
             let is_same = *run.number.get_or_insert(listed.number) == listed.number
                 && *self.runs_by_number.entry(listed.number).or_insert(id) == id;
             ensure!(is_same, ONE_RUN, "another run is listed: {listed:?} for {run:?}");
+            // A run stops before or after its parent takes `onError`.
             ensure!(
-                run.is_told == (listed.status == InvocationStatus::Ended),
+                listed.status == InvocationStatus::Stopping
+                    || run.is_told == (listed.status == InvocationStatus::Ended),
                 TOLD_ONCE,
                 "the feed disagrees: {listed:?} for {run:?}"
             );
@@ -290,7 +303,6 @@ impl Ledger {
                 .map(|it| (it.items, it.cursor))
         }) {
             if let Some(&id) = self.runs_by_number.get(&item.invocation) {
-                self.select_outcomes(id);
                 self.check_item(view, id, &item)?;
             }
         }
@@ -305,15 +317,9 @@ impl Ledger {
             let Some(id) = id else { continue };
             let run = &mut self.runs[id];
             run.is_stopping |= listed.status == InvocationStatus::Stopping;
-            // A run that is cancelled while its source still runs has no items.
-            if run.is_told || (run.is_open() && !run.is_stopping) {
-                self.select_outcomes(id);
-            }
-            let run = &self.runs[id];
-            let is_counted =
-                listed.status == InvocationStatus::Ended || (listed.total > 0 && run.is_open());
+            // A run can be cancelled before its items are counted.
             ensure!(
-                !is_counted
+                listed.total == 0
                     || run.values.as_ref().is_none_or(|it| it.len() == listed.total as usize),
                 ONE_RUN,
                 "a run has the wrong number of items: {listed:?} for {run:?}"
@@ -325,27 +331,16 @@ impl Ledger {
         Ok(())
     }
 
-    /// Works out the items of a run over outcomes, once all those outcomes have been seen.
-    fn select_outcomes(&mut self, id: RunId) {
-        let run = &self.runs[id];
-        let (Some(ForEach::Outcomes { outcomes, .. }), Some(source), None) =
-            (&run.for_each, run.source, &run.values)
-        else {
-            return;
-        };
-        let Run { values: Some(values), items, .. } = &self.runs[source] else { return };
-        let mut selected = Vec::new();
-        for (index, value) in (0..).zip(values) {
-            let Some(outcome) = items.get(&index).and_then(|it| outcome_of(it.status?)) else {
-                return;
-            };
-            selected.extend(outcomes.contains(&outcome).then_some(value));
-        }
-        self.runs[id].values = Some(selected);
-    }
-
     /// Notes what an operator may be about to do to a task or a child.
     pub(super) fn note_repair(&mut self, incident: &Incident, remedy: &Remedy) {
+        let reruns = matches!(remedy, Remedy::Retry { rerun: true } | Remedy::RetryWith { .. });
+        if let Some(task) = task_of(incident).and_then(|it| self.tasks.get_mut(&it.number)) {
+            task.may_rerun |= reruns;
+            task.may_be_resolved |= matches!(remedy, Remedy::Resolve(_));
+            if matches!(remedy, Remedy::Retry { .. } | Remedy::RetryWith { .. }) {
+                task.attempts = 0;
+            }
+        }
         let parent = address(&incident.machine, &incident.instance);
         for run in
             self.runs.iter_mut().filter(|it| it.parent == parent && it.was_called(&incident.name))
@@ -355,8 +350,7 @@ impl Ledger {
             run.may_be_resolved |= matches!(remedy, Remedy::Resolve(_));
             run.may_lack_items |= matches!(remedy, Remedy::Resolve(_) | Remedy::Discard);
             for item in run.items.values_mut().filter(|it| it.incident == Some(incident.id)) {
-                item.may_rerun |=
-                    matches!(remedy, Remedy::Retry { rerun: true } | Remedy::RetryWith { .. });
+                item.may_rerun |= reruns;
             }
         }
     }
@@ -399,7 +393,7 @@ impl Ledger {
                     .iter()
                     .any(|it| run.was_called(&it.name) && it.instance == instance.id);
                 ensure!(
-                    started == listed.total || is_full || waits,
+                    started == listed.total || !run.is_wanted() || is_full || waits,
                     NO_WAIT,
                     "an item does not start: {listed:?} in {instance:?}"
                 );
@@ -433,8 +427,10 @@ impl Ledger {
                 .into_iter()
                 .flat_map(|it| &it.active)
                 .map(|id| &self.runs[*id]);
+            let task = task_of(incident).and_then(|it| self.tasks.get(&it.number));
             ensure!(
-                active.any(|run| run.is_open() && run.was_called(&incident.name)),
+                task.is_some_and(|it| self.is_wanted(it))
+                    || active.any(|run| run.is_open() && run.was_called(&incident.name)),
                 "cancelled work ends",
                 "an incident is left: {incident:?}"
             );

@@ -187,10 +187,9 @@ impl Ledger {
         for (append, _) in accepted_appends(command, reply) {
             let Some(lease) = append.lease else { continue };
             let task = self.tasks.get(&lease.number).filter(|it| it.lease == Some(lease));
-            let is_valid = task.map(|it| &self.runs[it.run]).is_some_and(|run| {
-                run.is_open()
-                    && !run.is_stopping
-                    && run.parent == address(&append.machine, &append.id)
+            let is_valid = task.is_some_and(|it| {
+                self.is_wanted(it)
+                    && self.runs[it.run].parent == address(&append.machine, &append.id)
             });
             ensure!(is_valid, FENCED, "an append was accepted without it: {append:?}");
             ensure!(

@@ -71,7 +71,7 @@ fn event(trigger: &Trigger) -> Option<Event> {
             "reset" => Some(Event::Reset),
             _ => None,
         },
-        Trigger::State(_) | Trigger::Force(_) => None,
+        Trigger::State(_) | Trigger::Force { .. } => None,
     }
 }
 

@@ -212,7 +212,8 @@ impl Extension for DeclaredMachines {
         let last = Context::new(EntryId::new(1, u32::MAX.into()), 1);
         let machine = LIFECYCLE.to_owned();
         let id = "any".to_owned();
-        registry.apply(&last, Command::Purge { machine, id, force: false, etag: None });
+        let purge = Command::Purge { machine, id, force: false, skip_undo: false, etag: None };
+        registry.apply(&last, purge);
         self.observe(registry).redact(reply)
     }
 
@@ -258,8 +259,9 @@ fn format_command(bytes: &Bytes) -> String {
     if let Command::Create { id, .. } = &command {
         format!("create {id}")
     } else if let Command::Propose(proposal) = &command {
-        let (Trigger::Event(trigger) | Trigger::State(trigger) | Trigger::Force(trigger)) =
-            &proposal.trigger;
+        let (Trigger::Event(trigger)
+        | Trigger::State(trigger)
+        | Trigger::Force { state: trigger, .. }) = &proposal.trigger;
         format!("{trigger} {}", proposal.id)
     } else if let Command::Define(_) = &command {
         "define".into()

@@ -6,7 +6,7 @@ use quorate_verify::declared;
 
 /// Seeds that hit the rarest counters. If a change makes them miss, the test only takes longer,
 /// and its output shows which seeds to list instead.
-const RARE_SEEDS: [u64; 5] = [45, 59, 67, 76, 86];
+const RARE_SEEDS: [u64; 7] = [43, 45, 47, 57, 70, 95, 115];
 /// Where the search for the missing counters gives up.
 const MAX_SEED: u64 = 400;
 

@@ -72,6 +72,7 @@ class AsyncOperations(AsyncGenerated):
         created_ms: int | None = None,
         entered_ms: int | None = None,
         allow_overdue: bool = False,
+        skip_undo: bool = False,
     ) -> types.OutcomeCreated:
         """Creates an instance.
 
@@ -84,6 +85,7 @@ class AsyncOperations(AsyncGenerated):
             created_ms: With `state`: when it was created, in Unix milliseconds.
             entered_ms: With `state`: when it entered that state. Its timers count from then.
             allow_overdue: With `state`: whether to import it even if a timer fires immediately.
+            skip_undo: With `state`: whether to import it even if it is past a step with `undo`.
 
         Raises:
             AlreadyExistsError: The id is in use.
@@ -99,6 +101,7 @@ class AsyncOperations(AsyncGenerated):
             created_ms=created_ms,
             entered_ms=entered_ms,
             allow_overdue=allow_overdue or None,
+            skip_undo=skip_undo or None,
         )
         write = Write(name_of(machine), None, body, key_or_random(key), self._headers)
         return cast(types.OutcomeCreated, await self._sharing.send(write, self._timeout))
@@ -118,6 +121,7 @@ class AsyncOperations(AsyncGenerated):
         context: NoInfer[InputT] | None = None,
         key: str | None = None,
         force: str | None = None,
+        skip_undo: bool = False,
         explain: bool = False,
     ) -> Proposed:
         """Proposes an event to an instance, and returns once a quorum has it on disk.
@@ -135,6 +139,7 @@ class AsyncOperations(AsyncGenerated):
             context: The context for `create`.
             key: An idempotency key, if your application may repeat this call.
             force: An operator's reason for setting `to` although no transition leads there.
+            skip_undo: With `force`: whether logged effects may be neither committed nor undone.
             explain: Whether to trace the proposal through the cluster.
 
         Raises:
@@ -149,9 +154,10 @@ class AsyncOperations(AsyncGenerated):
             create=create or None,
             context=context,
             force=force,
+            skip_undo=skip_undo or None,
         )
         # A line cannot force or explain, and one without an event or a target is a creation.
-        if force is not None or explain or (event is None and to is None):
+        if force is not None or skip_undo or explain or (event is None and to is None):
             route = _machine(machine, "instances", id, "proposals")
             result = await self._write("POST", route, body, key, explain=explain or None)
         else:
@@ -173,6 +179,7 @@ class AsyncOperations(AsyncGenerated):
         created_ms: int | None = None,
         entered_ms: int | None = None,
         allow_overdue: bool = False,
+        skip_undo: bool = False,
     ) -> WriteAndWaitOutcome[StateT, ContextT, types.OutcomeCreated]:
         """Creates an instance, and waits until it is in one of `states`, or in a final state.
 
@@ -194,6 +201,10 @@ class AsyncOperations(AsyncGenerated):
             context,
             key=key,
             state=state,
+            created_ms=created_ms,
+            entered_ms=entered_ms,
+            allow_overdue=allow_overdue,
+            skip_undo=skip_undo,
         )
         result = await self._wait_after(write, machine, write["id"], goal, wait)
         return cast("WriteAndWaitOutcome[StateT, ContextT, types.OutcomeCreated]", result)
@@ -216,6 +227,7 @@ class AsyncOperations(AsyncGenerated):
         context: NoInfer[InputT] | None = None,
         key: str | None = None,
         force: str | None = None,
+        skip_undo: bool = False,
         explain: bool = False,
     ) -> WriteAndWaitOutcome[StateT, ContextT, Proposed]:
         """Proposes an event, and waits until the instance is in one of `states`, or a final state.
@@ -245,6 +257,7 @@ class AsyncOperations(AsyncGenerated):
             context=context,
             key=key,
             force=force,
+            skip_undo=skip_undo,
             explain=explain,
         )
         result = await self._wait_after(write, machine, id, goal, wait)
@@ -343,6 +356,7 @@ class AsyncOperations(AsyncGenerated):
         id: str,
         *,
         force: str | None = None,
+        skip_undo: bool = False,
         etag: str | None = None,
         purge: bool = False,
         key: str | None = None,
@@ -353,12 +367,21 @@ class AsyncOperations(AsyncGenerated):
 
         Raises:
             ConflictError: Its state is not final, and `force` does not give an operator's reason.
+                Or its undo log has entries, and `skip_undo` does not let an operator discard them.
                 Or it has changed since it had `etag`.
         """
         route = _machine(machine, "instances", id)
         forced = None if force is None else True
         result = await self._write(
-            "DELETE", route, None, key, force=forced, reason=force, etag=etag, purge=purge or None
+            "DELETE",
+            route,
+            None,
+            key,
+            force=forced,
+            reason=force,
+            skip_undo=skip_undo or None,
+            etag=etag,
+            purge=purge or None,
         )
         return cast(types.DeletionDeletedDeleted, result)
 

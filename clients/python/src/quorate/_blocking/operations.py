@@ -73,6 +73,7 @@ class Operations(Generated):
         created_ms: int | None = None,
         entered_ms: int | None = None,
         allow_overdue: bool = False,
+        skip_undo: bool = False,
     ) -> types.OutcomeCreated:
         """Creates an instance.
 
@@ -85,6 +86,7 @@ class Operations(Generated):
             created_ms: With `state`: when it was created, in Unix milliseconds.
             entered_ms: With `state`: when it entered that state. Its timers count from then.
             allow_overdue: With `state`: whether to import it even if a timer fires immediately.
+            skip_undo: With `state`: whether to import it even if it is past a step with `undo`.
 
         Raises:
             AlreadyExistsError: The id is in use.
@@ -100,6 +102,7 @@ class Operations(Generated):
             created_ms=created_ms,
             entered_ms=entered_ms,
             allow_overdue=allow_overdue or None,
+            skip_undo=skip_undo or None,
         )
         write = Write(name_of(machine), None, body, key_or_random(key), self._headers)
         return cast(types.OutcomeCreated, self._sharing.send(write, self._timeout))
@@ -119,6 +122,7 @@ class Operations(Generated):
         context: NoInfer[InputT] | None = None,
         key: str | None = None,
         force: str | None = None,
+        skip_undo: bool = False,
         explain: bool = False,
     ) -> Proposed:
         """Proposes an event to an instance, and returns once a quorum has it on disk.
@@ -136,6 +140,7 @@ class Operations(Generated):
             context: The context for `create`.
             key: An idempotency key, if your application may repeat this call.
             force: An operator's reason for setting `to` although no transition leads there.
+            skip_undo: With `force`: whether logged effects may be neither committed nor undone.
             explain: Whether to trace the proposal through the cluster.
 
         Raises:
@@ -150,9 +155,10 @@ class Operations(Generated):
             create=create or None,
             context=context,
             force=force,
+            skip_undo=skip_undo or None,
         )
         # A line cannot force or explain, and one without an event or a target is a creation.
-        if force is not None or explain or (event is None and to is None):
+        if force is not None or skip_undo or explain or (event is None and to is None):
             route = _machine(machine, "instances", id, "proposals")
             result = self._write("POST", route, body, key, explain=explain or None)
         else:
@@ -174,6 +180,7 @@ class Operations(Generated):
         created_ms: int | None = None,
         entered_ms: int | None = None,
         allow_overdue: bool = False,
+        skip_undo: bool = False,
     ) -> WriteAndWaitOutcome[StateT, ContextT, types.OutcomeCreated]:
         """Creates an instance, and waits until it is in one of `states`, or in a final state.
 
@@ -195,6 +202,10 @@ class Operations(Generated):
             context,
             key=key,
             state=state,
+            created_ms=created_ms,
+            entered_ms=entered_ms,
+            allow_overdue=allow_overdue,
+            skip_undo=skip_undo,
         )
         result = self._wait_after(write, machine, write["id"], goal, wait)
         return cast("WriteAndWaitOutcome[StateT, ContextT, types.OutcomeCreated]", result)
@@ -217,6 +228,7 @@ class Operations(Generated):
         context: NoInfer[InputT] | None = None,
         key: str | None = None,
         force: str | None = None,
+        skip_undo: bool = False,
         explain: bool = False,
     ) -> WriteAndWaitOutcome[StateT, ContextT, Proposed]:
         """Proposes an event, and waits until the instance is in one of `states`, or a final state.
@@ -246,6 +258,7 @@ class Operations(Generated):
             context=context,
             key=key,
             force=force,
+            skip_undo=skip_undo,
             explain=explain,
         )
         result = self._wait_after(write, machine, id, goal, wait)
@@ -344,6 +357,7 @@ class Operations(Generated):
         id: str,
         *,
         force: str | None = None,
+        skip_undo: bool = False,
         etag: str | None = None,
         purge: bool = False,
         key: str | None = None,
@@ -354,12 +368,21 @@ class Operations(Generated):
 
         Raises:
             ConflictError: Its state is not final, and `force` does not give an operator's reason.
+                Or its undo log has entries, and `skip_undo` does not let an operator discard them.
                 Or it has changed since it had `etag`.
         """
         route = _machine(machine, "instances", id)
         forced = None if force is None else True
         result = self._write(
-            "DELETE", route, None, key, force=forced, reason=force, etag=etag, purge=purge or None
+            "DELETE",
+            route,
+            None,
+            key,
+            force=forced,
+            reason=force,
+            skip_undo=skip_undo or None,
+            etag=etag,
+            purge=purge or None,
         )
         return cast(types.DeletionDeletedDeleted, result)
 

@@ -507,7 +507,6 @@ invoke = { task = "t", input.a = "ctx.n", onDone.assign.n = "event.output.n", on
 on.stop = { guard = "ctx.n > 2", target = "B" }
 
 [states.B]
-on."invoke.stopped" = "End"
 after.retry = { at = "ctx.due", transitions = [{ guard = "ctx.n > 1", target = "A" }, {}] }
 after.soon = { delay = 500, target = "A" }
 timeout = "backoff(ctx.n, '1s', '1h')"
@@ -525,6 +524,35 @@ fn what_only_quorate_has_survives_the_round_trip_with_warnings() {
     let guards: Vec<_> = stop.iter().map(|it| it["guard"]["params"]["expr"].as_str()).collect();
     assert_eq!(guards, [Some("ctx.n > 2"), Some("ctx.n > 1"), None]);
     insta::assert_snapshot!(warnings.join("\n"));
+}
+
+const SAGA: &str = r#"
+[states]
+A.invoke = { task = "book", name = "flight", undo = "cancel", accumulate = true, onDone = "B" }
+B.on = { more = "A", confirm = "Booked", abort = "Undoing" }
+Undoing = { compensate = ["flight"], onDone = "Failed" }
+Booked = { type = "final", commit = true }
+Failed.type = "final"
+"#;
+
+#[test]
+fn compensation_survives_the_round_trip_with_warnings() {
+    let (config, warnings) = exported(SAGA);
+    let invoke = json!({ "src": "book", "id": "flight", "onDone": { "target": "B" } });
+    assert_eq!(config["states"]["A"]["invoke"], invoke);
+    let expected = [
+        "states.A.invoke.undo: XState does not undo this task",
+        "states.Undoing.compensate: XState undoes nothing here, and never takes the `onDone` of this state",
+    ];
+    assert_eq!(warnings, expected);
+}
+
+#[test]
+fn an_invocation_that_was_renamed_in_xstate_loses_its_undo_with_a_warning() {
+    let (mut config, _) = exported(SAGA);
+    config["states"]["A"]["invoke"]["id"] = "train".into();
+    let warning = r#"states.A.meta: left out the `undo` of "flight", which is not invoked here"#;
+    assert!(messages(&imported(&config).1.warnings).contains(&warning.to_owned()));
 }
 
 #[test]

@@ -121,7 +121,7 @@ pub enum HistoryKind {
     /// A proposal was accepted or a task ended, and the instance made a transition.
     Committed {
         /// The name of the event. If the proposal named a target state, the event that was chosen
-        /// for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
+        /// for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
         event: String,
         /// The state before the transition.
         from: String,

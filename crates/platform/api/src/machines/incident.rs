@@ -29,7 +29,7 @@ pub enum WorkKind {
     Message,
     /// An event that an instance has deferred.
     DeferredEvent,
-    /// The transition for `onDone`, `onError` or `invoke.stopped`.
+    /// The transition for `onDone` or `onError`.
     Transition,
 }
 

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use crate::feed::Position;
 use crate::incident::{Incident, WaitingWork};
 use crate::open_work::OpenWork;
-use crate::relations::{DeferredEvent, Invocation, Parent};
+use crate::relations::{DeferredEvent, Invocation, LoggedRun, Parent};
 use crate::stream::StreamExtent;
 use crate::task::Task;
 use crate::token::Etag;
@@ -38,6 +38,10 @@ pub struct CreateInstance {
     /// With `state`: imports the instance even if a timer is overdue, and so fires immediately.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_overdue: bool,
+    /// With `state`: imports the instance even if that state comes after a step with `undo`, whose
+    /// effects are then not in the undo log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_undo: bool,
 }
 
 /// An instance of a machine, with its current state and context.
@@ -80,10 +84,13 @@ pub struct Instance<S = String, C = Map<String, Value>> {
     /// The instance that has invoked this one; absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Parent>,
-    /// The invocations that are running or stopping, and then those that have ended and are kept;
-    /// absent if there are none.
+    /// The invocations that are running, undoing or stopping, and then those that have ended and are
+    /// kept; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub invocations: Vec<Invocation>,
+    /// The newest 100 runs in the undo log, newest first; absent if the log is empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub undo_log: Vec<LoggedRun>,
     /// The oldest 20 incidents of the instance, and the oldest 20 of its descendants; absent if there
     /// are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 /// can be too low.
 ///
 /// The kinds are `tasks`, `children`, `unstarted_items`, `cancelled_items`, `outcomes`,
-/// `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`, `waiting_work`,
-/// `incidents` and `unchecked_jobs`. Later versions may add others.
+/// `undo_entries`, `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`,
+/// `waiting_work`, `incidents` and `unchecked_jobs`. Later versions may add others.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -33,8 +33,10 @@ pub mod kind {
     pub const UNSTARTED_ITEMS: &str = "unstarted_items";
     /// Tasks and children that were cancelled, and have not ended.
     pub const CANCELLED_ITEMS: &str = "cancelled_items";
-    /// The outcomes that an active state, a `forEach` or `invoke.stopped` still needs.
+    /// The outcomes of the items that have ended in an active state.
     pub const OUTCOMES: &str = "outcomes";
+    /// Items in the undo log.
+    pub const UNDO_ENTRIES: &str = "undo_entries";
     /// Links to a parent that waits for the instance.
     pub const WAITING_PARENTS: &str = "waiting_parents";
     /// Messages and the reports of children, on their way from or to the instance.

@@ -59,6 +59,24 @@ pub struct Invocation {
     pub error: Option<TaskError>,
 }
 
+/// A run whose items are in the undo log (`docs/reference/compensation.md`).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct LoggedRun {
+    /// The `number` of the run.
+    pub invocation: u64,
+    /// The name of the invocation.
+    pub name: String,
+    /// The task that undoes each of its items.
+    pub undo: String,
+    /// How many of its items have ended, and are neither committed nor undone.
+    pub entries: u32,
+    /// How many of its items have not ended. Each is in the log once a worker has leased it, or its child
+    /// has been created.
+    pub open_items: u32,
+}
+
 /// Where an invocation is in its life.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -67,7 +85,9 @@ pub struct Invocation {
 pub enum InvocationStatus {
     /// It starts its items, or waits for them.
     Running,
-    /// An item has failed or the state was exited, and it waits for the cancelled items to end.
+    /// Its items are the undo tasks of an earlier run.
+    Undoing,
+    /// An item has failed or the state was exited, and some cancelled items have yet to end.
     Stopping,
     /// The parent has got its outcome.
     Ended,
@@ -124,6 +144,8 @@ pub enum ItemStatus {
     NotStarted,
     /// It has ended, and its work may or may not have been done.
     Unknown,
+    /// It is a child that has accepted its cancel event, and has ended.
+    Cancelled,
     /// It has failed, and waits for an operator.
     Incident,
 }

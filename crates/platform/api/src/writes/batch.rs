@@ -61,6 +61,10 @@ pub struct Mutation {
     /// With `state`: imports the instance even if a timer is overdue, and so fires immediately.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_overdue: bool,
+    /// With `state`: imports the instance even if that state comes after a step with `undo`, whose
+    /// effects are then not in the undo log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_undo: bool,
     /// The name of the stream to append to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<String>,

@@ -46,6 +46,10 @@ pub struct Bulk {
     /// An operator's reason for forcing the target state or the deletion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force: Option<String>,
+    /// With `force` or `delete`: proceeds even if effects in the undo log may then be neither kept nor
+    /// undone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_undo: bool,
     /// The data of the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<Map<String, Value>>,

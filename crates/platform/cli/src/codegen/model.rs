@@ -3,6 +3,8 @@
 //! They describe JSON, which differs by [`Direction`]. An object has one type for both directions
 //! if it can, and two otherwise.
 
+use std::collections::BTreeSet;
+
 use quorate_machine::{Definition, Field, Kind, TaskDefinition, is_built_in_event, is_wildcard};
 
 use crate::codegen::MARKER;
@@ -223,10 +225,16 @@ impl Types {
             self.declare(&output, doc, Body::Object(members));
             output
         });
+        let undone: BTreeSet<_> = definition.undone_by(task).map(|it| &*it.name).collect();
+        let doc = if undone.is_empty() {
+            format!("The task `{name}`.")
+        } else {
+            format!("The task `{name}`, which undoes `{}`.", Vec::from_iter(undone).join("`, `"))
+        };
         Task {
             name: name.to_string(),
             identifier: self.names.claim(&format!("{stem}Task")),
-            doc: task.description.clone().unwrap_or_else(|| format!("The task `{name}`.")),
+            doc: task.description.clone().unwrap_or(doc),
             input,
             output,
         }

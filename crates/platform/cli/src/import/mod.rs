@@ -62,6 +62,9 @@ pub(crate) struct ImportArgs {
     /// Import instances even if a timer is overdue, and so fires immediately
     #[arg(long)]
     allow_overdue: bool,
+    /// Import instances even if they are past a step with `undo`, which is then never undone
+    #[arg(long)]
+    skip_undo: bool,
     #[command(flatten)]
     rows: FileArgs,
 }
@@ -69,8 +72,16 @@ pub(crate) struct ImportArgs {
 /// What the rows of a file are.
 #[derive(Copy, Clone, Debug)]
 pub(crate) enum FileKind {
-    Instances { tasks: Option<tasks::TaskChoice>, start_children: bool, allow_overdue: bool },
-    Events { create: bool, allow_effects: bool },
+    Instances {
+        tasks: Option<tasks::TaskChoice>,
+        start_children: bool,
+        allow_overdue: bool,
+        skip_undo: bool,
+    },
+    Events {
+        create: bool,
+        allow_effects: bool,
+    },
 }
 
 /// The flags of both commands.
@@ -106,8 +117,8 @@ pub(crate) async fn run(
     global: &GlobalArgs,
     args: ImportArgs,
 ) -> Result<Exit, CliError> {
-    let ImportArgs { file, machine, tasks, start_children, allow_overdue, rows } = args;
-    let kind = FileKind::Instances { tasks, start_children, allow_overdue };
+    let ImportArgs { file, machine, tasks, start_children, allow_overdue, skip_undo, rows } = args;
+    let kind = FileKind::Instances { tasks, start_children, allow_overdue, skip_undo };
     send_file(context, global, &file, &machine, kind, rows).await
 }
 

@@ -108,9 +108,18 @@ impl Row {
     pub(crate) fn take_creation(&mut self) -> Mutation {
         let context = self.fields.context.take();
         let state = self.fields.state.clone();
-        let Mutation { created_ms, entered_ms, allow_overdue, .. } = self.fields;
+        let Mutation { created_ms, entered_ms, allow_overdue, skip_undo, .. } = self.fields;
         let streams = take(&mut self.fields.streams);
-        Mutation { context, state, created_ms, entered_ms, allow_overdue, streams, ..self.common() }
+        Mutation {
+            context,
+            state,
+            created_ms,
+            entered_ms,
+            allow_overdue,
+            skip_undo,
+            streams,
+            ..self.common()
+        }
     }
 
     /// Like [`Row::take_creation`], for the proposal or the records.

@@ -72,8 +72,8 @@ pub(crate) fn scan(
     hash.update(machine.as_bytes());
     // Creating an instance again does no harm, so a table can be retried with other options. The
     // events of a log would be applied twice.
-    if let FileKind::Instances { allow_overdue, .. } = source.kind {
-        hash.update(&[u8::from(allow_overdue)]);
+    if let FileKind::Instances { allow_overdue, skip_undo, .. } = source.kind {
+        hash.update(&[allow_overdue, skip_undo].map(u8::from));
         hash.update(source.options.fingerprint().as_bytes());
     }
     found.session =

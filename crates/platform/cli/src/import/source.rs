@@ -198,8 +198,12 @@ impl Rows<'_> {
         };
         checked.map_err(|reason| self.source.invalid(self.line, &reason))?;
         let Some((mut fields, cells)) = found else { return Ok(None) };
-        fields.allow_overdue = fields.state.is_some()
-            && matches!(self.source.kind, FileKind::Instances { allow_overdue: true, .. });
+        if let FileKind::Instances { allow_overdue, skip_undo, .. } = self.source.kind
+            && fields.state.is_some()
+        {
+            fields.allow_overdue = allow_overdue;
+            fields.skip_undo = skip_undo;
+        }
         self.number += 1;
         Ok(Some(Row { number: self.number, line: self.line, creates: false, fields, cells }))
     }

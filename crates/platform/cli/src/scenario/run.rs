@@ -177,8 +177,8 @@ fn normalize(field: &Field, value: &Value) -> Result<Value, String> {
     value.map_err(|error| format!("the expected {error}"))
 }
 
-/// The first rejection in the history since the entry `first_index`, such as that of an
-/// `invoke.stopped` whose guards are all false.
+/// The first rejection in the history since the entry `first_index`, such as that of a
+/// deferred event.
 fn background_rejection(
     simulation: &Simulation,
     id: &str,

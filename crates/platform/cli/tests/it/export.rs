@@ -274,11 +274,9 @@ stray.send = { machine = "room", id = "'missing'", event = "enter" }
 Working.invoke = { task = "work", forEach = "5", input.n = "item", maxConcurrency = 2 }
 Working.on.late = "Idle"
 Spawning = { invoke = { machine = "room", id = "id" }, on.stop = "Idle" }
-Holding.invoke = { task = "hold", forEach = "2", input.n = "item", onDone = "Held" }
+Holding.invoke = { task = "hold", undo = "release", forEach = "2", input.n = "item", onDone = "Held" }
 Held.on.undo = "Undoing"
-Undoing.invoke.task = "undo"
-Undoing.invoke.forEach = { invocation = "hold", outcomes = ["completed"] }
-Undoing.invoke.input.n = "item"
+Undoing = { compensate = true, onDone = "Idle" }
 
 [states.Sleeping]
 initial = "Light"
@@ -326,7 +324,7 @@ fn open_work_is_neither_left_out_nor_repeated_without_a_flag() {
         ("busy", "spawn", "children: 1"),
         ("room", "spawn", "waiting_parents: 1"),
         ("busy", "stop", "cancelled_items: 1, waiting_work: 1"),
-        ("busy", "hold", "outcomes: 2"),
+        ("busy", "hold", "undo_entries: 2"),
         ("busy", "sleep", "fired_timers: 1, timers: 1"),
         ("busy", "late", "deferred_events: 1"),
         ("busy", "knock", "messages: 2, waiting_work: 1"),

@@ -5,6 +5,7 @@ mod access;
 mod backup;
 mod bulk;
 mod codegen;
+mod compensation;
 mod conveniences;
 mod deploy;
 mod dev;

@@ -123,8 +123,8 @@ fn check_run_starts_completes_and_fails_tasks() {
     let run = |steps: &str| quorate(&["check", &saga, "--run", &format!("{start}, {steps}")]);
     run("{ fail = 'charge' }, { complete = 'charge', output.id = 'ch_1}, {' }")
         .check(0, &["out:charge scheduled", "out:Shipping", "out:ch_1}, {"]);
-    run("{ fail = 'charge', code = 'declined', permanent = true }")
-        .check(0, &["out:release ready"]);
+    run("{ fail = 'charge', code = 'declined', permanent = true }, { complete = 'refund' }")
+        .check(0, &["out:refund ready", "out:release ready"]);
     run("{ start = 'charge' }, { event = 'cancel' }, { skip = '1m' }")
         .check(0, &["out:charge cancelling", "out:refund ready"]);
     run("{ complete = 'charge' }").check(3, &["out:charge failed", "err:output.id"]);

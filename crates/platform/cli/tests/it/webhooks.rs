@@ -192,6 +192,18 @@ fn a_slow_response_fails_its_attempt_at_the_timeout_of_the_task() {
 }
 
 #[test]
+fn a_request_without_a_response_has_an_unknown_outcome() {
+    let fixture = Fixture::start(JOB);
+    let _worker = fixture.worker();
+    fixture.create("a");
+    for _attempt in 1..=3 {
+        drop(fixture.next());
+    }
+    let failed = fixture.wait_for("a", "/tasks/0/status", "failed");
+    assert_eq!(failed["tasks"][0]["error"]["code"], "outcome_unknown", "{failed}");
+}
+
+#[test]
 fn an_unreachable_url_uses_no_attempt() {
     let fixture = Fixture::start(JOB);
     fixture.create("a");

@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 use quorate_api::storage::StorageChange;
 use quorate_client::{Client, Task, TaskError, TestCluster, Write};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::fake::FakeServer;
@@ -19,13 +20,11 @@ version = 1
 initial = "Open"
 streams.tokens.items.type = "int"
 tasks.reply = { retry = { attempts = 3, delay = "1ms" }, lease = "10m" }
-states.Open = { invoke = { task = "reply", onDone = "Closed" }, on = { close = "Closed", stop = "Stopping" } }
-states.Stopping.on."invoke.stopped" = [
-  { guard = "event.tasks[0].outcome == 'completed'", target = "Undone" },
-  "Closed",
-]
+states.Open.invoke = { task = "reply", undo = "retract", onDone = "Closed" }
+states.Open.on = { close = "Closed", stop = "Stopping" }
+states.Stopping = { compensate = true, onDone = "Undone" }
 states.Undone.type = "final"
-states.Closed.type = "final"
+states.Closed = { type = "final", commit = true }
 "#;
 
 async fn start() -> TestCluster {
@@ -130,11 +129,17 @@ async fn an_append_waits_above_the_quota_and_a_cancelled_task_may_drop_it() {
             Ok(Value::Null)
         }
     });
+    let (outcome, retracted) = watch::channel(Value::Null);
+    let worker = worker.task("retract", move |task: Task| {
+        outcome.send_replace(task.input["outcome"].clone());
+        async { Ok(Value::Null) }
+    });
     let page = tokio::select! {
         page = client.read_stream("chat", "1", "tokens").wait(DEADLINE) => page.unwrap(),
         result = worker.run() => panic!("the worker has stopped: {result:?}"),
     };
     assert_eq!(page.end.unwrap().state, "Undone");
+    assert_eq!(*retracted.borrow(), "completed");
 }
 
 /// Regression test: the worker took the timeout for a cancellation, and a late completion counts.

@@ -1,17 +1,16 @@
 //! Builds a [`Definition`] from a draft that has passed validation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
 use crate::check::reads::EventReads;
 use crate::foundation::hash::Hash;
-use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT, is_wildcard};
+use crate::foundation::names::{SEND_REJECTED_EVENT, is_wildcard};
 use crate::model::chart::{
     Handler, Repeat, Schedule, StateId, Timer, TimerId, Transition, index_u16, with_type,
 };
 use crate::model::definition::{Definition, Migration};
-use crate::model::invocation::stopped::stopped_fields;
 use crate::model::invocation::{Invocation, InvocationId};
 use crate::model::message::SEND_REJECTED_FIELDS;
 use crate::syntax::canonical::canonical;
@@ -42,6 +41,8 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         state.exit = declared.exit.clone();
         state.entry_event = declared.entry_event.clone();
         state.limit = declared.limit.clone();
+        state.compensate = declared.compensate.clone();
+        state.commit = declared.commit;
         for it in &declared.invocations {
             state.invocations.push(InvocationId(index_u16(invocations.len())));
             let on_done = plain(&it.on_done);
@@ -78,13 +79,9 @@ pub(crate) fn build(draft: &Draft) -> Definition {
     let readable = |key: &String| with_type(draft.payloads.get(key).map_or(&[], Vec::as_slice));
     let mut payloads: BTreeMap<_, _> =
         draft.payloads.iter().map(|(event, fields)| (number(event), fields.clone())).collect();
-    if let Some(stopped) = events.iter().find(|event| **event == STOPPED_EVENT) {
-        payloads.insert(number(stopped), stopped_fields(invocations.iter()));
-    }
     if let Some(rejected) = events.iter().find(|event| **event == SEND_REJECTED_EVENT) {
         payloads.insert(number(rejected), SEND_REJECTED_FIELDS.to_vec());
     }
-    let outcomes_read: BTreeSet<_> = invocations.iter().filter_map(Invocation::source).collect();
     let mut definition = Definition {
         name: draft.machine.as_str().into(),
         version: draft.version,
@@ -93,7 +90,6 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         history_limit: draft.history,
         uses_time_zones: !draft.zoned.is_empty() || timers.iter().any(has_zone),
         has_limits: all().any(|state| state.limit.is_some()),
-        has_stopped_event: events.iter().any(|event| *event == STOPPED_EVENT),
         footprint: 0,
         timers,
         wildcards: wildcards.into_iter().map(|key| (number(key), readable(key))).collect(),
@@ -101,8 +97,6 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         indexes: draft.indexes.clone(),
         streams: draft.streams.clone(),
         tasks: draft.tasks.clone(),
-        outcomes_read: outcomes_read.into_iter().cloned().collect(),
-        stopped_reads: BTreeMap::new(),
         invocations,
         send_roles: draft.send_roles.clone(),
         reached_machines: Vec::new(),
@@ -116,7 +110,6 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         tree,
     };
     definition.reached_machines = definition.find_reached_machines();
-    definition.stopped_reads = reads.stopped(&definition);
     definition.footprint = crate::model::footprint::footprint(&definition);
     definition
 }

@@ -7,7 +7,7 @@ use crate::expr::Expression;
 use crate::expr::field::Field;
 use crate::model::chart::{Actions, Limit, Schedule, StateId, TimerKind, Transition, Tree};
 use crate::model::definition::Migration;
-use crate::model::invocation::{FinalResult, Invocation};
+use crate::model::invocation::{Compensate, FinalResult, Invocation};
 use crate::model::stream::Stream;
 use crate::model::task::Task;
 use crate::syntax::diagnostic::Span;
@@ -87,6 +87,8 @@ pub(crate) struct DraftState {
     pub(crate) exit: Actions,
     pub(crate) limit: Option<Limit>,
     pub(crate) invocations: Vec<DraftInvocation>,
+    pub(crate) compensate: Option<Compensate>,
+    pub(crate) commit: bool,
     pub(crate) result: Option<FinalResult>,
     /// The timers under `after`, sorted by key, and then `timeout` or `retain`.
     pub(crate) timers: Vec<DraftTimer>,

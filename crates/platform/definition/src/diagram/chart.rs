@@ -11,7 +11,7 @@ use crate::model::chart::{
     Transition,
 };
 use crate::model::definition::Definition;
-use crate::model::invocation::{ForEach, Invocation};
+use crate::model::invocation::{Compensate, Invocation};
 
 /// Longer labels are cut, in characters. A transition with `from` repeats its guard for each state.
 const MAX_LABEL_CHARS: usize = 200;
@@ -81,6 +81,12 @@ impl Chart {
                 self.nodes[from].notes.push(text + &assigned(definition, &actions.assign));
             }
         }
+        let settlement = match &state.compensate {
+            Some(Compensate::All) => Some("compensate".to_owned()),
+            Some(Compensate::Only(names)) => Some(format!("compensate [{}]", names.join(", "))),
+            None => state.commit.then(|| "commit".to_owned()),
+        };
+        self.nodes[from].notes.extend(settlement.as_deref().map(label));
         let mut all: Vec<(String, &[Transition])> = Vec::new();
         for invocation in state.invocations.iter().map(|id| definition.invocation(*id)) {
             let name = &invocation.name;
@@ -227,18 +233,17 @@ fn label(text: &str) -> String {
     escape(&words.join(" ")).into_owned() + if end < text.len() { "…" } else { "" }
 }
 
-/// Describes an invocation, as in `invoke refund for each completed item of charge`.
+/// Describes an invocation, as in `invoke charge for each of ctx.people, undo refund`.
 fn invocation_note(invocation: &Invocation) -> String {
     let mut note = format!("invoke {}", invocation.work.name());
     if *invocation.name != *invocation.work.name() {
         note = format!("{note} as {}", invocation.name);
     }
-    match &invocation.for_each {
-        None => note,
-        Some(ForEach::Expression(list)) => format!("{note} for each of {}", list.text),
-        Some(ForEach::Outcomes { invocation, outcomes }) => {
-            let outcomes: Vec<&str> = outcomes.iter().map(|kind| kind.as_str()).collect();
-            format!("{note} for each {} item of {invocation}", outcomes.join(" or "))
-        }
+    if let Some(list) = &invocation.for_each {
+        note = format!("{note} for each of {}", list.text);
     }
+    if let Some(undo) = &invocation.undo {
+        note = format!("{note}, undo {}", undo.name);
+    }
+    note
 }

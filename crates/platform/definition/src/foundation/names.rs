@@ -7,10 +7,6 @@ pub const MAX_PATH_BYTES: usize = 255;
 /// The maximum length of an instance id, in bytes.
 pub const MAX_ID_BYTES: usize = 256;
 
-/// The event that a state gets once no cancelled task or child of its instance is running any more.
-/// Callers cannot propose it, and it matches no wildcard.
-pub const STOPPED_EVENT: &str = "invoke.stopped";
-
 /// The event that an instance gets if one of its messages is rejected. Callers cannot propose it,
 /// and it matches no wildcard.
 pub const SEND_REJECTED_EVENT: &str = "send.rejected";
@@ -106,7 +102,7 @@ pub fn is_wildcard(key: &str) -> bool {
 }
 
 /// `job.*` matches `job` and `job.done`, but not `jobs` (SCXML, section 3.12.1). Wildcards are
-/// meant for what callers propose, so none matches `invoke.stopped`.
+/// meant for what callers propose, so none matches `send.rejected`.
 pub(crate) fn matches_wildcard(event: &str, wildcard: &str) -> bool {
     !is_built_in_event(event)
         && wildcard.strip_suffix(".*").is_none_or(|prefix| is_within_path(event, prefix))
@@ -114,7 +110,7 @@ pub(crate) fn matches_wildcard(event: &str, wildcard: &str) -> bool {
 
 /// Whether only the cluster raises this event. Nobody can propose or send it.
 pub fn is_built_in_event(event: &str) -> bool {
-    event == STOPPED_EVENT || event == SEND_REJECTED_EVENT
+    event == SEND_REJECTED_EVENT
 }
 
 fn check_part(text: &str) -> Result<(), NameError> {

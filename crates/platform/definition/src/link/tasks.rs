@@ -168,7 +168,13 @@ fn input_of(definition: &Definition, task: &Task, meter: &Meter) -> Vec<Field> {
     if task.declared_input.is_none() {
         let all = definition.invocations();
         meter.charge(all.len() / ITEMS_PER_UNIT);
-        for invocation in all.iter().filter(|it| *it.work.name() == *task.name) {
+        let invoking = all.iter().filter(|it| *it.work.name() == *task.name);
+        for invocation in invoking.chain(definition.undone_by(task)) {
+            if invocation.undo.is_some() {
+                let declared = invocation.work.task().and_then(|it| it.declared_input.as_ref());
+                let fields = declared.into_iter().flatten().chain([&invocation.output]);
+                meter.charge(fields.map(Field::declarations).sum());
+            }
             meter.charge(match &invocation.input {
                 Some(input) => input.iter().map(|(_, it)| it.nodes() + it.kind().cost()).sum(),
                 None => definition.context().iter().map(Field::declarations).sum(),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::expr::field::Field;
 use crate::expr::{Data, Expression, Type};
-use crate::model::invocation::{FinalResult, InvocationId};
+use crate::model::invocation::{Compensate, FinalResult, InvocationId};
 use crate::model::message::SendAction;
 
 /// The index of a state in its definition, where all states, including parents, are sorted by the
@@ -82,10 +82,14 @@ pub struct State {
     /// The transitions that need no event.
     pub always: Vec<Transition>,
     /// The transitions that are tried when a final child has been entered, or in a leaf, when all
-    /// its `invocations` have ended.
+    /// its `invocations` have ended or its compensation has finished.
     pub on_done: Vec<Transition>,
     /// The work that runs while the state is active, as `invoke` lists it. Final states have none.
     pub invocations: Vec<InvocationId>,
+    /// What the state undoes. Such a state is a leaf without invocations, and has `on_done`.
+    pub compensate: Option<Compensate>,
+    /// Whether entering the state empties the undo log.
+    pub commit: bool,
     /// The `output` or the `error` of a final state at the top level.
     pub result: Option<FinalResult>,
     /// What happens when the state is entered.

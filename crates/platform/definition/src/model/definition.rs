@@ -8,10 +8,9 @@ use std::sync::Arc;
 
 use crate::expr::Data;
 use crate::expr::field::Field;
-use crate::expr::reads::Reads;
 use crate::foundation::hash::Hash;
 use crate::foundation::limits::MAX_WILDCARDS;
-use crate::foundation::names::{STOPPED_EVENT, is_built_in_event, is_wildcard, matches_wildcard};
+use crate::foundation::names::{is_built_in_event, is_wildcard, matches_wildcard};
 use crate::model::chart::{
     Assignments, Handler, State, StateId, Timer, TimerId, Transition, Tree, index_u16,
 };
@@ -54,7 +53,6 @@ pub struct Definition {
     pub(crate) tree: Tree,
     pub(crate) uses_time_zones: bool,
     pub(crate) has_limits: bool,
-    pub(crate) has_stopped_event: bool,
     pub(crate) footprint: u64,
     /// Indexed by [`TimerId`].
     pub(crate) timers: Vec<Timer>,
@@ -71,10 +69,6 @@ pub struct Definition {
     pub(crate) tasks: Vec<Arc<Task>>,
     /// Indexed by [`InvocationId`].
     pub(crate) invocations: Vec<Invocation>,
-    /// Sorted and distinct.
-    pub(crate) outcomes_read: Vec<Arc<str>>,
-    /// What the handlers of `invoke.stopped` read, for each leaf in which they read a list.
-    pub(crate) stopped_reads: BTreeMap<StateId, Reads>,
     pub(crate) send_roles: Vec<String>,
     /// Sorted.
     pub(crate) reached_machines: Vec<Arc<str>>,
@@ -127,7 +121,7 @@ impl Definition {
         &self.indexes
     }
 
-    /// Returns all tasks, sorted by name. Each is invoked at least once.
+    /// Returns all tasks, sorted by name. Each is invoked, or is the `undo` of an invocation.
     pub fn tasks(&self) -> &[Arc<Task>] {
         &self.tasks
     }
@@ -154,22 +148,6 @@ impl Definition {
         let mut ids: Vec<InvocationId> = all.copied().collect();
         ids.sort_unstable();
         ids
-    }
-
-    /// Returns the names of the invocations whose outcomes a `forEach` reads, sorted.
-    pub fn outcomes_read(&self) -> &[Arc<str>] {
-        &self.outcomes_read
-    }
-
-    /// Returns whether `state` has [`transitions`](Self::transitions) for [`STOPPED_EVENT`], of its
-    /// own or from an ancestor.
-    pub fn handles_stopped(&self, state: StateId) -> bool {
-        self.transitions(state, STOPPED_EVENT).next().is_some()
-    }
-
-    /// Whether any state handles `invoke.stopped`.
-    pub fn has_stopped_event(&self) -> bool {
-        self.has_stopped_event
     }
 
     /// Whether any state has a `limit`.
@@ -331,6 +309,13 @@ impl Definition {
         self.tree.domain(source, target, reenter)
     }
 
+    /// Returns the state from which the transition for an event is taken in `leaf`. Unlike in SCXML, a
+    /// top-level transition does not exit its target if that is active.
+    pub fn effective_source(&self, leaf: StateId, transition: &Transition) -> Option<StateId> {
+        let is_kept = |target: &StateId| !transition.reenter && self.is_within(leaf, *target);
+        transition.source.or(transition.target.filter(is_kept))
+    }
+
     /// Returns whether an `always` or `onDone` transition may follow a transition into `leaf`.
     pub fn may_continue(&self, leaf: StateId) -> bool {
         let is_done = self.get(leaf).is_final
@@ -360,8 +345,7 @@ impl Definition {
         state.is_final && state.parent.is_none()
     }
 
-    /// The names of all events and wildcards, including ignored ones and [`STOPPED_EVENT`], sorted
-    /// by their bytes.
+    /// The names of all events and wildcards, including ignored ones, sorted by their bytes.
     pub fn events(&self) -> impl Iterator<Item = &str> {
         self.events.iter().map(AsRef::as_ref)
     }

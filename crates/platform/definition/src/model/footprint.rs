@@ -14,7 +14,7 @@ use crate::expr::reads::Reads;
 use crate::expr::{Data, Expression, Type};
 use crate::model::chart::{Actions, Assignments, Repeat, Schedule, Setting, State, Transition};
 use crate::model::definition::Definition;
-use crate::model::invocation::{FinalResult, ForEach, Invocation};
+use crate::model::invocation::{Compensate, FinalResult, Invocation};
 use crate::model::task::{Input, Task};
 
 const DEFINITION_BYTES: usize = 1_024;
@@ -38,7 +38,6 @@ pub(crate) fn footprint(definition: &Definition) -> u64 {
     definition.invocations.iter().for_each(|invocation| sum.invocation(invocation));
     definition.reached_machines.iter().for_each(|name| sum.text(name));
     definition.send_roles.iter().for_each(|role| sum.text(role));
-    definition.stopped_reads.values().for_each(|reads| sum.reads(reads));
     sum.fields(&definition.context);
     for stream in &definition.streams {
         sum.bytes += PART_BYTES;
@@ -99,6 +98,9 @@ impl Sum {
         self.actions(&state.entry);
         self.actions(&state.exit);
         self.fields(&state.entry_event);
+        if let Some(Compensate::Only(names)) = &state.compensate {
+            names.iter().for_each(|name| self.text(name));
+        }
         match &state.result {
             Some(FinalResult::Output(output)) => self.input(output),
             Some(FinalResult::Error { code, message }) => {
@@ -119,14 +121,13 @@ impl Sum {
     fn invocation(&mut self, invocation: &Invocation) {
         self.bytes += TASK_BYTES;
         let id = invocation.work.child().and_then(|child| child.id.as_ref());
-        let list = invocation.for_each.as_ref().and_then(ForEach::expression);
+        let list = invocation.for_each.as_ref();
         list.into_iter().chain(id).for_each(|expression| self.expression(expression));
         invocation.input.iter().for_each(|input| self.input(input));
         self.fields(std::slice::from_ref(&invocation.output));
         self.fields(&invocation.done_fields);
         self.fields(&invocation.variable_fields);
         self.reads(&invocation.done_reads);
-        self.reads(&invocation.variable_reads);
         self.transitions(&invocation.on_done);
         self.transitions(&invocation.on_error);
     }

@@ -11,6 +11,7 @@ pub(crate) mod footprint;
 pub mod invocation;
 pub mod message;
 pub(crate) mod paths;
+pub(crate) mod proof;
 pub(crate) mod reachability;
 pub(crate) mod references;
 pub mod stream;

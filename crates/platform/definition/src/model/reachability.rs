@@ -2,14 +2,104 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::chart::StateId;
+use crate::foundation::meter::{ITEMS_PER_UNIT, Meter};
+use crate::model::chart::{Handler, StateId, TimerId, Transition};
 use crate::model::definition::Definition;
+use crate::model::invocation::InvocationId;
+
+/// What makes an instance take a transition.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Occasion {
+    /// The event or the wildcard with this number.
+    Event(u16),
+    Timer(TimerId),
+    Done(InvocationId),
+    Error(InvocationId),
+    Always,
+    /// The `onDone` of a state.
+    OnDone,
+}
+
+/// A transition that an instance can take in some leaf.
+pub(crate) struct Move<'a> {
+    pub(crate) occasion: Occasion,
+    pub(crate) transition: &'a Transition,
+}
+
+impl Move<'_> {
+    /// Returns the [domain](Definition::domain) of the transition if it is taken in `leaf`.
+    pub(crate) fn domain(
+        &self,
+        definition: &Definition,
+        leaf: StateId,
+        target: StateId,
+    ) -> Option<StateId> {
+        let source = match self.occasion {
+            Occasion::Event(_) | Occasion::Done(_) | Occasion::Error(_) => {
+                definition.effective_source(leaf, self.transition)
+            }
+            Occasion::Timer(_) | Occasion::Always | Occasion::OnDone => self.transition.source,
+        };
+        definition.domain(source, target, self.transition.reenter)
+    }
+}
+
+/// Returns the transitions that can be taken in `leaf`, innermost first. It leaves out those for events
+/// that an inner state always consumes.
+pub(crate) fn moves<'a>(definition: &'a Definition, leaf: StateId, meter: &Meter) -> Vec<Move<'a>> {
+    let mut moves = Vec::new();
+    if definition.is_final(leaf) {
+        return moves;
+    }
+    let mut add = |occasion, all: &'a [Transition]| {
+        moves.extend(all.iter().map(|transition| Move { occasion, transition }));
+    };
+    let mut consumed = BTreeSet::new();
+    for owner in definition.ancestors(leaf).map(Some).chain([None]) {
+        let node = definition.tree.node(owner);
+        meter.charge(1 + node.handlers.len() * (1 + definition.wildcards.len() / ITEMS_PER_UNIT));
+        add(Occasion::Always, &node.always);
+        for &id in &node.invocations {
+            add(Occasion::Done(id), &definition.invocation(id).on_done);
+            add(Occasion::Error(id), &definition.invocation(id).on_error);
+        }
+        let is_done = definition.node(leaf).is_final && definition.parent(leaf) == owner;
+        if owner == Some(leaf) || is_done {
+            add(Occasion::OnDone, &node.on_done);
+        }
+        for &id in &node.timers {
+            add(Occasion::Timer(id), &definition.timer(id).transitions);
+        }
+        for (event, handler) in &node.handlers {
+            let mut keys = definition.keys_for(definition.event_name(*event));
+            if !keys.any(|key| consumed.contains(&key)) {
+                add(Occasion::Event(*event), handler.transitions());
+            }
+        }
+        consumed
+            .extend(node.handlers.iter().filter(|(_, it)| consumes(it)).map(|(event, _)| *event));
+    }
+    meter.charge(moves.len());
+    moves
+}
+
+/// Whether a handler never passes its event on. Only a false guard does that, and no role or limit.
+pub(crate) fn consumes(handler: &Handler) -> bool {
+    !handler.falls_through() || handler.transitions().iter().any(|it| it.guard.is_none())
+}
+
+/// Whether no guard, role or limit of its target can make an event try the next transition.
+pub(crate) fn is_certain(definition: &Definition, transition: &Transition) -> bool {
+    let mut entered =
+        transition.target.into_iter().flat_map(|to| definition.tree.entered(None, to));
+    transition.is_unconditional() && entered.all(|state| definition.declared_limit(state).is_none())
+}
 
 /// A set of states, in which `None` stands for the top level.
 type States = BTreeSet<Option<StateId>>;
 
 /// Returns the sources of the transitions that enter each state, indexed by [`StateId`].
-pub(crate) fn transition_sources(definition: &Definition) -> Vec<States> {
+fn transition_sources(definition: &Definition) -> Vec<States> {
     let tree = &definition.tree;
     let mut sources = vec![States::new(); tree.states.len()];
     let states = tree.states.iter().chain([&tree.root]);
@@ -24,11 +114,7 @@ pub(crate) fn transition_sources(definition: &Definition) -> Vec<States> {
 }
 
 /// Returns the states that an instance may have entered before it enters `state`.
-pub(crate) fn entered_before(
-    definition: &Definition,
-    sources: &[States],
-    state: Option<StateId>,
-) -> States {
+fn entered_before(definition: &Definition, sources: &[States], state: Option<StateId>) -> States {
     let mut earlier = States::new();
     let mut seen_sources = States::new();
     let mut pending = Vec::from_iter(state);

@@ -109,20 +109,18 @@ fn the_json_text_in_one_field_has_a_limited_size() {
 
 #[test]
 fn outputs_are_not_collected_beyond_the_size_limit() {
-    let keep = |list| json!({ "assign": { "all": list } });
-    let on_done = keep("event.outputs");
+    let on_done = json!({ "assign": { "all": "event.outputs" } });
     let invoke = json!({ "task": "w", "forEach": 64, "input": { "n": "1" }, "onDone": on_done });
     let checked = check(json!({
         "context": { "all": { "type": "json" } },
         "tasks": { "w": { "output": { "text": { "type": "string" } } } },
-        "states": { "s0": { "invoke": invoke, "on": { "invoke.stopped": keep("event.tasks") } } },
+        "states": { "s0": { "invoke": invoke } },
     }));
     let definition = checked.definition.unwrap();
     let meter = Meter::default();
     let output = json!({ "text": "x".repeat(200_000) }).to_string();
-    let mut items = std::iter::repeat_n(completed("w", &output), 64);
+    let mut items = std::iter::repeat_n(completed(&output), 64);
     assert_takes_under(4, || {
         assert!(definition.invocations()[0].done_event(64, 0, &mut items, &meter).is_err());
-        assert!(definition.stopped_event(definition.initial(), &mut items, &meter).is_err());
     });
 }

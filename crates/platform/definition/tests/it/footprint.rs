@@ -27,11 +27,6 @@ fn the_footprint_covers_what_a_definition_allocates() {
                 )
             }),
         ),
-        (
-            "what each leaf reads",
-            repeat(500, |n| format!("states.s{n} = {{}}"))
-                + "on.'invoke.stopped'.guard = 'event.tasks[0].index > 0'",
-        ),
         ("tags", repeat(200, |n| format!("states.s{n}.tags = ['a', 'b', 'c', 'd', 'e']"))),
         (
             "payloads that are copied to states",

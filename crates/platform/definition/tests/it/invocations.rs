@@ -1,9 +1,9 @@
-//! Named invocations, `forEach` over outcomes, and the events that list items.
+//! Named invocations, and the events that list items.
 
 use std::iter;
 use std::sync::Arc;
 
-use quorate_definition::expr::{Data, Scope};
+use quorate_definition::expr::Data;
 use quorate_definition::invocation::{ItemOutcome, MAX_COLLECTED_ITEMS, OutcomeKind};
 use quorate_definition::meter::Meter;
 use quorate_definition::task::{OutputError, TaskEvent};
@@ -40,19 +40,9 @@ fn valid(lines: &str) -> Arc<Definition> {
     definition
 }
 
-/// A child machine `name` for each failed item of `source`.
-fn over(name: &str, source: &str) -> String {
-    format!(
-        "{{ machine = '{name}', forEach = {{ invocation = '{source}', outcomes = ['failed'] }} }}"
-    )
-}
-
-/// The first item of an invocation of `task`, which has completed with `output`.
-pub(crate) fn completed(task: &str, output: &str) -> ItemOutcome {
+/// The first item of an invocation, which has completed with `output`.
+pub(crate) fn completed(output: &str) -> ItemOutcome {
     ItemOutcome {
-        invocation: task.into(),
-        work: task.into(),
-        is_child: false,
         id: "1".to_owned(),
         index: 0,
         item: Data::Int(0),
@@ -63,7 +53,7 @@ pub(crate) fn completed(task: &str, output: &str) -> ItemOutcome {
 }
 
 fn charged(output: &str) -> ItemOutcome {
-    ItemOutcome { item: Data::String("ann".into()), ..completed("charge", output) }
+    ItemOutcome { item: Data::String("ann".into()), ..completed(output) }
 }
 
 const CURRENT: &str = r#"{"fee":3,"id":"ch"}"#;
@@ -116,71 +106,9 @@ fn an_invocation_at_the_top_level_runs_until_the_instance_ends() {
 }
 
 #[test]
-fn each_mistake_in_a_name_or_a_source_has_one_error() {
-    let reader = over("r", "t");
-    let with = |for_each| format!("states.B.invoke = {{ machine = 'r', forEach = {for_each} }}");
-    let in_c = format!("states.C.invoke = {}", over("r", "charge"));
-    for (lines, expected) in [
-        ("invoke = [{ task = 't' }, { machine = 't' }]".to_owned(), "two invocations are called"),
-        ("states.A.invoke.collect = false".to_owned(), "unknown key"),
-        (with("{ invocation = 'charge' }"), "missing key `outcomes`"),
-        (with("{ invocation = 'charge', outcomes = [] }"), "at least one outcome"),
-        (with("{ invocation = 'charge', outcomes = ['done'] }"), "unknown outcome"),
-        (format!("states.B.invoke = {reader}"), "unknown invocation"),
-        (format!("states.B.invoke = {reader}; states.C.invoke.task = 't'"), "cannot have run"),
-        (format!("states.B.invoke = [{reader}, {{ task = 't' }}]"), "cannot have run"),
-        (format!("invoke = {}", over("r", "charge")), "cannot have run"),
-        (format!("states.B.invoke = {}; on.back = 'B'", over("r", "r")), "cannot have run"),
-        (
-            format!("{in_c}; states.B.invoke = {{ task = 'charge', input.person = 'id' }}"),
-            "`item` is an integer",
-        ),
-        (
-            format!("{in_c}; states.B.invoke = {}", over("charge", "charge")),
-            "`output` is an object",
-        ),
-    ] {
-        let errors = checked(&lines).errors;
-        assert!(errors.len() == 1 && errors[0].message.contains(expected), "{lines}: {errors:?}");
-    }
-}
-
-#[test]
-fn outcomes_can_come_from_any_invocation_that_may_have_run() {
-    let reader = over("r", "t");
-    for lines in [
-        format!("states.B.invoke = [{{ task = 't' }}, {reader}]"),
-        format!("invoke.task = 't'; states.B.invoke = {reader}"),
-        format!("states.B.invoke = {reader}; states.C.invoke = {{ task = 't', onError = 'A' }}"),
-        format!("states.B.invoke = {reader}; states.C.invoke.task = 't'; on.back = 'B'"),
-        format!(
-            "states.B.initial = 'X'; states.B.states.X.invoke.task = 't'; states.C.invoke = {reader}"
-        ),
-        format!("states.B.invoke.machine = 't'; states.C.invoke = {}", over("t", "t")),
-        format!("states.B.invoke = {}; states.C.invoke = {reader}", over("t", "charge")),
-    ] {
-        assert!(valid(&lines).outcomes_read().contains(&"t".into()), "{lines}");
-    }
-}
-
-#[test]
-fn an_item_over_outcomes_reads_the_earlier_item_as_it_was_stored() {
-    let input = |expression: &str, source: ItemOutcome| {
-        let definition = valid(&format!(
-            "[states.B.invoke]; task = 'refund'; input.x = \"{expression}\"; \
-             forEach = {{ invocation = 'charge', outcomes = ['completed', 'unknown'] }}"
-        ));
-        let refund = &definition.invocations()[1];
-        let meter = Meter::default();
-        let event = &refund.variables(5, &source.item, Some(&source), &meter)?;
-        refund.eval_input(&[], &Scope { event, ..Scope::empty(&meter) })
-    };
-    assert_eq!(input("item + outcome.output.id", charged(OLDER)).unwrap(), r#"{"x":"annch"}"#);
-    assert_eq!(input("[index, outcome.index]", charged("{}")).unwrap(), r#"{"x":[5,0]}"#);
-    assert!(
-        input("outcome.output", charged(OLDER)).unwrap_err().to_string().ends_with(MISSING_FEE)
-    );
-    assert!(input("item + '!'", completed("charge", CURRENT)).is_err());
+fn names_are_unique_within_a_state() {
+    let errors = checked("invoke = [{ task = 't' }, { machine = 't' }]").errors;
+    assert!(errors.len() == 1 && errors[0].message.contains("two invocations are called"));
 }
 
 #[test]
@@ -237,56 +165,4 @@ fn a_list_is_complete_or_an_error() {
     assert_eq!(many("event.outputs", max + 1), r#"field "outputs" must have at most 4096 items"#);
     assert!(many("event.outcomes", max).as_str().unwrap().contains("256 KiB"));
     assert_eq!(done("event.outputs", [charged(OLDER)]), MISSING_FEE);
-}
-
-#[test]
-fn invoke_stopped_has_what_the_active_handlers_read() {
-    let definition = valid(
-        "invoke.task = 'watch'; on.'invoke.stopped'.assign.any = 'event.tasks.map(it, it.item)'; \
-        states.A.on.'invoke.stopped' = 'ignore'; \
-        states.C.on.'invoke.stopped' = 'D'; states.D.entry.any = 'event.tasks[0].output.fee'",
-    );
-    let stopped = |leaf| {
-        let mut items = [charged(OLDER), completed("watch", "{}")].into_iter();
-        shown(definition.stopped_event(
-            definition.state(leaf).unwrap(),
-            &mut items,
-            &Meter::default(),
-        ))
-    };
-    assert_eq!(stopped("A"), json!({}));
-    assert_eq!(stopped("B"), json!({ "tasks": [{ "item": "ann" }, {}] }));
-    assert_eq!(stopped("C"), MISSING_FEE);
-    assert!(definition.collects_stopped() && !definition.reads_stopped(definition.initial()));
-    assert!(!valid("states.B.on.'invoke.stopped' = 'End'").collects_stopped());
-}
-
-#[test]
-fn work_that_can_restart_before_it_is_undone_gets_a_warning() {
-    for (lines, is_warned) in [
-        ("states.B.on.resume = 'A'", true),
-        ("states.A.invoke.onError = { target = 'A', reenter = true }", true),
-        ("states.A.after.1h = 'D'; states.D.always = 'A'", true),
-        ("states.A.on.touch = 'A'", false),
-        ("states.C.on.again = 'A'", false),
-        ("states.B.on.'invoke.stopped' = 'A'", true),
-        (
-            "states.B.on.'invoke.stopped' = { guard = 'size(event.tasks) == 0', target = 'A' }",
-            false,
-        ),
-        (
-            "states.B.invoke = { task = 'charge', forEach = 'ctx.people', input.person = 'item' }",
-            true,
-        ),
-        (
-            "on.pause = 'D'; states.D.on.resume = 'A'; states.A.on.pause = 'ignore'; states.B.on.pause = 'ignore'",
-            false,
-        ),
-        ("states.A.invoke.onDone = 'D'; states.D.after.30d = 'A'", false),
-    ] {
-        let checked = checked(&format!("states.C.invoke = {}; {lines}", over("undo", "charge")));
-        assert_eq!(checked.errors, [], "{lines}");
-        let mut messages = checked.warnings.iter().map(|it| &it.message);
-        assert_eq!(messages.any(|it| it.contains("start again")), is_warned, "{lines}");
-    }
 }

@@ -177,7 +177,7 @@ fn the_canonical_form_keeps_every_key() {
         states.A.onDone = "B"
         states.A.invoke = [
           { machine = "c", forEach = "[1, 2]", id = "item", input.n = "index", maxConcurrency = 1, failFast = false, name = "first", cancelEvent = "stop", output.n.type = "int" },
-          { machine = "d", abandon = true, onError = "C", forEach = { invocation = "first", outcomes = ["unknown"] } },
+          { machine = "d", abandon = true, onError = "C", forEach = 2 },
         ]
         states.B.on.early = { target = "D", send = { machine = "c", id = "id", event = "x", data.n = "1", create.n = "2" } }
         states.C = { type = "final", error = { code = "no", message = "id" } }

@@ -10,6 +10,7 @@
 mod actions;
 mod amplification;
 mod canonical;
+mod compensation;
 mod diagram;
 mod examples;
 mod expr;

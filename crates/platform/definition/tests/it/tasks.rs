@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 
-use quorate_definition::expr::{Data, Scope, Type};
+use quorate_definition::expr::{Scope, Type};
 use quorate_definition::field::{Field, read_values};
-use quorate_definition::invocation::{ItemOutcome, OutcomeKind};
 use quorate_definition::meter::Meter;
 use quorate_definition::object::parse_object;
-use quorate_definition::task::{InputError, MAX_TASKS, Rate, STOPPED_EVENT};
+use quorate_definition::task::{InputError, MAX_TASKS, Rate};
 use quorate_definition::{Checked, Definition, Diagnostic, Format, diagram, parse};
 use serde_json::{Value, json};
-
-use crate::invocations::completed;
 
 const REST: &str = r#"
 format = 1
@@ -89,7 +86,7 @@ fn the_saga_has_its_tasks_and_no_warning() {
     let delays = [1, 2, 6, 7, u32::MAX].map(|attempt| charge.retry.delay_after(attempt));
     assert_eq!(delays, [1_000, 2_000, 32_000, 60_000, 60_000]);
     let drawing = diagram::mermaid(&saga, &diagram::Counts::new());
-    for label in ["invoke charge", "charge done", "reserve error", "invoke.stopped"] {
+    for label in ["invoke charge", "charge done", "reserve error", "undo refund", "compensate"] {
         assert!(drawing.contains(label), "{label} in\n{drawing}");
     }
 }
@@ -171,11 +168,9 @@ fn each_mistake_has_one_error_with_a_position_and_a_hint() {
         states.B.invoke.task = 'send mail'
         states.B.invoke = []
         states.End.invoke.task = 't'
-        events.'invoke.stopped'.payload = {}
-        states.B.on.'invoke.stopped' = { target = 'End', roles = ['boss'] }
-        states.B.on.'invoke.stopped'.guard = "event.tasks[0].outcome == 'done'"
-        states.B.on.'invoke.stopped'.guard = "event.tasks.exists(it, it.task == 'u')"
-        states.B.on.'invoke.stopped' = 'C'; states.C.always = 'B'
+        events.'send.rejected'.payload = {}
+        states.B.on.'send.rejected' = { target = 'End', roles = ['boss'] }
+        states.B.compensate = true; states.B.onDone = 'C'; states.C.always = 'B'
         states.A.order = ['ctx.n']
         sequence = { per = 'ctx.n', states = ['A'] }"#;
     insta::assert_snapshot!(diagnose(cases, |checked| checked.errors));
@@ -185,13 +180,12 @@ fn each_mistake_has_one_error_with_a_position_and_a_hint() {
 fn what_defeats_a_task_gets_a_warning() {
     let cases = "
         states.A.always = 'B'
-        states.A.on.'invoke.stopped' = 'B'
         states.A.invoke.onDone = 'C'; states.C.invoke.task = 't'
         states.A.invoke.onDone = 'C'; states.C.invoke = { task = 't', onError = 'End' }
         states.A.invoke.onDone = 'C'; states.C.invoke = { task = 't', onDone.assign.n = '1' }
         states.A.invoke.onDone = 'A'
         states.A.invoke.onError = 'A'
-        states.B.on.'invoke.stoped' = 'End'
+        states.B.on.'invoke.done' = 'End'
         states.B.on.'invoke.*' = 'End'
         tasks.t.lease = '30ms'
         tasks.t = { ordered = true, priority = 'ctx.n' }
@@ -228,11 +222,6 @@ fn the_number_of_tasks_and_the_size_of_their_outputs_are_limited() {
     let object = format!("{{ type = 'object', fields = {{ {} }} }}", members.join(", "));
     let one: String = (0..4).map(|n| format!("tasks.t.output.f{n} = {object}; ")).collect();
     assert!(checked(&one).errors[0].message.contains("in one output"));
-    let all: String = (1..9).map(|n| format!("tasks.t{n}.output.f{n} = {object}; ")).collect();
-    let all = all + &tasks(9);
-    valid(&all);
-    let errors = checked(&(all + "states.B.on.'invoke.stopped' = 'End'")).errors;
-    assert!(errors[0].message.contains("outputs of all tasks"));
 }
 
 #[test]
@@ -329,46 +318,11 @@ fn a_string_can_fill_the_context_and_a_refusal_advises_a_reference() {
 }
 
 #[test]
-fn invoke_stopped_matches_no_wildcard_and_cannot_be_proposed() {
-    let definition = valid(
-        "states.B.on.'invoke.stopped' = 'End'; states.A.on.'invoke.*' = 'B'; on.'*' = 'ignore'",
-    );
-    let b = definition.state("B").unwrap();
-    assert!(definition.handles_stopped(b));
-    assert_eq!(definition.matching(definition.initial(), STOPPED_EVENT).count(), 0);
-    assert!(definition.allowed(b).eq(["next"]));
-    assert!(!definition.knows_event(STOPPED_EVENT));
-    assert!(definition.knows_event("invoke.other"));
-}
-
-#[test]
-fn stopped_tasks_carry_their_typed_output() {
-    let definition = valid(
-        "tasks.t.output = { id.type = 'string', size.type = 'int' }; \
-         tasks.u.output.size.type = 'string'; states.B.invoke.task = 'u'; \
-         states.B.on.'invoke.stopped'.guard = \"event.tasks.exists(it, it.output.id == 'ch')\"; \
-         states.B.on.'invoke.stopped'.assign.n = 'size([event.tasks])'",
-    );
-    let tasks = [
-        ItemOutcome { outcome: OutcomeKind::NotStarted, output: None, ..completed("u", "") },
-        completed("t", r#"{"id": "ch", "size": 1, "more": 2}"#),
-        completed("gone", "{}"),
-    ];
-    let meter = Meter::default();
-    let leaf = definition.state("B").unwrap();
-    let event = definition.stopped_event(leaf, &mut tasks.into_iter(), &meter).unwrap();
-    let expected = json!({ "tasks": [
-        { "id": "1", "index": 0, "invocation": "u", "task": "u", "outcome": "not_started" },
-        { "id": "1", "index": 0, "invocation": "t", "task": "t", "outcome": "completed",
-          "output": { "id": "ch", "size": 1 } },
-        { "id": "1", "index": 0, "invocation": "gone", "task": "gone", "outcome": "completed",
-          "output": {} },
-    ] });
-    assert_eq!(serde_json::from_str::<Value>(&event.to_json()).unwrap(), expected);
-
-    let mut transitions = definition.transitions(definition.state("B").unwrap(), STOPPED_EVENT);
-    let guard = transitions.next().unwrap().guard.as_ref().unwrap();
-    let mut scope = Scope::empty(&meter);
-    scope.event = &event.values;
-    assert_eq!(guard.eval(&scope), Ok(Data::Bool(true)));
+fn a_built_in_event_matches_no_wildcard_and_cannot_be_proposed() {
+    let definition =
+        valid("states.B.on.'send.rejected' = 'End'; states.A.on.'send.*' = 'B'; on.'*' = 'ignore'");
+    assert_eq!(definition.matching(definition.initial(), "send.rejected").count(), 0);
+    assert!(definition.allowed(definition.state("B").unwrap()).eq(["next"]));
+    assert!(!definition.knows_event("send.rejected"));
+    assert!(definition.knows_event("send.other"));
 }

@@ -17,7 +17,7 @@ use crate::repair::RepairCommand;
 /// ```
 /// use quorate_machine::{BulkAction, BulkCommand, Command};
 ///
-/// let all = BulkCommand::new("lifecycle", BulkAction::Delete { force: false });
+/// let all = BulkCommand::new("lifecycle", BulkAction::Delete { force: false, skip_undo: false });
 /// assert!(Command::Bulk(BulkCommand { min_age_ms: 60_000, ..all }).check().is_ok());
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -53,11 +53,15 @@ pub enum BulkAction {
     Delete {
         /// Whether to delete it even if its state is not final.
         force: bool,
+        /// Whether to discard the entries of its undo log.
+        skip_undo: bool,
     },
     /// Deletes the instance, and erases it as [`Command::Purge`](crate::Command::Purge) does.
     Purge {
         /// Whether to delete it even if its state is not final.
         force: bool,
+        /// Whether to discard the entries of its undo log.
+        skip_undo: bool,
     },
 }
 
@@ -108,8 +112,8 @@ impl BulkOperation {
     pub(super) fn is_privileged(&self) -> bool {
         let BulkOperation::Instances(bulk) = self else { return false };
         match &bulk.action {
-            BulkAction::Propose { trigger, .. } => matches!(trigger, Trigger::Force(_)),
-            BulkAction::Delete { force } => *force,
+            BulkAction::Propose { trigger, .. } => matches!(trigger, Trigger::Force { .. }),
+            BulkAction::Delete { force, skip_undo } => *force || *skip_undo,
             BulkAction::Purge { .. } => true,
         }
     }
@@ -122,7 +126,7 @@ impl BulkOperation {
                     trigger: Trigger::Event(name) | Trigger::State(name),
                     ..
                 } => (BulkKind::Propose, format!("propose {name}")),
-                BulkAction::Propose { trigger: Trigger::Force(state), .. } => {
+                BulkAction::Propose { trigger: Trigger::Force { state, .. }, .. } => {
                     (BulkKind::Propose, format!("force {state}"))
                 }
                 BulkAction::Delete { .. } => (BulkKind::Delete, "delete".to_owned()),

@@ -306,10 +306,8 @@ impl Apply<'_> {
         let Apply { entry, meter, .. } = *self;
         let (trigger, roles) = match &bulk.action {
             BulkAction::Propose { trigger, roles, .. } => (trigger, roles.as_deref()),
-            BulkAction::Delete { force } | BulkAction::Purge { force } => {
-                if !force && !instance.is_final() {
-                    return Err(Reason::NotFinal { state: instance.state_name().to_owned() });
-                }
+            BulkAction::Delete { force, skip_undo } | BulkAction::Purge { force, skip_undo } => {
+                self.check_deletable(&instance, *force, *skip_undo)?;
                 let (id, revision) = (instance.id, instance.record.revision);
                 let state = instance.definition.shared_state(instance.record.state);
                 self.write_deletion(instance, details);
@@ -327,7 +325,7 @@ impl Apply<'_> {
             Decision::Transition { event, change } => {
                 // Each history gets a copy of the data.
                 meter.charge(details.data_bytes() / JSON_BYTES_PER_UNIT);
-                self.take_transition(&mut instance, event, change, details)?;
+                self.take_transition(&mut instance, trigger, event, change, details)?;
                 counts.changed += 1;
             }
             Decision::Defer { event } => {
@@ -384,7 +382,7 @@ fn check_names(machine: &Machine, bulk: &BulkCommand) -> Result<(), Reason> {
     bulk.state.as_deref().map_or(Ok(()), check_state)?;
     let BulkAction::Propose { trigger, .. } = &bulk.action else { return Ok(()) };
     match trigger {
-        Trigger::State(name) | Trigger::Force(name) => check_state(name),
+        Trigger::State(name) | Trigger::Force { state: name, .. } => check_state(name),
         Trigger::Event(name) if exists(&|definition| definition.knows_event(name)) => Ok(()),
         Trigger::Event(name) => Err(Reason::UnknownEvent { event: name.clone() }),
     }

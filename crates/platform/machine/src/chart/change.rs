@@ -4,9 +4,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use quorate_definition::expr::Data;
-use quorate_definition::invocation::InvocationId;
+use quorate_definition::invocation::{COMPENSATED_EVENT, InvocationId, UNDONE_EVENT};
 use quorate_definition::message::SEND_REJECTED_EVENT;
-use quorate_definition::task::STOPPED_EVENT;
 use quorate_definition::{Definition, StateId, TimerId};
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +22,8 @@ pub struct StateChange {
     /// The outermost of the instance's states that was exited, even if it was entered again. `None`
     /// if it has stayed in its leaf.
     pub(crate) exited: Option<StateId>,
+    /// Whether a state with `commit` was entered, even if it was exited again.
+    pub(crate) commits: bool,
     /// The timers of the states that were entered, and the repeating ones that start again.
     pub(crate) started: Timers,
     /// The name of the event, if a wildcard has matched it.
@@ -55,6 +56,20 @@ pub(crate) struct Outgoing {
 }
 
 impl StateChange {
+    /// Returns the change that leaves an instance as it is, in `leaf`.
+    pub(crate) fn none(leaf: StateId) -> StateChange {
+        StateChange {
+            to: leaf,
+            context: None,
+            exited: None,
+            commits: false,
+            started: Timers::default(),
+            event_name: None,
+            appends: Vec::new(),
+            messages: Vec::new(),
+        }
+    }
+
     /// The name of the event with this number, or of the one that it has matched.
     pub(crate) fn event_name<'a>(&'a self, definition: &'a Definition, event: u16) -> &'a str {
         self.event_name.as_deref().unwrap_or_else(|| definition.event_name(event))
@@ -83,10 +98,12 @@ pub(crate) enum Cause {
     Force,
     /// All items of this invocation have ended, and none has made it stop.
     Done(InvocationId),
-    /// This invocation has failed, and all its items have ended.
+    /// This invocation has failed.
     Error(InvocationId),
-    /// No cancelled task or child of the instance is running any more.
-    Stopped,
+    /// All undo tasks of one run have completed. The instance stays in its state.
+    Undone,
+    /// A `compensate` state has nothing left to wait for or to undo.
+    Compensated,
     /// A message of the instance has been rejected.
     SendRejected,
 }
@@ -101,7 +118,8 @@ impl Cause {
             Cause::Done(id) => definition.invocation(id).done_name().into(),
             Cause::Error(id) => definition.invocation(id).error_name().into(),
             Cause::SendRejected => SEND_REJECTED_EVENT.into(),
-            Cause::Stopped => STOPPED_EVENT.into(),
+            Cause::Compensated => COMPENSATED_EVENT.into(),
+            Cause::Undone => UNDONE_EVENT.into(),
         }
     }
 }

@@ -18,7 +18,12 @@ pub enum Trigger {
     /// succeeds is used.
     State(String),
     /// A target state that is set even if no transition leads there.
-    Force(String),
+    Force {
+        /// The path of the state.
+        state: String,
+        /// Whether to accept [`Reason::UndoUnproven`](crate::Reason::UndoUnproven).
+        skip_undo: bool,
+    },
 }
 
 impl Trigger {
@@ -26,14 +31,14 @@ impl Trigger {
     pub(crate) fn event_name<'a>(&'a self, definition: &'a Definition, chosen: u16) -> &'a str {
         match self {
             Trigger::Event(name) => name,
-            Trigger::State(_) | Trigger::Force(_) => definition.event_name(chosen),
+            Trigger::State(_) | Trigger::Force { .. } => definition.event_name(chosen),
         }
     }
 
     pub(crate) fn check(&self) -> Result<(), CheckError> {
         match self {
             Trigger::Event(name) => check_event(name).map_err(malformed("event")),
-            Trigger::State(name) | Trigger::Force(name) => {
+            Trigger::State(name) | Trigger::Force { state: name, .. } => {
                 check_path(name).map_err(malformed("to"))
             }
         }

@@ -63,13 +63,13 @@ pub fn fire(
         return Decision::Reject { reason };
     }
     let decided = match trigger {
-        // Only the cluster knows when cancelled tasks have stopped, or a message is rejected.
+        // Only the cluster knows when a message is rejected.
         Trigger::Event(name) if is_built_in_event(name) => {
             Err(Reason::UnknownEvent { event: name.clone() })
         }
         Trigger::Event(name) => choose(definition, eval, name, data, |_| true),
         Trigger::State(name) => fire_to(definition, eval, name, data),
-        Trigger::Force(name) => force(definition, eval, name),
+        Trigger::Force { state: name, .. } => force(definition, eval, name),
     };
     decided.unwrap_or_else(|reason| Decision::Reject { reason })
 }

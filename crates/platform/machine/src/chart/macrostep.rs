@@ -82,15 +82,7 @@ pub(crate) struct Macrostep<'a> {
 
 impl<'a> Macrostep<'a> {
     pub(crate) fn new(definition: &'a Definition, eval: &'a EvalContext<'a>, mode: Mode) -> Self {
-        let change = StateChange {
-            to: eval.state,
-            context: None,
-            exited: None,
-            started: Timers::default(),
-            event_name: None,
-            appends: Vec::new(),
-            messages: Vec::new(),
-        };
+        let change = StateChange::none(eval.state);
         let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
         Macrostep {
             definition,
@@ -118,7 +110,7 @@ impl<'a> Macrostep<'a> {
         event: EventData<'_>,
         values: &[Data],
     ) -> Result<StateChange, Reason> {
-        let source = effective_source(self.definition, self.change.to, transition);
+        let source = self.definition.effective_source(self.change.to, transition);
         self.microstep(source, transition, event, values)?;
         self.finish()
     }
@@ -338,6 +330,7 @@ impl<'a> Macrostep<'a> {
         if let Some(parent) = node.parent {
             self.enter_down_to(parent, domain, event)?;
         }
+        self.change.commits |= node.commit;
         if !node.entry.is_empty() {
             self.act(&node.entry, &event.project(&node.entry_event))?;
         }
@@ -419,19 +412,6 @@ impl<'a> Macrostep<'a> {
         }
         Ok(change)
     }
-}
-
-/// The state from which a transition is taken. Unlike in SCXML, a global transition leaves its target
-/// alone if that is active.
-pub(crate) fn effective_source(
-    definition: &Definition,
-    leaf: StateId,
-    transition: &Transition,
-) -> Option<StateId> {
-    let is_active = |target: &StateId| definition.is_within(leaf, *target);
-    transition
-        .source
-        .or_else(|| transition.target.filter(|_| !transition.reenter).filter(is_active))
 }
 
 /// Starts a new instance with the context of `eval`. Given a `state`, it starts in the initial leaf

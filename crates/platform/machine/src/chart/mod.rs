@@ -29,7 +29,7 @@ pub use self::eval::{EvalContext, Trigger};
 pub use self::fire::{Decision, fire};
 pub(crate) use self::fire::{check_capacity, permit};
 pub(crate) use self::limit::{Occupancy, limit_cost};
-pub(crate) use self::macrostep::{EventData, Macrostep, Mode, effective_source, start_instance};
+pub(crate) use self::macrostep::{EventData, Macrostep, Mode, start_instance};
 pub use self::payload::Payload;
 pub(crate) use self::payload::read_object;
 pub(crate) use self::running::{RunningTimer, Timers};

@@ -173,7 +173,6 @@ impl From<InputError> for Failure {
         let reason = match error {
             InputError::KeyTooLong(bytes) => return Failure::KeyTooLong(bytes),
             InputError::Eval { .. }
-            | InputError::Item(_)
             | InputError::InvalidId { .. }
             | InputError::ItemCount { .. } => error.into(),
             InputError::Field(error) => {

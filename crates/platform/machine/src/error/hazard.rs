@@ -33,15 +33,20 @@ pub enum Hazard {
         /// Its name in the new version.
         invocation: String,
     },
-    /// Work is being cancelled or undone.
-    #[error("the instance is stopping or undoing work; migrate once that has ended")]
-    Stopping,
-    /// A `forEach` of the new version could not read the outcomes of an invocation.
+    /// In the new version, some path neither commits nor undoes the entries of the undo log.
     #[error(
-        "the new version could not read the outcomes of {invocation:?}; let the instance end on its version, or force it"
+        "the new version could repeat {invocation:?}, or neither keep nor undo its effects; migrate once they are committed or undone, or force it"
     )]
-    Outcomes {
-        /// Its name in the old version.
+    UndoUnproven {
+        /// The name of the invocation in the old version.
+        invocation: String,
+    },
+    /// The instance is past a step with `undo` that has not logged its effects.
+    #[error(
+        "the instance is past {invocation:?}, whose effects are not in its undo log; let it end on its version, or force it"
+    )]
+    Unlogged {
+        /// The name of the invocation in the new version.
         invocation: String,
     },
     /// A timer that starts or moves would be due already.
@@ -109,8 +114,8 @@ pub enum Mismatch {
     /// The new states have an invocation with this name, and the instance has no such run.
     #[error("is new in this state")]
     Added,
-    /// The new `onDone` expects another kind of event.
-    #[error("has gained or lost its `forEach`, or changed its `failFast`")]
+    /// The new `onDone` expects another kind of event, or only one of the versions logs the items.
+    #[error("has gained or lost its `forEach` or its `undo`, or changed its `failFast`")]
     Shape,
     /// The new `onDone` cannot read the part of the items or the outputs with this path.
     #[error("now reads {0:?}, which its run does not have in that form")]
@@ -121,20 +126,20 @@ pub enum Mismatch {
 }
 
 impl Hazard {
-    /// Returns the option of a migration that overrides this refusal, if there is one.
-    pub fn allowed_by(&self) -> Option<MigrationOverride> {
+    /// Returns the option of a migration that overrides this refusal.
+    pub fn allowed_by(&self) -> MigrationOverride {
         match self {
-            Hazard::Stopping => None,
-            Hazard::Mismatch { .. } => Some(MigrationOverride::Restart),
+            Hazard::Mismatch { .. } => MigrationOverride::Restart,
             Hazard::Started { .. }
             | Hazard::Reordered { .. }
-            | Hazard::Outcomes { .. }
+            | Hazard::UndoUnproven { .. }
+            | Hazard::Unlogged { .. }
             | Hazard::TimerOverdue { .. }
             | Hazard::TimerRepeated { .. }
             | Hazard::DeferredEvent { .. }
             | Hazard::DeferredPayload { .. }
             | Hazard::DeferredRoles { .. }
-            | Hazard::Messages { .. } => Some(MigrationOverride::Force),
+            | Hazard::Messages { .. } => MigrationOverride::Force,
         }
     }
 }

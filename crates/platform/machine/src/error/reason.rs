@@ -12,7 +12,7 @@ use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
 use quorate_definition::field::{FieldError, FieldErrorKind};
 use quorate_definition::invocation::MAX_FAN_OUT_ITEMS;
 use quorate_definition::message::SEND_REJECTED_EVENT;
-use quorate_definition::task::{InputError, OutputError, STOPPED_EVENT};
+use quorate_definition::task::{InputError, OutputError};
 use quorate_definition::{Cron, quoted};
 use serde::{Deserialize, Serialize};
 
@@ -258,11 +258,17 @@ pub enum Reason {
     },
     /// A child has rejected its cancellation with the [`RejectionCode`] of this number.
     CancelRejected(u8),
-    /// An invocation was cancelled for an `onError` that has not left its state after all.
-    CancelledInVain,
-    /// A `forEach` reads an invocation that may have run, but whose outcomes were not kept.
-    OutcomesLost {
-        /// The name of the invocation.
+    /// The instance cannot be deleted, because its undo log has entries.
+    UndoLogNotEmpty,
+    /// From the state into which an instance is forced, some path neither commits nor undoes the entries
+    /// of its undo log.
+    UndoUnproven {
+        /// The name of the invocation that has logged them.
+        invocation: String,
+    },
+    /// The state of an import comes after a step with `undo`, whose effects are not in the undo log.
+    Unlogged {
+        /// The name of that invocation.
         invocation: String,
     },
     /// A list of outcomes is too large for one event.
@@ -515,8 +521,9 @@ impl Reason {
             | Reason::NoParent
             | Reason::AwaitsInvocation { .. }
             | Reason::CancelRejected(_)
-            | Reason::CancelledInVain
-            | Reason::OutcomesLost { .. }
+            | Reason::UndoLogNotEmpty
+            | Reason::UndoUnproven { .. }
+            | Reason::Unlogged { .. }
             | Reason::IncidentNotFound
             | Reason::NeedsNoOutput
             | Reason::NeedsRerun
@@ -575,7 +582,6 @@ impl From<InputError> for Reason {
             InputError::Eval { expression, error } => {
                 Reason::Expression { text: expression, error }
             }
-            InputError::Item(error) => Reason::invalid_output("outcome", error),
             InputError::Field(error) => {
                 Reason::InvalidField { source: FieldSource::Message, error }
             }
@@ -611,9 +617,6 @@ impl std::fmt::Display for Reason {
                 write!(f, "state {state:?} has reached its limit of {}", counted(*max))?;
                 group.iter().try_for_each(|group| write!(f, " for {group}"))
             }
-            Reason::UnknownEvent { event } if event == STOPPED_EVENT => {
-                write!(f, "event {event:?} cannot be proposed; it arrives once cancelled tasks have stopped")
-            }
             Reason::UnknownEvent { event } if event == SEND_REJECTED_EVENT => {
                 write!(f, "event {event:?} cannot be proposed; it arrives if a message is rejected")
             }
@@ -648,16 +651,21 @@ impl std::fmt::Display for Reason {
                 "the child rejects its cancellation ({}); let it finish, or run `quorate abandon`",
                 RejectionCode::from_number(*code).map_or("unknown", RejectionCode::as_str)
             ),
-            Reason::CancelledInVain => f.write_str(
-                "the invocation was cancelled for an `onError` that has not left the state; move the instance on",
+            Reason::UndoLogNotEmpty => f.write_str(
+                "cannot delete the instance: its undo log has entries; let it commit or compensate first, or set `skip_undo`",
             ),
-            Reason::OutcomesLost { invocation } => write!(
+            Reason::UndoUnproven { invocation } => write!(
                 f,
-                "if {invocation:?} has run before a migration or an import, its outcomes are unknown; \
-                 discard the incident to go on without them"
+                "from that state, the effects of {invocation:?} could be repeated, or be neither kept nor undone; \
+                 force the instance into a `compensate` state, or set `skip_undo`"
+            ),
+            Reason::Unlogged { invocation } => write!(
+                f,
+                "the state comes after {invocation:?}, whose effects could not be undone for an imported instance; \
+                 import into another state, or set `skip_undo`"
             ),
             Reason::TooManyOutcomes => f.write_str(
-                "the outcomes do not fit into one event; go through them with `forEach` instead",
+                "the outcomes do not fit into one event; read fewer of their fields, or split the items",
             ),
             Reason::IncidentNotFound => f.write_str("the incident does not exist, or is over"),
             Reason::NeedsNoOutput => f.write_str("only a task or a child can be resolved with an output"),

@@ -49,10 +49,10 @@ struct ExpectDef {
 impl ProposeCommand {
     /// Builds a proposal from the body of a request. `None` if the body names both an event and a
     /// target state, or neither, if it combines `force` with an event or with data, or if it has a
-    /// `context` without `create`.
+    /// `context` without `create`, or `skip_undo` without `force`.
     pub fn from_request(machine: String, id: String, propose: Propose) -> Option<ProposeCommand> {
-        let Propose { event, to, force, data, expect, create, context } = propose;
-        if context.is_some() && !create {
+        let Propose { event, to, force, skip_undo, data, expect, create, context } = propose;
+        if (context.is_some() && !create) || (skip_undo && force.is_none()) {
             return None;
         }
         let create =
@@ -61,7 +61,7 @@ impl ProposeCommand {
             (Some(event), None, None) => (Trigger::Event(event), data),
             (None, Some(state), None) => (Trigger::State(state), data),
             (None, Some(state), Some(reason)) if data.is_none() => (
-                Trigger::Force(state),
+                Trigger::Force { state, skip_undo },
                 Some([("reason".to_owned(), reason.into())].into_iter().collect()),
             ),
             _ => return None,
@@ -110,6 +110,8 @@ pub struct Import {
     pub entered_ms: Option<u64>,
     /// Whether to accept [`Reason::TimerOverdue`](crate::Reason::TimerOverdue).
     pub allow_overdue: bool,
+    /// Whether to accept [`Reason::Unlogged`](crate::Reason::Unlogged).
+    pub skip_undo: bool,
     /// The records that its streams have. Their offsets are reserved for [`ImportCommand::Records`].
     pub streams: BTreeMap<String, StreamExtent>,
 }
@@ -130,13 +132,14 @@ impl Import {
             created_ms: request.created_ms,
             entered_ms: request.entered_ms,
             allow_overdue: request.allow_overdue,
+            skip_undo: request.skip_undo,
             streams: std::mem::take(&mut request.streams),
         };
         match request.state.take() {
             Some(state) => Ok(Some(Import { state, ..import })),
             None if import == Import::default() => Ok(None),
             None => Err(malformed("state")(
-                "`created_ms`, `entered_ms`, `allow_overdue` and `streams` need it",
+                "`created_ms`, `entered_ms`, `allow_overdue`, `skip_undo` and `streams` need it",
             )),
         }
     }

@@ -54,7 +54,7 @@ pub(crate) use self::population::Leaf;
 pub use self::query::{Filter, MAX_LIST_SCAN, StateUsage, Tally};
 pub(crate) use self::quota::Demand;
 use self::record::history_finder;
-pub(crate) use self::record::{ActiveRun, Instance, InstanceHeader, Runs};
+pub(crate) use self::record::{ActiveRun, Instance, InstanceHeader, Runs, UndoStack};
 pub(crate) use self::relations::{LinkStatus, ParentLink};
 pub(crate) use self::reply::Accepted;
 pub use self::reply::{Committed, Created, Deferred, Deleted, Ignored};

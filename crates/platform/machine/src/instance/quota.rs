@@ -31,7 +31,7 @@ pub(crate) enum Demand<'a> {
 }
 
 impl Instance<'_> {
-    /// How long a new task or `invoke.stopped` must wait after the current revision.
+    /// How long a new task or a compensation step must wait after the current revision.
     pub(crate) fn loop_pause_ms(&self) -> u64 {
         let is_looping = self.record.revisions_over_quota > self.definition.state_count();
         if is_looping { LOOP_PAUSE_MS_OVER_QUOTA } else { 0 }

@@ -82,19 +82,37 @@ pub(crate) struct InstanceRecord {
 pub(crate) struct Runs {
     /// One run for each invocation of the active states.
     pub(crate) active: Vec<ActiveRun>,
-    /// The number of the latest run of each invocation whose outcomes are kept. `None` if the invocation may
-    /// have run when they were not kept.
-    pub(crate) latest: BTreeMap<Arc<str>, Option<u64>>,
-    /// The number of closed runs that have not ended.
+    /// The number of the latest run of each invocation with children or with `forEach`. It is kept so that
+    /// clients can list its items.
+    pub(crate) latest: BTreeMap<Arc<str>, u64>,
+    /// How many runs are cancelled and have not ended.
     pub(crate) stopping: usize,
-    /// The last of the runs that the next `invoke.stopped` lists. Each refers to the one before it.
-    pub(crate) last_stopped: Option<u64>,
-    /// Whether an active state waits for `invoke.stopped`.
-    pub(crate) awaits_stopped: bool,
-    /// The log time at which that event is to be delivered.
-    pub(crate) stopped_due_ms: Option<u64>,
-    /// Whether the instance has ended without a chance to undo items that were or may have been done.
-    pub(crate) has_left_effects: bool,
+    /// The undo log, with one stack for each invocation that has run since the last commit.
+    pub(crate) undo_log: Vec<UndoStack>,
+    /// The number of the run whose items are undo tasks. There is at most one at a time.
+    pub(crate) undoing: Option<u64>,
+    /// The log time of the next compensation step. It is set only in a `compensate` state that waits for
+    /// nothing.
+    pub(crate) compensation_due_ms: Option<u64>,
+}
+
+/// The logged runs of the invocations with one name. Each run refers to the one before it, so the size of
+/// an instance's record does not depend on the length of its log.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct UndoStack {
+    /// The name in the instance's present version, or empty if a migration has given it to another step.
+    pub(crate) name: Arc<str>,
+    /// The number of the newest run. `None` only while `is_undoing`.
+    pub(crate) top: Option<u64>,
+    /// Whether a compensation has taken a run from the stack, and has not finished.
+    pub(crate) is_undoing: bool,
+}
+
+impl Runs {
+    /// Whether cancelled items or undo tasks have yet to end.
+    pub(crate) fn is_winding_down(&self) -> bool {
+        self.stopping > 0 || self.undoing.is_some()
+    }
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -151,7 +169,7 @@ pub(super) struct IndexPosition {
     pub(super) entered: Entered,
     /// The event of `entered`, which orders equal deadlines.
     pub(super) event: EventId,
-    /// When its first timer, `invoke.stopped` or its deferred events are due.
+    /// When its first timer, a compensation step or its deferred events are due.
     pub(super) due_ms: Option<u64>,
 }
 
@@ -161,8 +179,11 @@ impl InstanceRecord {
         let timer_ms =
             self.timers.scheduled().next().map(|timer| timer.at_ms.max(timer.started_ms));
         // Released events are due at once, even after a restore has set the time back.
-        let due_ms =
-            [timer_ms, self.runs.stopped_due_ms, self.relations().deferred.due_ms.and(Some(0))];
+        let due_ms = [
+            timer_ms,
+            self.runs.compensation_due_ms,
+            self.relations().deferred.due_ms.and(Some(0)),
+        ];
         let due_ms = due_ms.into_iter().flatten().min();
         IndexPosition {
             definition_id,
@@ -230,7 +251,7 @@ impl Instance<'_> {
         self.definition.is_final(self.record.state)
     }
 
-    /// When the first timer, `invoke.stopped` or the deferred events are due.
+    /// When the first timer, a compensation step or the deferred events are due.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         self.record.index_position(self.definition_id).due_ms
     }

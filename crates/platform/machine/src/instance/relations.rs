@@ -29,6 +29,8 @@ pub(crate) struct ParentLink {
     /// The events that created the child's ancestors, ending with that of the parent.
     pub(crate) ancestors: Vec<EventId>,
     pub(crate) status: LinkStatus,
+    /// Whether the child has taken a transition for the cancel event of its parent.
+    pub(crate) is_cancelled: bool,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

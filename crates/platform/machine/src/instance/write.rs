@@ -53,6 +53,8 @@ pub(crate) struct MigratingInstance {
     /// The outermost of the states to which the migration led that an eventless transition has
     /// left.
     pub(crate) exited: Option<StateId>,
+    /// Whether an eventless transition has entered a state with `commit`.
+    pub(crate) commits: bool,
     /// What the eventless transitions send.
     pub(crate) messages: Vec<Outgoing>,
     /// What they append.
@@ -130,6 +132,11 @@ impl Apply<'_> {
         cause: Cause,
         change: &mut StateChange,
     ) {
+        if cause == Cause::Undone {
+            // This is no transition, so the statistics continue to count from the previous one.
+            instance.record.traversed_ms.get_or_insert(instance.record.changed_ms);
+            return;
+        }
         self.meter.charge(instance.index_cost());
         if let Some(values) = change.context.take() {
             instance.set_context(values.into());
@@ -272,7 +279,9 @@ impl Apply<'_> {
     ) {
         let (event, to) = match trigger {
             Trigger::Event(name) => (Some(name.as_str()), None),
-            Trigger::State(name) | Trigger::Force(name) => (None, Some(name.as_str())),
+            Trigger::State(name) | Trigger::Force { state: name, .. } => {
+                (None, Some(name.as_str()))
+            }
         };
         let Instance { record, definition, .. } = instance;
         let state = definition.state_name(record.state);

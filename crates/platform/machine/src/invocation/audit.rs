@@ -6,7 +6,7 @@ use quorate_api::task::TaskStatus;
 use quorate_definition::meter::Meter;
 
 use super::capture::audit_captures;
-use super::record::{ItemStatus, Phase, Run, Source, Target, item_key};
+use super::record::{ItemStatus, Phase, Run, RunWork, Target, item_key};
 use crate::blocked::Hold;
 use crate::events::EventId;
 use crate::instance::{Instance, LinkStatus};
@@ -29,6 +29,7 @@ pub(crate) fn audit_runs(
     let runs: Vec<Run> = records.iter().map(|(_, record)| Run::decode(record, meter)).collect();
     audit_captures(storage, &runs, audit);
     audit_references(instances, &runs, audit);
+    audit_undo_logs(instances, &runs, jobs, audit);
 
     let awaited = instances
         .iter()
@@ -56,7 +57,7 @@ pub(crate) fn audit_runs(
             !(run.needs_job() || run.is_queued) || scheduled.contains(&run.key),
             run,
         );
-        let mut ended = [0; 4];
+        let mut ended = [0; 2];
         let mut incidents = 0;
         for item in (0..run.started).map(|index| run.read_item(storage, index, meter)) {
             let key = run.item_key(item.index);
@@ -64,8 +65,9 @@ pub(crate) fn audit_runs(
                 audit.quota_bytes += item.bytes;
                 audit.expect_key(item_key(key));
             }
-            if let ItemStatus::Ended(outcome) = &item.status {
-                ended[outcome.kind as usize] += 1;
+            if let ItemStatus::Ended(_) = &item.status {
+                ended[0] += 1;
+                ended[1] += u32::from(item.entry().is_some());
                 continue;
             }
             let is_incident = matches!(item.status, ItemStatus::Incident(_));
@@ -82,7 +84,7 @@ pub(crate) fn audit_runs(
             }
         }
         if !run.is_obsolete() {
-            audit.compare("ended items", run.ended, ended);
+            audit.compare("ended and begun items", [run.ended, run.begun], ended);
             audit.compare("items that are incidents", run.incidents, incidents);
         }
     }
@@ -97,23 +99,17 @@ fn audit_references(instances: &[Instance<'_>], runs: &[Run], audit: &mut Audit)
     let mut refer = |number| *references.entry(number).or_default() += 1;
     let mut stopping: BTreeMap<EventId, usize> = BTreeMap::new();
     for run in runs {
-        run.previous_stopped.into_iter().for_each(&mut refer);
-        if let Source::Run { number, .. } = run.source {
-            refer(number);
-        }
-        *stopping.entry(run.key.owner).or_default() +=
-            usize::from(run.is_closed && run.phase != Phase::Ended);
+        *stopping.entry(run.key.owner).or_default() += usize::from(run.phase == Phase::Cancelling);
     }
     let mut active = BTreeSet::new();
     for Instance { record, .. } in instances {
         let own = &record.runs;
-        active.extend(own.active.iter().map(|run| (run.number, run.is_finished)));
-        let latest = own.latest.values().flatten().copied();
+        active.extend(own.active.iter().filter(|run| !run.is_finished).map(|run| run.number));
+        active.extend(own.undoing);
         own.active
             .iter()
             .map(|run| run.number)
-            .chain(latest)
-            .chain(own.last_stopped)
+            .chain(own.latest.values().copied())
             .for_each(&mut refer);
         audit.compare(
             "stopping runs",
@@ -123,10 +119,34 @@ fn audit_references(instances: &[Instance<'_>], runs: &[Run], audit: &mut Audit)
     }
     let open = runs
         .iter()
-        .filter(|run| !run.is_closed)
-        .map(|run| (run.key.number, run.phase == Phase::Ended));
+        .filter(|run| !matches!(run.phase, Phase::Cancelling | Phase::Ended))
+        .map(|run| run.key.number);
     audit.compare("active runs", active, open.collect());
     let stored =
         runs.iter().filter(|run| run.references > 0).map(|run| (run.key.number, run.references));
     audit.compare("references to runs", stored.collect(), references);
+}
+
+/// Checks that each logged run is in exactly one stack, is being undone, or will be dropped by a job.
+fn audit_undo_logs(instances: &[Instance<'_>], runs: &[Run], jobs: &[&Job], audit: &mut Audit) {
+    let stacks = instances.iter().flat_map(|it| &it.record.runs.undo_log);
+    let mut reached: Vec<u64> = stacks.filter_map(|stack| stack.top).collect();
+    for job in jobs {
+        if let Job::DropUndoLog(key) = job {
+            reached.push(key.number);
+        }
+    }
+    for run in runs {
+        reached.extend(run.logged.and_then(|link| link.previous));
+        if let RunWork::Undo { source, .. } = run.work
+            && run.phase != Phase::Ended
+        {
+            reached.push(source);
+        }
+    }
+    let mut logged: Vec<u64> =
+        runs.iter().filter(|run| run.logged.is_some()).map(|run| run.key.number).collect();
+    reached.sort_unstable();
+    logged.sort_unstable();
+    audit.compare("logged runs", logged, reached);
 }

@@ -35,7 +35,7 @@ impl RunChanges {
         changes.opened.retain(|id| {
             let continues = |run: &ActiveRun| match revision {
                 RevisionKind::Migration { successors, .. } => successors.of(run) == Some(*id),
-                RevisionKind::Creation { .. } | RevisionKind::Transition { .. } => run.id == *id,
+                RevisionKind::Creation | RevisionKind::Transition { .. } => run.id == *id,
             };
             let state = definition.invocation(*id).state;
             let stays = state.is_none_or(|state| revision.stays_in(definition, state));
@@ -56,12 +56,11 @@ impl RunChanges {
         exited: Option<StateId>,
         successors: &Successors<'_>,
     ) -> RunChanges {
-        let Instance { record, definition: old, .. } = instance;
         RunChanges::of(
-            &record.runs.active,
+            &instance.record.runs.active,
             new,
             leaf,
-            RevisionKind::Migration { old, exited, successors },
+            RevisionKind::Migration { exited, commits: false, successors },
         )
     }
 

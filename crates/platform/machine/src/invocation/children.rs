@@ -36,7 +36,7 @@ impl Apply<'_> {
     /// of its final state. The caller must then save the instance.
     pub(crate) fn update_parent(&mut self, child: &mut Instance<'_>, revision: RevisionKind<'_>) {
         let Some(link) = child.parent() else { return };
-        let has_moved = matches!(revision, RevisionKind::Transition { .. });
+        let has_moved = matches!(revision, RevisionKind::Transition { exited: Some(_), .. });
         match (link.status, child.is_final()) {
             (LinkStatus::Reported, false) => {
                 self.report_to_parent(child, LinkStatus::Awaited, None)
@@ -84,8 +84,15 @@ impl Apply<'_> {
         self.jobs_mut().push(&address.machine, &Job::ReportChild(report.into()));
     }
 
-    /// Evaluates the `output` or the `error` of the final state that an instance is in.
+    /// Returns the outcome of a child that is in a final state.
     pub(super) fn final_outcome(&self, child: &Instance<'_>, actor: Option<&str>) -> Outcome {
+        let outcome = self.final_result(child, actor);
+        let is_cancelled = child.parent().is_some_and(|link| link.is_cancelled);
+        if is_cancelled { Outcome { kind: OutcomeKind::Cancelled, ..outcome } } else { outcome }
+    }
+
+    /// Evaluates the `output` or the `error` of the final state that an instance is in.
+    fn final_result(&self, child: &Instance<'_>, actor: Option<&str>) -> Outcome {
         let Some(result) = &child.definition.node(child.record.state).result else {
             return Outcome::completed("{}".to_owned());
         };
@@ -104,13 +111,8 @@ impl Apply<'_> {
         });
         self.meter.charge(message.len() / COPY_BYTES_PER_UNIT);
         message.truncate(truncated(&message, MAX_ERROR_MESSAGE_BYTES).len());
-        let kind = if child.record.runs.has_left_effects {
-            OutcomeKind::Unknown
-        } else {
-            OutcomeKind::Failed
-        };
         Outcome::without_output(
-            kind,
+            OutcomeKind::Failed,
             Failure::Handler(HandlerError { code: code.to_string(), message, stack: None }),
         )
     }
@@ -125,21 +127,15 @@ impl Apply<'_> {
 
     /// Returns the outcome in a report. Fails while the items that the child has cancelled are at work.
     pub(crate) fn reported_outcome(&self, report: &ChildReport) -> Result<Option<Outcome>, Reason> {
-        let mut outcome = report.outcome.clone();
-        if !report.awaits_items {
-            return Ok(outcome);
-        }
-        let runs = self.db.load_at(&report.child, self.meter).map(|child| child.record.runs);
-        if runs.as_ref().is_some_and(|runs| runs.stopping > 0) {
+        if report.awaits_items
+            && self
+                .db
+                .load_at(&report.child, self.meter)
+                .is_some_and(|it| it.record.runs.stopping > 0)
+        {
             return Err(Reason::ChildStopping);
         }
-        // Those items may have succeeded since the child has ended. If it was deleted, nobody knows.
-        if let Some(outcome) = &mut outcome
-            && runs.is_none_or(|runs| runs.has_left_effects)
-        {
-            outcome.kind = outcome.kind.max(OutcomeKind::Unknown);
-        }
-        Ok(outcome)
+        Ok(report.outcome.clone())
     }
 
     /// Takes the report of a child, and returns the run if that has changed. The caller must save it.
@@ -225,7 +221,7 @@ impl Instance<'_> {
             .filter(|run| names_children(self.definition.invocation(run.id)))
             .map(|run| run.number);
         let declared = self.definition.invocations().iter().filter(|it| names_children(it));
-        let latest = declared.filter_map(|it| *latest.get(&it.name)?);
+        let latest = declared.filter_map(|it| latest.get(&it.name).copied());
         active.chain(latest).collect::<BTreeSet<_>>().into_iter().collect()
     }
 }

@@ -39,13 +39,14 @@ fn ends_last_run(instance: &Instance<'_>, cause: Cause) -> bool {
 }
 
 impl Apply<'_> {
-    /// Returns the first transition of `onError` whose guard holds, or else the failure for the incident.
-    pub(super) fn choose_on_error<'a>(
+    /// Checks that the guard of some transition of `onError` holds. Otherwise returns the failure for the
+    /// incident.
+    pub(super) fn match_on_error(
         &self,
-        instance: &'a Instance<'_>,
+        instance: &Instance<'_>,
         id: InvocationId,
         failure: &Failure,
-    ) -> Result<&'a Transition, Failure> {
+    ) -> Result<(), Failure> {
         let declared = instance.definition.invocation(id);
         let event = declared.error_event(failure.code(), &failure.event_message());
         self.meter.start_instance();
@@ -53,7 +54,7 @@ impl Apply<'_> {
         let scope = scope(&instance.definition, &eval, &event.values);
         for transition in declared.on_error.iter().filter(|_| failure.is_failure_of_work()) {
             match permit(&eval, &scope, &event.name, transition) {
-                Ok(()) => return Ok(transition),
+                Ok(()) => return Ok(()),
                 Err(Reason::GuardFalse { .. }) => {}
                 Err(reason) => return Err(Failure::Transition(reason.into())),
             }

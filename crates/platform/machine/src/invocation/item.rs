@@ -3,7 +3,7 @@
 use quorate_definition::invocation::Invocation;
 use quorate_definition::invocation::OutcomeKind;
 
-use super::record::{HandledError, Item, ItemStatus, Phase, Run, RunWork, Target};
+use super::record::{Item, ItemStatus, Phase, Run, RunWork, Target};
 use crate::error::{Failure, Reason};
 use crate::instance::Apply;
 use crate::job::{Job, Outcome};
@@ -19,38 +19,35 @@ impl Apply<'_> {
         mut outcome: Outcome,
     ) -> Option<Failure> {
         outcome.result = outcome.result.and_then(|output| self.accept_output(run, &output));
-        let failure = match &outcome.result {
-            Err(failure)
-                if run.phase == Phase::Running
-                    && (run.fail_fast || !failure.is_failure_of_work()) =>
-            {
-                failure.clone()
+        let failure = match (&outcome.result, run.phase) {
+            (Err(failure), Phase::Undoing) => failure.clone(),
+            (Err(failure), Phase::Running) if run.fail_fast || !failure.is_failure_of_work() => {
+                let address = run.parent().clone();
+                let parent = self.known_parent(&address);
+                match self.match_on_error(&parent, parent.handlers_of(run), failure) {
+                    Ok(()) => {
+                        run.error = Some(failure.clone());
+                        self.end_item(run, item, outcome);
+                        self.stop_run(run, Phase::Failed);
+                        return None;
+                    }
+                    Err(failure) => failure,
+                }
             }
-            Ok(_) | Err(_) => {
+            _ => {
                 self.end_item(run, item, outcome);
                 return None;
             }
         };
-        let address = run.parent().clone();
-        let parent = self.known_parent(&address);
-        match self.choose_on_error(&parent, parent.handlers_of(run), &failure) {
-            Ok(transition) => {
-                let guard = transition.guard.as_ref().map(|guard| guard.text().to_owned());
-                self.end_item(run, item, outcome);
-                run.error = Some(HandledError { failure, guard });
-                self.stop_run(run);
-                self.stop_overtaken_runs(run, &parent, transition);
-                None
-            }
-            Err(failure) => {
-                self.raise_on_item(run, item, outcome.kind, failure.clone());
-                Some(failure)
-            }
-        }
+        self.raise_on_item(run, item, outcome.kind, failure.clone());
+        Some(failure)
     }
 
     /// Checks an output against its declaration, and returns the declared fields.
     pub(super) fn accept_output(&self, run: &Run, output: &str) -> Result<String, Failure> {
+        if matches!(run.work, RunWork::Undo { .. }) {
+            return Ok("{}".to_owned());
+        }
         self.check_output(self.declaration_of(run).ok_or(Failure::Cancelled)?, output)
     }
 
@@ -65,7 +62,8 @@ impl Apply<'_> {
     }
 
     pub(crate) fn declares_output(&self, run: &Run) -> bool {
-        self.declaration_of(run).is_some_and(|it| !it.output().is_empty())
+        !matches!(run.work, RunWork::Undo { .. })
+            && self.declaration_of(run).is_some_and(|it| !it.output().is_empty())
     }
 
     /// Returns what a worker or an operator has reported, as JSON.
@@ -81,8 +79,10 @@ impl Apply<'_> {
 
     pub(super) fn end_item(&mut self, run: &mut Run, mut item: Item, outcome: Outcome) {
         item.reported = None;
-        run.ended[outcome.kind as usize] += 1;
-        run.completed += u32::from(outcome.result.is_ok());
+        run.ended += 1;
+        run.begun += u32::from(outcome.kind != OutcomeKind::NotStarted);
+        run.completed +=
+            u32::from(outcome.kind == OutcomeKind::Completed && outcome.result.is_ok());
         self.blocked_mut().lift(&run.parent().machine, item.hold.take());
         self.set_status(run, item, ItemStatus::Ended(outcome));
     }
@@ -122,13 +122,13 @@ impl Apply<'_> {
     }
 
     /// Starts no further items, and begins to cancel those that have started.
-    pub(super) fn stop_run(&mut self, run: &mut Run) {
-        run.phase = Phase::Stopping;
+    pub(super) fn stop_run(&mut self, run: &mut Run, phase: Phase) {
+        run.enter(phase);
         let hold = run.hold.take();
         self.blocked_mut().lift(&run.parent().machine, hold);
         // The first task is cancelled at once, just as it was started. Children are left to the job, so
         // that the messages of the same transition reach them first.
-        if run.cancelled == 0 && run.can_cancel() && matches!(run.work, RunWork::Tasks { .. }) {
+        if run.cancelled == 0 && run.can_cancel() && run.task_name().is_some() {
             self.cancel_next_item(run);
         }
     }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::blocked::Hold;
 use crate::cost::MACROSTEP_BUDGET;
 use quorate_api::migration::MigrationCounts;
 use quorate_definition::invocation::{Invocation, InvocationId, MAX_COLLECTED_ITEMS, OutcomeKind};
@@ -15,8 +14,8 @@ use quorate_definition::{Definition, StateId};
 
 use super::RunChanges;
 use super::changes::path_of;
-use super::open::{keeps_latest, mark_lost};
-use super::record::{ItemStatus, Phase, Run, Source, Target};
+use super::open::keeps_latest;
+use super::record::{ItemStatus, Run, Target};
 use crate::catalog::Route;
 use crate::error::{Hazard, Mismatch};
 use crate::instance::{ActiveRun, Apply, Instance};
@@ -27,25 +26,17 @@ pub(crate) struct Successors<'a> {
     route: &'a Route<'a>,
     /// The new invocation of each run that is kept, by the run's number. The others are cancelled.
     runs: BTreeMap<u64, InvocationId>,
-    /// Whether the old state has had its `invoke.stopped`.
-    pub(super) has_handled_stopped: bool,
 }
 
 impl Successors<'_> {
     pub(crate) fn of(&self, run: &ActiveRun) -> Option<InvocationId> {
         self.runs.get(&run.number).copied()
     }
-
-    /// Whether the version `old` keeps the outcomes of the invocation that is now called `name`.
-    fn has_outcomes_for(&self, old: &Definition, name: &str) -> bool {
-        let mut kept = old.invocations().iter().filter(|it| keeps_latest(old, it));
-        kept.any(|it| self.route.invocation(&it.name) == Some(name))
-    }
 }
 
 /// Whether an instance keeps the outcomes of some invocation with this name.
 fn keeps_outcomes(definition: &Definition, name: &str) -> bool {
-    definition.invocations().iter().any(|it| *it.name == *name && keeps_latest(definition, it))
+    definition.invocations().iter().any(|it| *it.name == *name && keeps_latest(it))
 }
 
 impl Apply<'_> {
@@ -60,13 +51,9 @@ impl Apply<'_> {
         restart: bool,
     ) -> (Successors<'a>, Vec<Hazard>) {
         let Instance { definition: old, record, .. } = instance;
-        let has_handled_stopped = old.handles_stopped(record.state);
-        let mut successors = Successors { route, runs: BTreeMap::new(), has_handled_stopped };
+        let mut successors = Successors { route, runs: BTreeMap::new() };
         let mut hazards = Vec::new();
         let runs = &record.runs;
-        if runs.stopping > 0 || runs.awaits_stopped || runs.last_stopped.is_some() {
-            hazards.push(Hazard::Stopping);
-        }
         // Nested states can use the same name, so both sides are matched from the outermost state inward.
         let mut unmatched = new.active_invocations(leaf);
         let mut active: Vec<_> = runs.active.iter().collect();
@@ -74,18 +61,12 @@ impl Apply<'_> {
         for active in active {
             self.meter.charge(route.cost() + unmatched.len());
             let run = self.known_run(instance.run_key(active.number));
-            // If `onError` itself has failed, nothing is left to cancel, and a new version can fix it.
-            let is_cancelling =
-                run.phase == Phase::Stopping && !run.hold.is_some_and(Hold::is_incident);
-            if is_cancelling || run.source != Source::None {
-                hazards.push(Hazard::Stopping);
-            }
             let earlier = old.invocation(active.id);
             let name = route.invocation(&earlier.name);
             let position = unmatched.iter().position(|id| Some(&*new.invocation(*id).name) == name);
             let successor = position.ok_or(Mismatch::Removed).and_then(|position| {
                 let id = unmatched.remove(position);
-                self.check_handlers(&run, earlier, new, new.invocation(id)).map(|()| id)
+                self.check_handlers(&run, active, earlier, new, new.invocation(id)).map(|()| id)
             });
             let invocation = earlier.name.to_string();
             match successor {
@@ -106,9 +87,6 @@ impl Apply<'_> {
             invocation: new.invocation(id).name.to_string(),
             cause: Mismatch::Added,
         }));
-        if !new.is_final(leaf) {
-            hazards.extend(self.unreadable_outcomes(instance, new, &successors));
-        }
         (successors, hazards)
     }
 
@@ -131,11 +109,16 @@ impl Apply<'_> {
     fn check_handlers(
         &self,
         run: &Run,
+        active: &ActiveRun,
         earlier: &Invocation,
         new: &Definition,
         later: &Invocation,
     ) -> Result<(), Mismatch> {
-        if run.phase == Phase::Ended {
+        // The proof relies on this: only a run that is active without `undo` can outlast a commit.
+        if earlier.undo.is_some() != later.undo.is_some() {
+            return Err(Mismatch::Shape);
+        }
+        if active.is_finished {
             let has_target = |it: &Invocation| {
                 let transitions = if run.error.is_some() { &it.on_error } else { &it.on_done };
                 transitions.iter().any(|transition| transition.target.is_some())
@@ -162,7 +145,12 @@ impl Apply<'_> {
     /// Whether an item of a run is running, or may have been completed. A run that is too large to
     /// examine counts as such.
     fn has_begun_work(&self, run: &Run) -> bool {
-        let may_be_done = |kind| matches!(kind, OutcomeKind::Completed | OutcomeKind::Unknown);
+        let may_be_done = |kind| match kind {
+            OutcomeKind::NotStarted => false,
+            // A step with `undo` is declared to have effects even if it fails.
+            OutcomeKind::Failed => run.logged.is_some(),
+            OutcomeKind::Unknown | OutcomeKind::Completed | OutcomeKind::Cancelled => true,
+        };
         let meter = &Meter::new(MACROSTEP_BUDGET);
         let tasks = self.db.tasks.reader(&self.db.storage, meter);
         let has_begun = (0..run.started).any(|index| {
@@ -180,37 +168,6 @@ impl Apply<'_> {
         });
         self.meter.charge(meter.spent());
         has_begun
-    }
-
-    /// Finds outcomes that an instance has kept, and that a `forEach` of `new` could not read.
-    fn unreadable_outcomes(
-        &self,
-        instance: &Instance<'_>,
-        new: &Definition,
-        successors: &Successors<'_>,
-    ) -> Option<Hazard> {
-        let old = &instance.definition;
-        let is_unreadable = |name: &Arc<str>, number| {
-            self.meter.charge(new.invocations().len() + successors.route.cost());
-            let Some(renamed) =
-                successors.route.invocation(name).filter(|it| keeps_outcomes(new, it))
-            else {
-                // If outcomes are missing under another name, a rename may have been forgotten.
-                return old.outcomes_read().contains(name)
-                    && new.outcomes_read().iter().any(|it| !successors.has_outcomes_for(old, it));
-            };
-            let run = self.known_run(instance.run_key(number));
-            let source = self.declaration_of(&run).expect("the parent exists");
-            let readers = new.invocations().iter();
-            readers.filter(|it| it.source().is_some_and(|it| **it == *renamed)).any(|reader| {
-                reader.unreadable_item(source, self.meter).is_some()
-                    || reader.unreadable_source(source, self.meter).is_some()
-            })
-        };
-        let mut latest = instance.record.runs.latest.iter();
-        let (name, _) = latest
-            .find(|(name, number)| number.is_some_and(|number| is_unreadable(name, number)))?;
-        Some(Hazard::Outcomes { invocation: name.to_string() })
     }
 
     /// Counts the items that `changes` keep or cancel. Call this before the instance migrates.
@@ -233,26 +190,25 @@ impl Apply<'_> {
         runs.iter().map(|run| self.open_items(instance.run_key(run.number))).sum()
     }
 
-    /// Gives the runs that an instance has kept since the version `old` their new names.
+    /// Gives the runs that an instance has kept, and the stacks of its undo log, their new names.
     pub(super) fn migrate_runs(
         &mut self,
         instance: &mut Instance<'_>,
-        old: &Definition,
         successors: &Successors<'_>,
     ) {
         let new = Arc::clone(&instance.definition);
         for (name, number) in std::mem::take(&mut instance.record.runs.latest) {
             let name = successors.route.invocation(&name).filter(|it| keeps_outcomes(&new, it));
-            match (name, number.map(|number| instance.run_key(number))) {
-                (Some(name), key) => {
-                    instance.record.runs.latest.insert(name.into(), number);
-                    if let Some(key) = key {
-                        self.save_run(Run { name: name.into(), ..self.known_run(key) });
-                    }
-                }
-                (None, Some(key)) => self.release_run(key),
-                (None, None) => {}
+            let key = instance.run_key(number);
+            if let Some(name) = name {
+                instance.record.runs.latest.insert(name.into(), number);
+                self.save_run(Run { name: name.into(), ..self.known_run(key) });
+            } else {
+                self.release_run(key);
             }
+        }
+        for stack in &mut instance.record.runs.undo_log {
+            stack.name = successors.route.invocation(&stack.name).unwrap_or_default().into();
         }
         for ActiveRun { id, number, .. } in instance.record.runs.active.clone() {
             let declared = new.invocation(id);
@@ -260,13 +216,11 @@ impl Apply<'_> {
             run.is_migrated = true;
             run.name = Arc::clone(&declared.name);
             run.state = path_of(&new, declared);
-            if keeps_latest(&new, declared) && !instance.record.runs.latest.contains_key(&run.name)
-            {
+            if keeps_latest(declared) && !instance.record.runs.latest.contains_key(&run.name) {
                 run.references += 1;
-                instance.record.runs.latest.insert(run.name.clone(), Some(number));
+                instance.record.runs.latest.insert(run.name.clone(), number);
             }
             self.save_run(run);
         }
-        mark_lost(instance, |name| !successors.has_outcomes_for(old, name));
     }
 }

@@ -5,12 +5,16 @@
 //! has *items*, which are tasks or children. A plain `invoke` is a run with one item.
 //!
 //! ```text
-//!   state entered ──▶ running ───── all items have ended ─────▶ ended: onDone
-//!                        │
-//!                        │ an `onError` matches, or the state is exited
-//!                        ▼
-//!                     stopping ──── all items have ended ─────▶ ended: onError or invoke.stopped
+//!                 ┌───────────── all items have ended: onDone ──────────────┐
+//!                 │                                                         ▼
+//!   entered ──▶ running ── an item fails ──▶ failed ── onError ──▶ cancelling ──▶ ended
+//!                 │                                                    ▲            ▲
+//!                 └───────────────── the state is exited ──────────────┘            │
+//!   compensate ──▶ undoing ─────────── all undo tasks have completed ───────────────┘
 //! ```
+//!
+//! A run with `undo` stays in the *undo log* of its instance after it has ended. A `compensate` state
+//! opens an *undo run* for it, whose items are the undo tasks.
 //!
 //! Nothing here moves an instance. `transition` calls this module after each macrostep, and takes the
 //! transitions that this module decides.
@@ -21,7 +25,8 @@
 //! | `changes`, `open` | open and close runs as an instance moves |
 //! | `start`, `item` | start items, and end or cancel them |
 //! | `tasks`, `children` | what is particular to each kind of item |
-//! | `finish`, `decide`, `stopped` | select `onDone` and `onError`, and build `invoke.stopped` |
+//! | `finish`, `decide` | select `onDone` and `onError` |
+//! | `undo_log`, `compensation` | keep the undo log, and undo its runs |
 //! | `migration` | matches runs with the invocations of a new version |
 //! | `remedy` | what an operator can do about an incident |
 //! | `usage` | counts the runs that keep a version in use |
@@ -31,6 +36,7 @@ mod audit;
 mod capture;
 mod changes;
 mod children;
+mod compensation;
 mod decide;
 mod finish;
 mod item;
@@ -40,8 +46,8 @@ mod query;
 mod record;
 mod remedy;
 mod start;
-mod stopped;
 mod tasks;
+mod undo_log;
 mod usage;
 
 use quorate_definition::{Definition, StateId};
@@ -50,30 +56,33 @@ use quorate_replica::state_machine::Context;
 pub(crate) use self::audit::audit_runs;
 pub(crate) use self::changes::RunChanges;
 pub(crate) use self::children::Cancellation;
+pub(crate) use self::compensation::{begin_undo, finish_compensation};
 pub(crate) use self::decide::{Decided, is_unhandled};
 pub(crate) use self::migration::Successors;
 pub(crate) use self::query::{count_open_items, describe_runs, list_items};
 pub(crate) use self::record::Run;
 pub use self::remedy::Remedy;
+pub(crate) use self::undo_log::{
+    drop_logged_runs, has_undo_entries, unlogged_step, unproven_entries,
+};
 pub(crate) use self::usage::recount_closed_runs;
 use crate::chart::{Cause, is_above};
 
 /// How an instance has come to its present states. `exited` is the outermost state that it has
-/// left, even if it has entered it again.
+/// left, even if it has entered it again, and `commits` says whether it has entered a state with `commit`.
 #[derive(Copy, Clone, Debug)]
 pub(crate) enum RevisionKind<'a> {
-    Creation {
-        is_import: bool,
-    },
+    Creation,
     Transition {
         cause: Cause,
         exited: Option<StateId>,
+        commits: bool,
     },
     /// `exited` is a state of the new version, which an eventless transition has left.
     Migration {
-        old: &'a Definition,
         successors: &'a Successors<'a>,
         exited: Option<StateId>,
+        commits: bool,
     },
 }
 
@@ -81,11 +90,19 @@ impl RevisionKind<'_> {
     /// Whether a state that was active before, or is now, has been active throughout.
     pub(crate) fn stays_in(self, definition: &Definition, state: StateId) -> bool {
         match self {
-            RevisionKind::Creation { .. } => false,
+            RevisionKind::Creation => false,
             RevisionKind::Transition { exited, .. } | RevisionKind::Migration { exited, .. } => {
                 is_above(definition, state, exited)
             }
         }
+    }
+
+    fn commits(self) -> bool {
+        matches!(
+            self,
+            RevisionKind::Transition { commits: true, .. }
+                | RevisionKind::Migration { commits: true, .. }
+        )
     }
 
     /// Whether other handlers may be active now.
@@ -97,10 +114,8 @@ impl RevisionKind<'_> {
     pub(crate) fn actor(self, entry: &Context) -> Option<&str> {
         match self {
             RevisionKind::Migration { .. }
-            | RevisionKind::Transition { cause: Cause::Timer(_) | Cause::Stopped, .. } => None,
-            RevisionKind::Creation { .. } | RevisionKind::Transition { .. } => {
-                entry.actor.as_deref()
-            }
+            | RevisionKind::Transition { cause: Cause::Timer(_) | Cause::Compensated, .. } => None,
+            RevisionKind::Creation | RevisionKind::Transition { .. } => entry.actor.as_deref(),
         }
     }
 }

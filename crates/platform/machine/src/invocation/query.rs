@@ -6,18 +6,21 @@ use quorate_definition::invocation::OutcomeKind;
 use quorate_definition::meter::Meter;
 
 use super::record::{Item, ItemStatus, Phase, Run, RunWork, Target, run_key};
+use super::undo_log::{self, Logged};
 use crate::blocked::Hold;
 use crate::instance::{Database, Instance};
 
 /// The most stopping runs that the description of an instance has. The list of its items covers all runs.
 const MAX_DESCRIBED: usize = 512;
+/// The most runs of the undo log that it has.
+const MAX_DESCRIBED_LOG: usize = 100;
 
 impl Run {
     /// The machine of the children, and the name of the tasks.
     fn work_names(&self) -> (Option<String>, Option<String>) {
         match &self.work {
             RunWork::Children { machine, .. } => (Some(machine.to_string()), None),
-            RunWork::Tasks { name } => (None, Some(name.to_string())),
+            RunWork::Tasks { name } | RunWork::Undo { name, .. } => (None, Some(name.to_string())),
         }
     }
 
@@ -31,22 +34,23 @@ impl Run {
             task,
             status: match self.phase {
                 Phase::Running => api::InvocationStatus::Running,
-                Phase::Stopping => api::InvocationStatus::Stopping,
+                Phase::Undoing => api::InvocationStatus::Undoing,
+                Phase::Failed | Phase::Cancelling => api::InvocationStatus::Stopping,
                 Phase::Ended => api::InvocationStatus::Ended,
             },
             total: self.total.unwrap_or(0),
             running: self.running(),
             completed: self.completed,
-            failed: self.ended() - self.completed,
+            failed: self.ended - self.completed,
             incidents: self.incidents,
-            error: self.error.as_ref().map(|error| error.failure.clone().into()),
+            error: self.error.clone().map(Into::into),
         }
     }
 
     fn describe_item(&self, item: Item) -> api::InvocationItem {
         let (machine, task) = self.work_names();
         let (status, outcome) = match item.status {
-            ItemStatus::Running if self.phase == Phase::Running => (api::ItemStatus::Running, None),
+            ItemStatus::Running if !self.is_cancelled() => (api::ItemStatus::Running, None),
             ItemStatus::Running if item.hold.is_some_and(Hold::is_waiting) => {
                 (api::ItemStatus::CancelRejected, None)
             }
@@ -61,6 +65,7 @@ impl Run {
                     OutcomeKind::Failed => api::ItemStatus::Failed,
                     OutcomeKind::Unknown => api::ItemStatus::Unknown,
                     OutcomeKind::Completed => api::ItemStatus::Completed,
+                    OutcomeKind::Cancelled => api::ItemStatus::Cancelled,
                 };
                 (status, Some(outcome))
             }
@@ -105,27 +110,44 @@ pub(crate) fn describe_runs(
 ) {
     let meter = &Meter::default();
     let own = &instance.record.runs;
-    let numbers =
-        own.active.iter().map(|run| run.number).chain(own.latest.values().flatten().copied());
+    let numbers = own
+        .active
+        .iter()
+        .map(|run| run.number)
+        .chain(own.latest.values().copied())
+        .chain(own.undoing);
     let mut runs: Vec<Run> = numbers
         .filter_map(|number| Run::read(&db.storage, instance.run_key(number), meter))
         .collect();
     // Only this needs a seek, which a read of a recent instance must avoid to stay in memory.
     if own.stopping > 0 {
-        let stopping = runs_from(db, instance, 0, meter)
-            .filter(|run| run.is_closed && run.phase == Phase::Stopping);
+        let stopping =
+            runs_from(db, instance, 0, meter).filter(|run| run.phase == Phase::Cancelling);
         runs.extend(stopping.take(own.stopping.min(MAX_DESCRIBED)));
     }
     runs.sort_by_key(|run| (run.phase as u8, run.key.number));
     runs.dedup_by_key(|run| run.key);
 
     let tasks = db.tasks.reader(&db.storage, meter);
-    for run in runs.iter().filter(|run| run.ended() == 0) {
+    for run in runs.iter().filter(|run| run.ended == 0) {
         if let Some(Item { target: Target::Task { number, .. }, .. }) = run.only_item {
             described.tasks.push(tasks.describe_task(&tasks.indexed_task(number)));
         }
     }
     described.invocations = runs.iter().map(Run::describe).collect();
+    let machine = db.catalog.known(instance.definition.name());
+    let describe = |Logged { run, entries }| {
+        let declared = machine.definition(run.declaration.version).invocation(run.declaration.id);
+        Some(api::LoggedRun {
+            invocation: run.key.number,
+            name: run.name.to_string(),
+            undo: declared.undo.as_ref()?.name.to_string(),
+            entries,
+            open_items: run.started - run.ended,
+        })
+    };
+    described.undo_log =
+        undo_log::iter(db, instance, meter).take(MAX_DESCRIBED_LOG).filter_map(describe).collect();
 }
 
 /// Calls `count` with the kinds and the numbers of the items that an instance still depends on.
@@ -136,39 +158,31 @@ pub(crate) fn count_open_items(
     count: &mut impl FnMut(&str, u64),
 ) {
     let own = &instance.record.runs;
-    let mut numbers: Vec<u64> = own.active.iter().map(|run| run.number).collect();
-    if !instance.is_final() {
-        let read = instance.definition.outcomes_read().iter();
-        numbers.extend(read.filter_map(|name| *own.latest.get(name)?));
-        numbers.extend(own.last_stopped);
-    }
-    numbers.sort_unstable();
-    numbers.dedup();
-    for number in numbers {
+    for number in own.active.iter().map(|run| run.number).chain(own.undoing) {
         let Some(run) = Run::read(&db.storage, instance.run_key(number), meter) else { continue };
-        count(kind::OUTCOMES, run.ended().into());
-        if run.is_closed {
+        count(kind::OUTCOMES, run.ended.into());
+        if matches!(run.phase, Phase::Cancelling | Phase::Ended) {
             continue;
         }
-        // A list that has not been evaluated counts as one item.
-        count(
-            kind::UNSTARTED_ITEMS,
-            run.total.map_or(1, |total| total.saturating_sub(run.started)).into(),
-        );
+        if run.has_unstarted_items() {
+            // A list that has not been evaluated counts as one item.
+            count(kind::UNSTARTED_ITEMS, run.total.map_or(1, |total| total - run.started).into());
+        }
         let kind = match run.work {
-            _ if run.phase == Phase::Stopping => kind::CANCELLED_ITEMS,
-            RunWork::Tasks { .. } => kind::TASKS,
+            _ if run.is_cancelled() => kind::CANCELLED_ITEMS,
+            RunWork::Tasks { .. } | RunWork::Undo { .. } => kind::TASKS,
             RunWork::Children { .. } => kind::CHILDREN,
         };
         count(kind, run.running().into());
     }
     if own.stopping > 0 {
         let runs = runs_from(db, instance, 0, meter).take_while(|_| !meter.is_exhausted());
-        let stopping = runs.filter(|run| run.is_closed && run.phase == Phase::Stopping);
-        let items: u64 =
-            stopping.map(|run| u64::from(run.total.map_or(1, |total| total - run.ended()))).sum();
+        let stopping = runs.filter(|run| run.phase == Phase::Cancelling);
+        let items: u64 = stopping.map(|run| u64::from(run.started - run.ended)).sum();
         count(kind::CANCELLED_ITEMS, items.max(own.stopping as u64));
     }
+    let log = undo_log::iter(db, instance, meter).take_while(|_| !meter.is_exhausted());
+    count(kind::UNDO_ENTRIES, log.map(|it| u64::from(it.entries)).sum());
 }
 
 /// Implements [`View::children`](crate::View::children). `from` is the number of a run and the index of

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use quorate_api::incident::WorkKind;
+use quorate_api::relations::EventCauseKind;
 use quorate_api::task::TaskId;
 use quorate_definition::Definition;
 use quorate_definition::expr::Data;
@@ -19,21 +20,23 @@ use quorate_definition::meter::Meter;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
+use super::changes::path_of;
 use crate::blocked::{Hold, Subject};
 use crate::catalog::MachineId;
 use crate::cost::{LOOKUP_COST, record_cost};
 use crate::error::Failure;
 use crate::events::{Address, EndedTask, EventId, Origin};
 use crate::instance::{Apply, Instance};
-use crate::job::{Declaration, ItemKey, Job, Outcome, RunKey};
+use crate::job::{Declaration, DependencyKind, ItemKey, Job, Outcome, RunKey};
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, shared_text, to_slice};
 use crate::storage::{Storage, broken_invariant};
+use crate::task::Placement;
 
 /// The logical size of the key of a run or an item.
 pub(super) const KEY_BYTES: u64 = 32;
 
-/// One run of an invocation.
+/// One run of an invocation, or of the tasks that undo such a run.
 ///
 /// It copies what it needs to cancel its items, because it can outlive its parent and even the
 /// parent's machine.
@@ -64,23 +67,22 @@ pub(crate) struct Run {
     pub(super) fail_fast: bool,
     /// If the parent was in a loop above the quota, the log time at which the run was opened.
     pub(super) slowed_ms: Option<u64>,
-    pub(super) source: Source,
-
-    /// Whether the parent has left the state.
-    pub(super) is_closed: bool,
-    /// The failure that has stopped the run.
-    pub(super) error: Option<HandledError>,
+    /// Set while the run is in the undo log of its parent, or is being undone.
+    pub(super) logged: Option<LogLink>,
+    /// The failure for which the parent takes, or has taken, `onError`.
+    pub(super) error: Option<Failure>,
     /// The number of items. `None` until `forEach` has been evaluated.
     pub(super) total: Option<u32>,
     /// Items start in order, so this is also the index of the next one.
     pub(super) started: u32,
     /// How many items are incidents, or have been retried and wait for a limit or the quota.
     pub(super) incidents: u32,
-    /// How many items have ended, by their [`OutcomeKind`].
-    pub(super) ended: [u32; 4],
-    /// How many items have ended with an output.
+    pub(super) ended: u32,
+    /// How many of the ended items were begun. Those are the entries of a logged run.
+    pub(super) begun: u32,
+    /// How many of those have completed with a valid output.
     pub(super) completed: u32,
-    /// While the run is stopping, the items before this index have been cancelled.
+    /// Once the run is cancelled, the items before this index have been cancelled.
     pub(super) cancelled: u32,
     /// Most runs have one item. Keeping it here saves them a record.
     pub(super) only_item: Option<Item>,
@@ -90,14 +92,12 @@ pub(crate) struct Run {
     pub(super) hold: Option<Hold>,
     /// Whether the queue has a job for the run.
     pub(super) is_queued: bool,
-    /// How many may still read the outcomes: the parent in each of its lists, and other runs. A run is
-    /// removed once it has ended and nothing refers to it.
+    /// In how many of the parent's lists `active` and `latest` the run is. A run is removed once it has
+    /// ended, and neither these lists nor the undo log refer to it.
     pub(super) references: u32,
-    /// The run that precedes this one in the list for `invoke.stopped`.
-    pub(super) previous_stopped: Option<u64>,
-    /// The version that the run kept in use when it was read.
+    /// How the run kept its version in use when it was read.
     #[serde(skip)]
-    pub(super) counted_version: Option<u64>,
+    pub(super) counted_as: Option<DependencyKind>,
     /// The logical size with which the run was read, or 0 if it is new.
     #[serde(skip)]
     pub(super) bytes: u64,
@@ -116,34 +116,36 @@ pub(super) enum RunWork {
         cancel_event: Option<Arc<str>>,
         roles: Vec<String>,
     },
-}
-
-/// The earlier run over whose outcomes `forEach` goes.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum Source {
-    None,
-    /// `next` is the index of the first of its items that has not been looked at.
-    Run {
-        number: u64,
+    /// One task called `name` for each entry of the run `source`. `next` is the index of the first item
+    /// of that run that has not been examined.
+    Undo {
+        #[serde(deserialize_with = "shared_text")]
+        name: Arc<str>,
+        source: u64,
         next: u32,
     },
-    /// There may have been such a run, but its outcomes were not kept.
-    Lost,
 }
 
+/// The position of a run in its [`UndoStack`](crate::instance::UndoStack).
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+pub(super) struct LogLink {
+    /// The number of the next older run.
+    pub(super) previous: Option<u64>,
+}
+
+/// Where a run is in its life. [`Run::enter`] lists the legal moves.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Phase {
+    /// The invoking state is active, and waits for the outcome.
     Running,
-    Stopping,
+    /// An item has failed and the others are cancelled, but the parent has yet to take `onError`. The
+    /// phase outlasts its log entry only if that transition is blocked.
+    Failed,
+    /// The items are undo tasks. They belong to the parent, and not to one of its states.
+    Undoing,
+    /// The parent no longer waits for an outcome, and some items have yet to end.
+    Cancelling,
     Ended,
-}
-
-/// A failure for which a transition of `onError` has been chosen.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct HandledError {
-    pub(super) failure: Failure,
-    /// The guard of that transition.
-    pub(super) guard: Option<String>,
 }
 
 /// A task or a child.
@@ -153,14 +155,14 @@ pub(super) struct Item {
     /// The value of `item` in expressions, as a list of one.
     #[serde(with = "crate::storage::values")]
     pub(super) value: Box<[Data]>,
-    /// The index of the earlier item whose outcome this item reads.
-    pub(super) source: Option<u32>,
     pub(super) target: Target,
     pub(super) status: ItemStatus,
     /// While a child is an incident, the output that it has reported. The child may be deleted meanwhile.
     pub(super) reported: Option<String>,
-    /// The input that an operator has given to a child, in place of that of the expressions.
+    /// The input as JSON, if an operator has given it to a child, or if an undo task will need it.
     pub(super) input: Option<String>,
+    /// The key and the priority of a task that has ended, if an undo task will need them.
+    pub(super) placement: Option<Placement>,
     /// The incident that an operator has retried. Another failure continues it.
     pub(super) retried: Option<Hold>,
     /// Its incident, or its wait: for a limit after a retry, or for a child to take its cancellation.
@@ -191,8 +193,14 @@ pub(super) enum ItemStatus {
     Ended(Outcome),
 }
 
+impl Phase {
+    pub(super) fn is_cancelled(self) -> bool {
+        matches!(self, Phase::Failed | Phase::Cancelling)
+    }
+}
+
 impl RunWork {
-    pub(super) fn of(definition: &Definition, declared: &Invocation) -> RunWork {
+    fn of(definition: &Definition, declared: &Invocation) -> RunWork {
         match &declared.work {
             Work::Task(task) => RunWork::Tasks { name: Arc::clone(&task.name) },
             Work::Machine(child) => RunWork::Children {
@@ -201,6 +209,14 @@ impl RunWork {
                 roles: definition.send_roles().to_vec(),
             },
         }
+    }
+}
+
+impl Item {
+    /// Returns the outcome if the item has ended after it was begun, and is thus an entry of a logged run.
+    pub(super) fn entry(&self) -> Option<&Outcome> {
+        let ItemStatus::Ended(outcome) = &self.status else { return None };
+        (outcome.kind != OutcomeKind::NotStarted).then_some(outcome)
     }
 }
 
@@ -231,7 +247,7 @@ impl Run {
     pub(super) fn decode(record: &[u8], meter: &Meter) -> Run {
         meter.charge(record_cost(record.len()));
         let mut run = Run { bytes: KEY_BYTES + record.len() as u64, ..decode(record) };
-        run.counted_version = run.version_kept_in_use();
+        run.counted_as = run.dependency_kind();
         run
     }
 
@@ -263,65 +279,169 @@ impl Run {
         RunKey { number, ..self.key }
     }
 
-    pub(super) fn ended(&self) -> u32 {
-        self.ended.iter().sum()
+    /// Returns a run without items, for the invocation `declared` of `parent`.
+    pub(super) fn new(parent: &Instance<'_>, number: u64, id: InvocationId) -> Run {
+        let definition = &parent.definition;
+        let declared = definition.invocation(id);
+        let declaration = Declaration { version: definition.version(), id };
+        Run {
+            state: path_of(definition, declared),
+            max_running: declared.max_concurrency.unwrap_or(u32::MAX),
+            fail_fast: declared.fail_fast,
+            ..Run::empty(
+                parent,
+                number,
+                declaration,
+                &declared.name,
+                RunWork::of(definition, declared),
+            )
+        }
     }
 
-    pub(super) fn ended_as(&self, kind: OutcomeKind) -> u32 {
-        self.ended[kind as usize]
+    /// Returns the run that undoes the entries of `source` with the task `name`.
+    pub(super) fn undoing(
+        parent: &Instance<'_>,
+        number: u64,
+        source: &Run,
+        name: &Arc<str>,
+    ) -> Run {
+        let work = RunWork::Undo { name: Arc::clone(name), source: source.key.number, next: 0 };
+        Run {
+            phase: Phase::Undoing,
+            state: parent.definition.shared_state(parent.record.state),
+            total: Some(source.begun),
+            references: 0,
+            ..Run::empty(parent, number, source.declaration, name, work)
+        }
+    }
+
+    fn empty(
+        parent: &Instance<'_>,
+        number: u64,
+        declaration: Declaration,
+        name: &Arc<str>,
+        work: RunWork,
+    ) -> Run {
+        Run {
+            phase: Phase::Running,
+            declaration,
+            is_migrated: false,
+            key: parent.run_key(number),
+            parent: parent.next_origin(EventCauseKind::Parent),
+            ancestors: parent.ancestors().to_vec(),
+            machine_id: parent.machine_id,
+            capture: None,
+            actor: None,
+            name: Arc::clone(name),
+            state: Arc::default(),
+            work,
+            max_running: u32::MAX,
+            fail_fast: true,
+            slowed_ms: None,
+            logged: None,
+            error: None,
+            total: None,
+            started: 0,
+            incidents: 0,
+            ended: 0,
+            begun: 0,
+            completed: 0,
+            cancelled: 0,
+            only_item: None,
+            ended_task: None,
+            hold: None,
+            is_queued: false,
+            references: 1,
+            counted_as: None,
+            bytes: 0,
+        }
+    }
+
+    /// Moves the run to its next phase.
+    pub(super) fn enter(&mut self, next: Phase) {
+        let is_legal = match (self.phase, next) {
+            (Phase::Running, Phase::Failed) => self.error.is_some(),
+            (Phase::Running | Phase::Failed | Phase::Undoing, Phase::Cancelling) => true,
+            (Phase::Running | Phase::Undoing | Phase::Cancelling, Phase::Ended) => {
+                self.have_all_items_ended()
+            }
+            _ => false,
+        };
+        assert!(is_legal, "run {} cannot go from {:?} to {next:?}", self.key.number, self.phase);
+        self.phase = next;
+    }
+
+    fn assert_invariants(&self) {
+        assert!(self.completed <= self.begun && self.begun <= self.ended);
+        assert!(self.ended + self.incidents <= self.started || self.is_obsolete());
+        assert!(self.started <= self.total.unwrap_or(0));
+        assert!(self.only_item.is_none() || self.total == Some(1));
+        assert!(self.phase != Phase::Ended || (self.hold.is_none() && self.capture.is_none()));
+    }
+
+    /// The name of the task, unless the items are children.
+    pub(super) fn task_name(&self) -> Option<&Arc<str>> {
+        match &self.work {
+            RunWork::Tasks { name } | RunWork::Undo { name, .. } => Some(name),
+            RunWork::Children { .. } => None,
+        }
+    }
+
+    /// Whether the items are being cancelled.
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.phase.is_cancelled()
+    }
+
+    /// Whether the run itself is an incident, as opposed to one of its items.
+    pub(crate) fn is_incident(&self) -> bool {
+        self.hold.is_some_and(Hold::is_incident)
     }
 
     /// The number of open items that are not incidents.
     pub(super) fn running(&self) -> u32 {
-        self.started - self.ended() - self.incidents
+        self.started - self.ended - self.incidents
     }
 
     pub(super) fn has_incident(&self) -> bool {
-        self.incidents > 0 || self.hold.is_some_and(Hold::is_incident)
+        self.incidents > 0 || self.is_incident()
     }
 
     pub(super) fn has_unstarted_items(&self) -> bool {
-        self.phase != Phase::Ended && self.total != Some(self.started)
+        let is_wanted =
+            matches!(self.phase, Phase::Running | Phase::Undoing) || self.is_abandoning();
+        is_wanted && self.total != Some(self.started)
     }
 
     pub(super) fn have_all_items_ended(&self) -> bool {
-        self.total == Some(self.ended())
+        self.ended == self.started && !self.has_unstarted_items()
     }
 
     /// Whether the run has been cancelled, but must still create all its children.
     pub(super) fn is_abandoning(&self) -> bool {
-        self.phase == Phase::Stopping
+        self.phase == Phase::Cancelling
             && self.error.is_none()
             && matches!(self.work, RunWork::Children { cancel_event: None, .. })
     }
 
-    /// Whether it was cancelled or has failed, although some items were or may have been done.
-    pub(super) fn needs_undo(&self) -> bool {
-        self.phase == Phase::Stopping
-            && self.ended_as(OutcomeKind::Completed) + self.ended_as(OutcomeKind::Unknown) > 0
-    }
-
     /// An incident keeps its slot under `maxConcurrency`, so a rollout stops at its first failure.
     fn has_free_slot(&self) -> bool {
-        self.started - self.ended() < self.max_running
+        self.started - self.ended < self.max_running
     }
 
     pub(super) fn can_start(&self) -> bool {
-        self.has_unstarted_items() && (self.phase == Phase::Stopping || self.has_free_slot())
+        self.has_unstarted_items() && (self.is_cancelled() || self.has_free_slot())
     }
 
     pub(super) fn can_cancel(&self) -> bool {
-        self.phase == Phase::Stopping
-            && self.cancelled < self.started
-            && self.ended() < self.started
+        self.is_cancelled() && self.cancelled < self.started && self.ended < self.started
     }
 
     pub(super) fn can_finish(&self) -> bool {
-        self.phase != Phase::Ended && self.have_all_items_ended()
+        self.phase == Phase::Failed || (self.phase != Phase::Ended && self.have_all_items_ended())
     }
 
     pub(super) fn is_obsolete(&self) -> bool {
-        self.phase == Phase::Ended && self.references == 0
+        self.phase == Phase::Ended && self.references == 0 && self.logged.is_none()
     }
 
     pub(super) fn needs_job(&self) -> bool {
@@ -334,8 +454,8 @@ impl Run {
     pub(super) fn subject(&self, item: Option<&Item>) -> Subject {
         let id = item.and_then(|item| item.target.id());
         let (kind, target) = match &self.work {
-            _ if self.have_all_items_ended() => (WorkKind::Transition, None),
-            RunWork::Tasks { .. } => (WorkKind::Task, id),
+            _ if item.is_none() && self.can_finish() => (WorkKind::Transition, None),
+            RunWork::Tasks { .. } | RunWork::Undo { .. } => (WorkKind::Task, id),
             RunWork::Children { machine, .. } => {
                 (WorkKind::Child, id.map(|id| format!("{machine}/{id}")))
             }
@@ -370,7 +490,7 @@ impl Apply<'_> {
         run.read_item(&self.db.storage, index, self.meter)
     }
 
-    /// Reads the parent of a run that is not closed.
+    /// Reads the parent of a run that is neither cancelling nor ended.
     pub(super) fn known_parent<'a>(&self, address: &'a Address) -> Instance<'a> {
         self.db
             .load_at(address, self.meter)
@@ -412,13 +532,10 @@ impl Apply<'_> {
         self.db.quota.resize(run.bytes, 0);
         self.db.storage.delete(run_key(run.key));
         self.compact_if_purged(run.parent());
-        // The list can be long, so a job removes each further run.
-        if let Some(number) = run.previous_stopped {
-            self.release_run_later(run.sibling(number));
-        }
     }
 
     fn write_run(&mut self, mut run: Run) {
+        run.assert_invariants();
         if run.needs_job() && !run.is_queued {
             run.is_queued = true;
             self.jobs_mut().push(&run.parent().machine, &Job::AdvanceRun(run.key));
@@ -441,14 +558,6 @@ impl Apply<'_> {
         let mut run = self.known_run(key);
         run.references -= 1;
         self.save_run(run);
-    }
-
-    /// Like [`release_run`](Self::release_run), but leaves the removal to a job. A removal changes another
-    /// run, which the caller may be holding.
-    pub(super) fn release_run_later(&mut self, key: RunKey) {
-        let mut run = self.known_run(key);
-        run.references -= 1;
-        self.write_run(run);
     }
 
     /// Removes the last items of an obsolete run, as far as the budget goes.

@@ -3,7 +3,7 @@
 use quorate_definition::invocation::OutcomeKind;
 use serde::{Deserialize, Serialize};
 
-use super::record::{Item, ItemStatus, Phase, Run, RunWork, Source, Target};
+use super::record::{Item, ItemStatus, Phase, Run, RunWork, Target};
 use super::start::CreateChild;
 use crate::chart::read_object;
 use crate::error::{Failure, Reason};
@@ -83,12 +83,12 @@ impl Apply<'_> {
         create: CreateChild,
     ) -> Result<(), Failure> {
         let item = self.item_of(run, index);
-        let is_wanted = run.phase == Phase::Running
+        let is_wanted = !run.is_cancelled()
             || (run.is_abandoning() && matches!(item.target, Target::None) && !self.is_erased(run));
         let rerun = !matches!(remedy, Remedy::Retry { rerun: false });
         match (remedy, item.target.clone()) {
             _ if !is_wanted => self.cancel_item(run, item),
-            (Remedy::Discard, _) if run.fail_fast && run.phase == Phase::Running => {
+            (Remedy::Discard, _) if run.fail_fast && !run.is_cancelled() => {
                 return Err(Reason::CannotDiscard.into());
             }
             (Remedy::Discard, _) => self.cancel_item(run, item),
@@ -116,7 +116,7 @@ impl Apply<'_> {
     ) -> Result<(), Failure> {
         let item = self.item_of(run, index);
         let definition = self.definition_of(run).ok_or(Reason::HasNoInput)?;
-        match (&item.target, definition.invocation(run.declaration.id).work.task()) {
+        match (&item.target, run.task_name().and_then(|name| definition.task(name))) {
             (Target::Task { number, .. }, Some(declared)) => {
                 let given = read_object(Some(input), self.meter)?;
                 let input = definition.accept_input(declared, &given, self.meter)?;
@@ -142,8 +142,8 @@ impl Apply<'_> {
         }
         self.definition_of(&run)?;
         item.input.clone().or_else(|| {
-            self.with_capture(&mut run, |apply, run, template| {
-                apply.with_variables(run, &item, template, |template| template.eval_input()).ok()
+            self.with_capture(&mut run, |apply, _, template| {
+                apply.with_variables(&item, template, |template| template.eval_input()).ok()
             })
         })
     }
@@ -151,18 +151,24 @@ impl Apply<'_> {
     /// Checks an operator's output against the version that will read it, which is the parent's.
     fn accept_resolution(&self, run: &Run, output: &Output) -> Result<String, Failure> {
         let output = self.output_text(run, output)?;
-        if run.is_closed {
+        if matches!(run.phase, Phase::Cancelling | Phase::Undoing) {
             return self.accept_output(run, &output);
         }
         let parent = self.known_parent(run.parent());
         self.check_output(parent.definition.invocation(parent.handlers_of(run)), &output)
     }
 
-    fn resolve_item(&mut self, run: &mut Run, item: Item, output: &Output) -> Result<(), Failure> {
+    fn resolve_item(
+        &mut self,
+        run: &mut Run,
+        mut item: Item,
+        output: &Output,
+    ) -> Result<(), Failure> {
         let outcome = Outcome::completed(self.accept_resolution(run, output)?);
         if let Target::Task { number, .. } = item.target {
             let ending = Ending::Completed(output);
             let task = self.tasks().indexed_task(number).after(ending);
+            item = self.with_arguments(run, item, &task);
             self.remove_ended_task(run, &task, ending, self.tasks().recent_attempts(&task));
         }
         self.end_item(run, item, outcome);
@@ -260,12 +266,7 @@ impl Apply<'_> {
                 self.save_item(run, Item { status: ItemStatus::Ended(outcome), ..item });
             }
             Remedy::Resolve(_) => return Err(Reason::NeedsNoOutput.into()),
-            // A `forEach` over outcomes fails only if these are unknown, which no retry can change.
-            Remedy::Discard
-                if run.total.is_none() && (run.is_closed || run.source != Source::None) =>
-            {
-                run.total = Some(0)
-            }
+            Remedy::Discard if run.total.is_none() && run.is_abandoning() => run.total = Some(0),
             Remedy::Discard => return Err(Reason::CannotDiscard.into()),
         }
         Ok(())

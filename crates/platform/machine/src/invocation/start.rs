@@ -1,13 +1,12 @@
 //! Counts the items of a run, and starts them.
 
-use std::sync::Arc;
-
 use quorate_definition::expr::{Data, Scope};
-use quorate_definition::invocation::{ForEach, Invocation, Items, MAX_DEPTH, OutcomeKind, Work};
+use quorate_definition::invocation::{Items, MAX_DEPTH, OutcomeKind, Work};
 use quorate_definition::task::InputError;
 use quorate_definition::{Definition, MAX_ID_BYTES};
 
-use super::record::{Item, ItemStatus, Phase, Run, RunWork, Source, Target};
+use super::compensation::start_undo_tasks;
+use super::record::{Item, ItemStatus, Phase, Run, RunWork, Target};
 use crate::choice::{Choice, RunChoice};
 use crate::cost::WRITE_COST;
 use crate::error::{Failure, FieldSource, Reason, truncated};
@@ -23,13 +22,6 @@ const MAX_PARENT_ID_BYTES: usize = MAX_ID_BYTES - 32;
 /// Creates an instance. That is a transition, which only a later module can write.
 pub(crate) type CreateChild = fn(&mut Apply<'_>, NewInstance<'_>) -> Result<(), Reason>;
 
-/// Where the items of a run come from.
-enum Supply<'a> {
-    Values(Items),
-    Outcomes(Box<Run>, &'a [OutcomeKind]),
-    Nothing,
-}
-
 /// The id of a child for which the definition chooses none. No two runs have the same number, so it
 /// never repeats. It starts with the id of the parent, so that people can tell whose child it is.
 fn default_id(run: &Run, index: Option<u32>) -> String {
@@ -38,6 +30,25 @@ fn default_id(run: &Run, index: Option<u32>) -> String {
     match index {
         Some(index) => format!("{parent}.{number}.{index}"),
         None => format!("{parent}.{number}"),
+    }
+}
+
+impl Run {
+    /// Counts the next item as started, and returns it.
+    pub(super) fn next_item(&mut self, value: Data) -> Item {
+        self.started += 1;
+        Item {
+            index: self.started - 1,
+            value: [value].into(),
+            target: Target::None,
+            status: ItemStatus::Running,
+            reported: None,
+            input: None,
+            placement: None,
+            retried: None,
+            hold: None,
+            bytes: 0,
+        }
     }
 }
 
@@ -56,25 +67,26 @@ impl Apply<'_> {
             scope: *scope,
         };
         if template.declared.work.task().is_some()
-            && let Ok(supply) = self.count_items(run, template)
+            && let Ok(items) = self.count_items(run, template)
             && run.can_start()
-            && let Some(item) = self.next_item(run, &supply)
         {
+            let item = run.next_item(items.item(0));
             // A delayed task shows in its queue, so it needs no further reason for its wait.
             let delay_ms = run.slowed_ms.and(self.db.loop_pause_ms()).unwrap_or(0);
             self.start_task(run, item, template, delay_ms);
         }
     }
 
-    /// Starts at least one item, and more as far as the concurrency and the budget allow. In a stopping
-    /// run, the items are only recorded as not started, so that its outcomes are complete.
+    /// Starts at least one item, and more as far as the concurrency and the budget allow.
     pub(super) fn start_items(
         &mut self,
         run: &mut Run,
         create: CreateChild,
     ) -> Result<(), Failure> {
-        let is_needed = (run.references > 0 || run.is_abandoning()) && !self.is_erased(run);
-        if !is_needed {
+        if run.phase == Phase::Undoing {
+            return Ok(start_undo_tasks(self, run)?);
+        }
+        if run.is_abandoning() && self.is_erased(run) {
             (self.on_step)(Choice::Run(run.key.number, RunChoice::SkipItems));
             run.total = Some(run.started);
             return Ok(());
@@ -88,39 +100,20 @@ impl Apply<'_> {
         template: Template<'_>,
         create: CreateChild,
     ) -> Result<(), Failure> {
-        let is_cancelled = run.phase == Phase::Stopping && !run.is_abandoning();
         (self.on_step)(Choice::Run(run.key.number, RunChoice::CountItems));
-        let supply = match self.count_items(run, template) {
-            Err(failure) if is_cancelled && !failure.passes() => {
-                run.total = Some(0);
-                return Ok(());
-            }
-            result => result?,
-        };
-        let phase = run.phase;
+        let items = self.count_items(run, template)?;
         for _ in 0..self.db.limits().max_items_per_step {
-            if !run.can_start() || run.phase != phase {
+            if !run.can_start() {
                 break;
             }
-            if !is_cancelled {
-                self.admit_item(run)?;
-            }
-            let before = (run.started, run.source);
-            let item = self.next_item(run, &supply);
-            if item.is_some() {
-                (self.on_step)(Choice::Run(run.key.number, RunChoice::StartItem));
-            }
-            match (item, &template.declared.work) {
-                (None, _) => {}
-                (Some(item), _) if is_cancelled => self.end_item(
-                    run,
-                    item,
-                    Outcome::without_output(OutcomeKind::NotStarted, Failure::Cancelled),
-                ),
-                (Some(item), Work::Task(_)) => self.start_task(run, item, template, 0),
-                (Some(item), Work::Machine(_)) => self
+            self.admit_item(run)?;
+            (self.on_step)(Choice::Run(run.key.number, RunChoice::StartItem));
+            let item = run.next_item(items.item(run.started));
+            match &template.declared.work {
+                Work::Task(_) => self.start_task(run, item, template, 0),
+                Work::Machine(_) => self
                     .start_child(run, item, template, create)
-                    .inspect_err(|_| (run.started, run.source) = before)?,
+                    .inspect_err(|_| run.started -= 1)?,
             }
             if self.meter.is_exhausted() {
                 break;
@@ -154,122 +147,48 @@ impl Apply<'_> {
                 drop(apply.count_items(run, template))
             });
         }
-        run.total.map_or(0, |total| total - run.ended()).into()
+        run.total.map_or(0, |total| total - run.ended).into()
     }
 
     /// Evaluates `forEach`, and sets the total of a run.
-    fn count_items<'a>(
-        &self,
-        run: &mut Run,
-        template: Template<'a>,
-    ) -> Result<Supply<'a>, Failure> {
-        let Some(ForEach::Outcomes { invocation, outcomes }) = &template.declared.for_each else {
-            self.meter.start_instance();
-            let items = template.declared.eval_items(&template.scope)?;
-            run.total = Some(items.count());
-            return Ok(Supply::Values(items));
-        };
-        let lost =
-            || Failure::Input(Reason::OutcomesLost { invocation: invocation.to_string() }.into());
-        match run.source {
-            Source::Lost => Err(lost()),
-            Source::None => {
-                run.total = Some(0);
-                Ok(Supply::Nothing)
-            }
-            Source::Run { number, .. } => {
-                let source = self.known_run(run.sibling(number));
-                // A cancelled run must not wait for a source that only its own end would let stop.
-                if run.phase == Phase::Stopping
-                    && !run.is_abandoning()
-                    && source.phase == Phase::Running
-                    && !source.have_all_items_ended()
-                {
-                    run.total = Some(0);
-                    return Ok(Supply::Nothing);
-                }
-                if !source.have_all_items_ended() {
-                    return Err(source.awaited().into());
-                }
-                run.total = Some(outcomes.iter().map(|kind| source.ended_as(*kind)).sum());
-                Ok(Supply::Outcomes(source.into(), outcomes))
-            }
-        }
-    }
-
-    /// Counts the next item as started, and returns it. Returns `None` after skipping an earlier outcome
-    /// that `forEach` does not select.
-    fn next_item(&self, run: &mut Run, supply: &Supply<'_>) -> Option<Item> {
-        let index = run.started;
-        let (value, source) = match (supply, &mut run.source) {
-            (Supply::Values(items), _) => ([items.item(index)].into(), None),
-            (Supply::Outcomes(source, selected), Source::Run { next, .. }) => {
-                let earlier = self.item_of(source, *next);
-                *next += 1;
-                if !matches!(&earlier.status, ItemStatus::Ended(outcome) if selected.contains(&outcome.kind))
-                {
-                    return None;
-                }
-                (earlier.value, Some(earlier.index))
-            }
-            (Supply::Outcomes(..) | Supply::Nothing, _) => broken_invariant("a run has no source"),
-        };
-        run.started += 1;
-        Some(Item {
-            index,
-            value,
-            source,
-            target: Target::None,
-            status: ItemStatus::Running,
-            reported: None,
-            input: None,
-            retried: None,
-            hold: None,
-            bytes: 0,
-        })
-    }
-
-    /// Returns the values of `index`, `item` and `outcome`.
-    fn variables(
-        &self,
-        run: &Run,
-        item: &Item,
-        declared: &Invocation,
-    ) -> Result<Vec<Data>, InputError> {
-        let mut outcome = None;
-        if let (Source::Run { number, .. }, Some(index)) = (run.source, item.source) {
-            outcome = Some(self.item_outcome(&self.known_run(run.sibling(number)), index));
-        }
+    fn count_items(&self, run: &mut Run, template: Template<'_>) -> Result<Items, InputError> {
         self.meter.start_instance();
-        declared.variables(item.index, &item.value[0], outcome.as_ref(), self.meter)
+        let items = template.declared.eval_items(&template.scope)?;
+        run.total = Some(items.count());
+        Ok(items)
     }
 
-    /// Calls `eval` with a template whose scope has the variables of an item.
+    /// Calls `eval` with a template whose scope has the variables `index` and `item`.
     pub(super) fn with_variables<T>(
         &self,
-        run: &Run,
         item: &Item,
         template: Template<'_>,
-        eval: impl FnOnce(Template<'_>) -> Result<T, InputError>,
-    ) -> Result<T, InputError> {
-        if template.declared.for_each.is_none() {
-            self.meter.start_instance();
-            return eval(template);
-        }
-        let event = &self.variables(run, item, template.declared)?;
+        eval: impl FnOnce(Template<'_>) -> T,
+    ) -> T {
+        self.meter.start_instance();
+        let event = &[Data::Int(item.index.into()), item.value[0].clone()];
         eval(Template { scope: Scope { event, ..template.scope }, ..template })
     }
 
-    fn start_task(&mut self, run: &mut Run, mut item: Item, template: Template<'_>, delay_ms: u64) {
-        let arguments = self
-            .with_variables(run, &item, template, |template| Ok(Arguments::evaluate(template)))
-            .unwrap_or_else(|error| Arguments::failed(Arc::default(), error));
+    fn start_task(&mut self, run: &mut Run, item: Item, template: Template<'_>, delay_ms: u64) {
+        let arguments = self.with_variables(&item, template, Arguments::evaluate);
+        self.create_task(run, item, arguments, delay_ms);
+    }
+
+    /// Creates the task of an item. If its arguments could not be computed, the item is an incident.
+    pub(super) fn create_task(
+        &mut self,
+        run: &mut Run,
+        mut item: Item,
+        arguments: Arguments,
+        delay_ms: u64,
+    ) {
         let checked = arguments.check();
         let epoch = self.entry.epoch;
         let new = NewTask {
             epoch,
             instance: run.parent(),
-            name: template.declared.work.name(),
+            name: run.task_name().unwrap_or_else(|| broken_invariant("a child is a task")),
             declaration: run.declaration,
             state: run.state.clone(),
             delay_ms,
@@ -291,8 +210,11 @@ impl Apply<'_> {
         create: CreateChild,
     ) -> Result<(), Failure> {
         match self.create_child(run, &item, template, create) {
-            Ok(id) => {
+            Ok((id, context)) => {
                 item.target = Target::Child { id };
+                if run.logged.is_some() {
+                    item.input = Some(context);
+                }
                 if run.is_abandoning() {
                     self.end_item(
                         run,
@@ -321,23 +243,23 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Returns the id of the new child.
+    /// Returns the id and the context of the new child.
     fn create_child(
         &mut self,
         run: &Run,
         item: &Item,
         template: Template<'_>,
         create: CreateChild,
-    ) -> Result<String, Failure> {
+    ) -> Result<(String, String), Failure> {
         self.meter.charge(WRITE_COST);
         if run.ancestors.len() >= MAX_DEPTH.into() {
             return Err(Failure::TooDeep);
         }
         let declared = template.declared;
         let child = declared.work.child().expect("the items are children");
-        let (id, context) = self.with_variables(run, item, template, |template| {
+        let (id, context) = self.with_variables(item, template, |template| {
             let id = child.eval_id(&template.scope)?;
-            Ok((id, item.input.clone().map_or_else(|| template.eval_input(), Ok)?))
+            Ok::<_, InputError>((id, item.input.clone().map_or_else(|| template.eval_input(), Ok)?))
         })?;
         let id = id
             .unwrap_or_else(|| default_id(run, declared.for_each.is_some().then_some(item.index)));
@@ -346,6 +268,7 @@ impl Apply<'_> {
             item: run.item_key(item.index),
             ancestors: [&run.ancestors[..], &[run.key.owner]].concat(),
             status: if run.is_abandoning() { LinkStatus::Abandoned } else { LinkStatus::Awaited },
+            is_cancelled: false,
         };
         let new = NewInstance {
             machine: &child.machine,
@@ -357,7 +280,7 @@ impl Apply<'_> {
         };
         let entry = self.anonymous_entry().with_actor(Some(run.parent.actor()));
         match self.with_entry(&entry).in_machine(&child.machine, |apply| create(apply, new)) {
-            Ok(()) => Ok(id),
+            Ok(()) => Ok((id, context)),
             // The input of a child is its context, so only its own machine can check it.
             Err(reason @ Reason::InvalidField { source: FieldSource::Context, .. }) => {
                 Err(Failure::Input(reason.into()))

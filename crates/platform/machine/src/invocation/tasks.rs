@@ -3,7 +3,7 @@
 use quorate_api::stream::AttemptEnd;
 use quorate_api::task::TaskOutcome;
 
-use super::record::{Item, Phase, Run};
+use super::record::{Item, Run};
 use crate::error::Failure;
 use crate::events::Attempt;
 use crate::instance::Apply;
@@ -27,8 +27,9 @@ impl Apply<'_> {
             Ending::Released { .. } => Err(Failure::Cancelled),
         };
         let reported = result.as_ref().ok().cloned();
-        let item = self.item_of(run, task.item.index);
-        if let Some(failure) = self.settle_item(run, item, Outcome { kind: task.effect, result }) {
+        let item = self.with_arguments(run, self.item_of(run, task.item.index), task);
+        if let Some(failure) = self.settle_item(run, item, Outcome { kind: task.outcome(), result })
+        {
             if let Some(attempt) = attempts.last_mut() {
                 attempt.error.get_or_insert_with(|| failure.clone());
             }
@@ -38,6 +39,15 @@ impl Apply<'_> {
 
         self.remove_ended_task(run, task, ending, attempts);
         Ok(())
+    }
+
+    /// Copies the arguments of a task that is about to be removed into its item, if its undo task will need
+    /// them.
+    pub(super) fn with_arguments(&self, run: &Run, item: Item, task: &Task) -> Item {
+        if run.logged.is_none() {
+            return item;
+        }
+        Item { input: self.tasks().input_text(task), placement: Some(task.placement()), ..item }
     }
 
     /// Removes the task of an item that ends, and keeps its attempts for the history.
@@ -78,14 +88,14 @@ impl Apply<'_> {
             Some(output) => self.accept_output(run, &output),
             None => Err(self.tasks().last_failure(task).unwrap_or(Failure::Cancelled)),
         };
+        let item = self.with_arguments(run, item, task);
         self.tasks_mut().remove(task);
-        self.end_item(run, item, Outcome { kind: task.effect, result });
+        self.end_item(run, item, Outcome { kind: task.outcome(), result });
     }
 
     /// Whether a task was cancelled, or will be once the job of its run gets to it.
     pub(crate) fn is_cancelled(&self, task: &Task) -> bool {
-        task.is_cancelling()
-            || (task.item.index > 0 && self.phase_of(task.item.run) != Phase::Running)
+        task.is_cancelling() || (task.item.index > 0 && self.phase_of(task.item.run).is_cancelled())
     }
 
     /// Cancels a task if its run is stopping, and returns the task as it is then. The job of a large run

@@ -1,5 +1,5 @@
-//! Counts the closed and the migrated runs, which keep their version in use. Other runs need no count,
-//! because their parent is an unfinished instance of that version.
+//! Counts the runs that keep their version in use: those that may outlast their parent's stay in that
+//! version. Other runs need no count, because their parent is an unfinished instance of it.
 
 use quorate_definition::meter::Meter;
 
@@ -10,36 +10,42 @@ use crate::storage::Storage;
 use crate::storage::key::{Key, kind};
 
 impl Run {
-    /// The version of the declaration, while the run is closed or migrated, and has not ended.
-    pub(super) fn version_kept_in_use(&self) -> Option<u64> {
-        // A cancelled task is not handed out again.
-        let has_children = matches!(self.work, RunWork::Children { .. });
-        let is_left = if self.is_closed { has_children } else { self.is_migrated };
-        (is_left && self.phase != Phase::Ended).then_some(self.declaration.version)
+    /// How the run keeps the version of its declaration in use, if it does.
+    pub(super) fn dependency_kind(&self) -> Option<DependencyKind> {
+        match (self.phase, &self.work) {
+            (Phase::Cancelling, RunWork::Children { .. }) => {
+                Some(DependencyKind::Children { creates: self.is_abandoning() })
+            }
+            (Phase::Running | Phase::Failed, RunWork::Children { .. }) if self.is_migrated => {
+                Some(DependencyKind::Children { creates: true })
+            }
+            (Phase::Running | Phase::Failed, _) if self.is_migrated => Some(DependencyKind::Tasks),
+            // An undo run needs no count of its own, because its source stays logged.
+            _ => self.logged.map(|_| DependencyKind::Tasks),
+        }
     }
 
-    fn count_in(&self, work: &mut OpenWork, version: Option<u64>, change: i64) {
-        let Some(version) = version else { return };
+    fn count_in(&self, work: &mut OpenWork, kind: Option<DependencyKind>, change: i64) {
+        let Some(kind) = kind else { return };
         let machine = self.parent().machine.clone();
-        let (peer, kind) = match &self.work {
-            RunWork::Tasks { .. } => (machine.clone(), DependencyKind::Tasks),
-            RunWork::Children { machine: peer, cancel_event, .. } => {
-                let creates = self.is_migrated || cancel_event.is_none();
-                (peer.clone(), DependencyKind::Children { creates })
+        let peer = match (&kind, &self.work) {
+            (DependencyKind::Children { .. }, RunWork::Children { machine: peer, .. }) => {
+                peer.clone()
             }
+            _ => machine.clone(),
         };
-        let machine_id = Some(self.machine_id);
+        let (version, machine_id) = (self.declaration.version, Some(self.machine_id));
         work.count(Dependency { peer, machine, version, kind, machine_id }, change);
     }
 }
 
 impl Apply<'_> {
-    /// Call this once when a run is written or removed.
+    /// Updates the count for a run that is being written or removed.
     pub(super) fn count_closed_run(&mut self, run: &Run) {
-        let version = run.version_kept_in_use();
-        if version != run.counted_version {
-            run.count_in(&mut self.db.jobs.open_work, run.counted_version, -1);
-            run.count_in(&mut self.db.jobs.open_work, version, 1);
+        let kind = run.dependency_kind();
+        if kind != run.counted_as {
+            run.count_in(&mut self.db.jobs.open_work, run.counted_as.clone(), -1);
+            run.count_in(&mut self.db.jobs.open_work, kind, 1);
         }
     }
 }
@@ -49,7 +55,7 @@ pub(crate) fn recount_closed_runs(storage: &Storage) -> OpenWork {
     let mut work = OpenWork::default();
     for (_, record) in storage.scan(&Key::new(kind::RUN)) {
         let run = Run::decode(&record, &Meter::default());
-        run.count_in(&mut work, run.version_kept_in_use(), 1);
+        run.count_in(&mut work, run.dependency_kind(), 1);
     }
     work
 }

@@ -45,6 +45,8 @@ pub(crate) enum Job {
     /// Discards the incidents of a purged instance, or without an id those of a deleted machine, up to
     /// the number `last`.
     EraseIncidents { id: Option<Arc<str>>, last: u64 },
+    /// Removes this run and the older ones of its stack from an undo log that has been emptied.
+    DropUndoLog(RunKey),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -65,8 +67,8 @@ pub(crate) struct ChildReport {
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Step {
     Timer(TimerId),
-    /// The event `invoke.stopped`.
-    Stopped,
+    /// The `onDone` of a `compensate` state.
+    Compensation,
     /// The next deferred event.
     Deferred,
 }

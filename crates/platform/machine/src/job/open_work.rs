@@ -33,7 +33,8 @@ pub(crate) enum DependencyKind {
     },
     /// A message with this event.
     Message(Arc<str>),
-    /// An open run of tasks whose parent has migrated. The peer is the machine itself.
+    /// An open run of tasks whose parent has migrated, or a run that has yet to be undone. The peer is the
+    /// machine itself.
     Tasks,
 }
 

@@ -163,6 +163,7 @@ impl Circumstances<'_> {
             ended_ms,
             timers,
             exited: None,
+            commits: false,
             messages: Vec::new(),
             appends: Vec::new(),
         };
@@ -194,6 +195,7 @@ impl Circumstances<'_> {
         change.update_timers(definition, &mut migrated.timers);
         migrated.state = change.to;
         migrated.exited = change.exited;
+        migrated.commits = change.commits;
         migrated.messages = change.messages;
         migrated.appends = change.appends;
         if let Some(context) = change.context {

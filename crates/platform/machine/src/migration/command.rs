@@ -112,5 +112,5 @@ fn override_for(reason: &Reason) -> Option<MigrationOverride> {
         return Some(MigrationOverride::AllowDataLoss);
     }
     let Reason::Hazard(hazard) = reason else { return None };
-    hazard.allowed_by()
+    Some(hazard.allowed_by())
 }

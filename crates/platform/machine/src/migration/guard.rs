@@ -12,12 +12,13 @@ use super::chain::Plan;
 use crate::catalog::{Machine, Route};
 use crate::error::{Hazard, Reason};
 use crate::instance::{Apply, Instance, Leaf};
+use crate::invocation::unproven_entries;
 
 /// Checks the instances of one step, and remembers what is the same for many of them.
 pub(super) struct Guard<'a> {
     machine: &'a Machine,
     command: &'a MigrateCommand,
-    /// For each old leaf, an invocation that its instances would repeat or skip.
+    /// For each old leaf, an invocation that its instances would repeat, skip or be unable to undo.
     order: BTreeMap<Leaf, Option<Hazard>>,
     /// For each old version, the messages that fit it and not the new one.
     messages: BTreeMap<u64, Option<Hazard>>,
@@ -46,9 +47,20 @@ impl<'a> Guard<'a> {
             apply
                 .meter
                 .charge(bytes / JSON_BYTES_PER_UNIT + old.invocations().len() * route.cost());
-            order_hazard((old, leaf.state), (new, *mapped_leaf), route)
+            let (old, new) = ((&**old, leaf.state), (&**new, *mapped_leaf));
+            order_hazard(old, new, route).or_else(|| unlogged_step(old, new, route, apply.meter))
         });
         hazards.extend(order.clone());
+        // A migration enters no state, so it commits nothing. `Hazard::Started` covers a restart.
+        let unproven = unproven_entries(
+            instance,
+            new,
+            *mapped_leaf,
+            |name| route.invocation(name),
+            |_| false,
+            apply.meter,
+        );
+        hazards.extend(unproven.map(|invocation| Hazard::UndoUnproven { invocation }));
         if !instance.is_final() && !self.command.force {
             hazards.extend(deferred_hazard(apply, instance, new, to.state)?);
             let messages = self.messages.entry(leaf.version).or_insert_with(|| {
@@ -60,9 +72,9 @@ impl<'a> Guard<'a> {
         }
 
         let is_allowed = |hazard: &Hazard| match hazard.allowed_by() {
-            Some(MigrationOverride::Restart) => self.command.restart,
-            Some(MigrationOverride::Force) => self.command.force,
-            Some(MigrationOverride::AllowDataLoss) | None => false,
+            MigrationOverride::Restart => self.command.restart,
+            MigrationOverride::Force => self.command.force,
+            MigrationOverride::AllowDataLoss => false,
         };
         hazards
             .into_iter()
@@ -86,6 +98,26 @@ fn order_hazard(
         let has_moved = before != *after && ![before, *after].contains(&Position::Both);
         has_moved.then(|| Hazard::Reordered { invocation: (*name).to_owned() })
     })
+}
+
+/// Finds a step with `undo` that is behind an instance in the new version, but that the old version has
+/// not logged.
+fn unlogged_step(
+    (old, old_leaf): (&Definition, StateId),
+    (new, new_leaf): (&Definition, StateId),
+    route: &Route<'_>,
+    entry_meter: &Meter,
+) -> Option<Hazard> {
+    // The search has a budget of its own, so that its result does not depend on the rest of the entry.
+    let meter = &Meter::default();
+    let mut steps = new.undo_steps_before(new_leaf, meter);
+    if !steps.is_empty() {
+        let logged =
+            old.may_have_logged(old_leaf, meter).into_iter().filter(|_| !meter.is_exhausted());
+        logged.filter_map(|name| route.invocation(name)).for_each(|name| _ = steps.remove(name));
+    }
+    entry_meter.charge(meter.spent());
+    steps.first().map(|name| Hazard::Unlogged { invocation: (*name).to_owned() })
 }
 
 /// Finds a deferred event that an instance would have to reject in `leaf` of `new`.

@@ -191,7 +191,7 @@ mod tests {
                     tasks.t = { output.n.type = 'int', retry.delay = '1h' }\n\
                     states.A.invoke = { task = 't', onDone.assign.n = 'event.output.n' }\n\
                     streams.log.items.type = 'int'\n\
-                    states.A.on.cancel = 'B'\nstates.B.on.'invoke.stopped' = 'A'";
+                    states.A.on.cancel = 'B'\nstates.B = { compensate = true, onDone = 'A' }";
         let definition = parse(text, Format::Toml).definition.unwrap();
         let run = |steps| {
             let request = serde_json::from_value(json!({ "steps": steps })).unwrap();
@@ -208,7 +208,7 @@ mod tests {
         let late = run(json!([{ "start": "t" }, { "event": "cancel" }, complete])).unwrap();
         let records = late["records"].as_array().unwrap();
         let events: Vec<_> = records.iter().filter_map(|it| it["event"].as_str()).collect();
-        assert_eq!(events, ["cancel", "(done t)", "invoke.stopped"]);
+        assert_eq!(events, ["cancel", "(done t)", "(compensated)"]);
         assert_eq!(late["instance"]["context"]["n"], 0);
 
         let append = json!({ "append": "log", "items": [5], "task": "t" });

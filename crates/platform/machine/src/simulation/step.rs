@@ -80,6 +80,7 @@ impl TryFrom<SimulationStep> for Step {
             let creation = Mutation {
                 context: step.create,
                 allow_overdue: step.start_in.is_some(),
+                skip_undo: step.start_in.is_some(),
                 state: step.start_in,
                 ..Mutation::default()
             };

@@ -62,6 +62,8 @@ pub enum Command {
         id: String,
         /// Whether to delete the instance even if its state is not final.
         force: bool,
+        /// Whether to discard the entries of its undo log.
+        skip_undo: bool,
         /// Rejects the command unless the instance has this etag.
         etag: Option<Etag>,
     },
@@ -109,6 +111,8 @@ pub enum Command {
         id: String,
         /// Whether to delete the instance even if its state is not final.
         force: bool,
+        /// Whether to discard the entries of its undo log.
+        skip_undo: bool,
         /// Rejects the command unless the instance has this etag.
         etag: Option<Etag>,
     },

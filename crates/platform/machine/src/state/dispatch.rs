@@ -49,11 +49,15 @@ impl Registry {
             Command::Transact(steps) => {
                 Reply::Transacted(self.with_apply(entry, meter, |apply| apply.transact(steps)))
             }
-            Command::Delete { machine, id, force, etag } => {
-                self.with_apply(entry, meter, |apply| apply.delete(machine, id, force, etag).into())
+            Command::Delete { machine, id, force, skip_undo, etag } => {
+                self.with_apply(entry, meter, |apply| {
+                    apply.delete(machine, id, force, skip_undo, etag).into()
+                })
             }
-            Command::Purge { machine, id, force, etag } => {
-                self.with_apply(entry, meter, |apply| apply.purge(machine, id, force, etag).into())
+            Command::Purge { machine, id, force, skip_undo, etag } => {
+                self.with_apply(entry, meter, |apply| {
+                    apply.purge(machine, id, force, skip_undo, etag).into()
+                })
             }
             Command::Abandon { machine, id } => self.with_apply(entry, meter, |apply| {
                 apply.abandon(&machine, &id).map(|()| Reply::Abandoned).into()

@@ -349,7 +349,7 @@ impl StateMachine for Registry {
         let reply = self.dispatch(entry, command, &meter);
         self.count_rejection(&reply);
         self.with_apply(entry, &meter, |apply| {
-            apply.deliver_newly_stopped();
+            apply.compensate_newly_due();
             apply.publish_notices();
         });
         // Otherwise each step would make waiting work due again, and so keep the clock from moving.

@@ -6,6 +6,7 @@ use quorate_definition::Definition;
 use quorate_definition::expr::Scope;
 use quorate_definition::invocation::{Invocation, OutcomeKind};
 use quorate_definition::task::InputError;
+use serde::{Deserialize, Serialize};
 
 use super::TaskWriter;
 use super::keys::Part;
@@ -43,6 +44,25 @@ impl Template<'_> {
     }
 }
 
+/// The key and the priority of a task, which its undo task inherits.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Placement {
+    key: Arc<str>,
+    priority: i64,
+}
+
+impl Task {
+    pub(crate) fn placement(&self) -> Placement {
+        Placement { key: Arc::clone(&self.key), priority: self.priority }
+    }
+
+    /// The outcome if the task ends now. A handler that has released its task may have begun the work.
+    pub(crate) fn outcome(&self) -> OutcomeKind {
+        let was_released = self.effect == OutcomeKind::NotStarted && self.starts > 0;
+        if was_released { OutcomeKind::Unknown } else { self.effect }
+    }
+}
+
 /// What the expressions of a task have yielded.
 pub(crate) struct Arguments {
     key: Arc<str>,
@@ -51,6 +71,10 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
+    pub(crate) fn new(Placement { key, priority }: Placement, input: String) -> Arguments {
+        Arguments { key, priority, input: Ok(input) }
+    }
+
     /// Evaluates the key first, so that a task with a bad input still blocks the later tasks of its key
     /// if they are `ordered`.
     pub(crate) fn evaluate(template: Template<'_>) -> Arguments {
@@ -66,7 +90,7 @@ impl Arguments {
         }
     }
 
-    pub(crate) fn failed(key: Arc<str>, error: InputError) -> Arguments {
+    fn failed(key: Arc<str>, error: InputError) -> Arguments {
         Arguments { key, priority: 0, input: Err(error.into()) }
     }
 

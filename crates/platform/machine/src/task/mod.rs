@@ -87,7 +87,7 @@ pub use self::command::{
     MAX_STACK_BYTES, Operation, Output, RateLimit, Renewal, Report, TaskCommand,
 };
 pub(crate) use self::keys::QueueId;
-pub(crate) use self::lifecycle::{Arguments, NewTask, Template};
+pub(crate) use self::lifecycle::{Arguments, NewTask, Placement, Template};
 pub use self::query::{TaskChanges, Turn};
 pub(crate) use self::queue::Tasks;
 pub(crate) use self::record::{TIMED_STATUSES, Task};

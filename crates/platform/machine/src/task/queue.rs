@@ -50,9 +50,9 @@ pub(crate) struct Tasks {
     /// The machines whose new queues start out paused.
     paused_machines: Arc<BTreeSet<String>>,
     /// The machines and ids of the instances for which the current command has made
-    /// `invoke.stopped` due. It is empty between commands.
+    /// a compensation step due. It is empty between commands.
     #[serde(skip)]
-    pub(crate) newly_stopped: Vec<(Arc<str>, String)>,
+    pub(crate) due_compensations: Vec<(Arc<str>, String)>,
 }
 
 type QueuesByName = BTreeMap<Arc<str>, QueueId>;

@@ -5,7 +5,8 @@ use quorate_api::token::Etag;
 use crate::cost::WRITE_COST;
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::Details;
-use crate::instance::{Apply, Deleted};
+use crate::instance::{Apply, Deleted, Instance};
+use crate::invocation::has_undo_entries;
 use crate::job::Job;
 
 impl Apply<'_> {
@@ -15,6 +16,7 @@ impl Apply<'_> {
         machine: String,
         id: String,
         force: bool,
+        skip_undo: bool,
         etag: Option<Etag>,
     ) -> Applied<Deleted> {
         let entry = self.entry;
@@ -25,13 +27,29 @@ impl Apply<'_> {
             return Err(instance.reject(entry, Reason::EtagChanged));
         }
         let state = instance.state_name().to_owned();
-        if !instance.is_final() && !force {
-            return Err(instance.reject(entry, Reason::NotFinal { state }));
-        }
+        self.check_deletable(&instance, force, skip_undo)
+            .map_err(|it| instance.reject(entry, it))?;
         let revision = instance.record.revision;
         self.write_deletion(instance, Details::of(entry, None));
         let index = entry.entry.index.0;
         Ok(Deleted { machine, id, state, revision, index, term: entry.entry.term.0 })
+    }
+
+    /// Refuses to delete an unfinished instance without `force`, and one with entries in its undo log
+    /// without `skip_undo`.
+    pub(crate) fn check_deletable(
+        &self,
+        instance: &Instance<'_>,
+        force: bool,
+        skip_undo: bool,
+    ) -> Result<(), Reason> {
+        if !force && !instance.is_final() {
+            return Err(Reason::NotFinal { state: instance.state_name().to_owned() });
+        }
+        if !skip_undo && has_undo_entries(self.db, instance, self.meter) {
+            return Err(Reason::UndoLogNotEmpty);
+        }
+        Ok(())
     }
 
     /// Deletes an instance like [`delete`](Self::delete), and erases what is left of it. One that was
@@ -41,9 +59,13 @@ impl Apply<'_> {
         machine: String,
         id: String,
         force: bool,
+        skip_undo: bool,
         etag: Option<Etag>,
     ) -> Applied<Deleted> {
-        let deleted = match self.delete(machine, id, force, etag).map_err(|rejected| *rejected) {
+        let deleted = match self
+            .delete(machine, id, force, skip_undo, etag)
+            .map_err(|rejected| *rejected)
+        {
             Ok(deleted) => deleted,
             Err(Rejected {
                 reason: Reason::InstanceNotFound { machine, id }, index, term, ..

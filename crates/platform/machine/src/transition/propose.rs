@@ -5,14 +5,15 @@ use quorate_api::relations::EventCauseKind;
 use quorate_definition::Definition;
 
 use crate::chart::{
-    Cause, Decision, EvalContext, Payload, StateChange, fields, fire, start_instance, started_by,
-    timers,
+    Cause, Decision, EvalContext, Payload, StateChange, Trigger, fields, fire, is_above,
+    start_instance, started_by, timers,
 };
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::{Details, Origin, Signature};
 use crate::instance::{
     Accepted, Apply, Committed, Created, Demand, Ignored, Instance, NewInstance, ProposeCommand,
 };
+use crate::invocation::{unlogged_step, unproven_entries};
 use crate::job::Step;
 
 /// The event name that is reported for a forced transition. No declared event can have this name.
@@ -115,6 +116,11 @@ impl Apply<'_> {
         if let Some(import) = new.import {
             let eval = EvalContext { state: change.to, ..eval };
             change.started = timers::import(definition, &eval, entered_ms, import.allow_overdue)?;
+            if !import.skip_undo
+                && let Some(invocation) = unlogged_step(definition, change.to, self.meter)
+            {
+                return Err(Reason::Unlogged { invocation });
+            }
         }
         change.context.get_or_insert(values);
         Ok(change)
@@ -215,7 +221,7 @@ impl Apply<'_> {
         };
         let reason = match decision {
             Decision::Transition { event, change } => {
-                let committed = self.take_transition(instance, event, change, details);
+                let committed = self.take_transition(instance, trigger, event, change, details);
                 return committed.map(Accepted::Committed).map_err(|it| instance.reject(entry, it));
             }
             Decision::Ignore { event } => {
@@ -242,11 +248,12 @@ impl Apply<'_> {
         Err(instance.reject(entry, reason))
     }
 
-    /// Takes a transition that a caller has asked for, if the quota allows it. `event` is `None` if
-    /// an operator forces it.
+    /// Takes a transition that a caller has asked for, if the quota and the undo log allow it. `event` is
+    /// `None` if an operator forces it.
     pub(crate) fn take_transition(
         &mut self,
         instance: &mut Instance<'_>,
+        trigger: &Trigger,
         event: Option<u16>,
         change: StateChange,
         details: Details<'_>,
@@ -256,6 +263,17 @@ impl Apply<'_> {
             details.origin.as_ref().is_some_and(|it| it.kind == EventCauseKind::Parent);
         if event.is_some() && !is_cancellation {
             self.db.admit(Demand::Step(instance, change.to))?;
+        }
+        if let Trigger::Force { skip_undo: false, .. } = trigger {
+            let is_entered = |state| !is_above(definition, state, change.exited);
+            let unproven =
+                unproven_entries(instance, definition, change.to, Some, is_entered, self.meter);
+            if let Some(invocation) = unproven {
+                return Err(Reason::UndoUnproven { invocation });
+            }
+        }
+        if is_cancellation && let Some(link) = &mut instance.record.relations_mut().parent {
+            link.is_cancelled = true;
         }
         let name = event.map_or(FORCED, |event| change.event_name(definition, event)).to_owned();
         let from = instance.state_name().to_owned();

@@ -20,9 +20,18 @@ fn create_child(apply: &mut Apply<'_>, new: NewInstance<'_>) -> Result<(), Reaso
 }
 
 impl Apply<'_> {
-    /// Saves a run that has changed. If all its items have ended, its parent takes `onDone` or `onError`.
-    /// Returns why the run is blocked, if the parent cannot do that.
+    /// Saves a run that has changed. If it has an outcome, its parent takes `onDone` or `onError`. Returns
+    /// why the run is blocked, if the parent cannot do that.
     pub(crate) fn conclude_run(&mut self, run: Run) -> Option<Reason> {
+        // Only an operator retries an incident, although the cancelled items of its run still end.
+        if run.is_incident() {
+            self.save_run(run);
+            return None;
+        }
+        self.take_outcome(run)
+    }
+
+    fn take_outcome(&mut self, run: Run) -> Option<Reason> {
         let address = run.parent().clone();
         match self.finish_run(run, &address) {
             Ok(Some((mut parent, decided))) => self.write_decided(&mut parent, decided),
@@ -41,15 +50,15 @@ impl Apply<'_> {
         let Some(mut run) = Run::read(&self.db.storage, key, self.meter) else { return };
         (self.on_step)(Choice::Run(key.number, RunChoice::Advance));
         if run.begin_job(hold) && is_caught_up {
-            self.work_on_run(run);
+            self.work_on_run(run, Self::conclude_run);
         } else {
             self.save_run(run);
         }
     }
 
-    fn work_on_run(&mut self, mut run: Run) {
+    fn work_on_run(&mut self, mut run: Run, conclude: fn(&mut Self, Run) -> Option<Reason>) {
         match self.work_on_items(&mut run, create_child) {
-            Ok(()) => drop(self.conclude_run(run)),
+            Ok(()) => drop(conclude(self, run)),
             Err(failure) => self.block_run(run, failure),
         }
     }
@@ -166,7 +175,7 @@ impl Apply<'_> {
     pub(crate) fn repair_run(&mut self, key: RunKey, remedy: &Remedy) -> Result<(), Failure> {
         let mut run = self.known_run(key);
         self.remedy_run(&mut run, remedy)?;
-        self.work_on_run(run);
+        self.work_on_run(run, Self::take_outcome);
         Ok(())
     }
 }

@@ -12,6 +12,7 @@ use crate::cost::{MACROSTEP_BUDGET, SEEK_COST, WRITE_COST};
 use crate::error::Reason;
 use crate::events::{Address, Details};
 use crate::instance::{Apply, Instance, Stalled};
+use crate::invocation::has_undo_entries;
 use crate::job::Step;
 use crate::storage::key::text_of;
 
@@ -19,7 +20,8 @@ use crate::storage::key::text_of;
 /// row, or after [`MACROSTEP_BUDGET`], new ones wait for at least [`LOOP_PAUSE_MS`].
 const MAX_TIMERS_IN_A_ROW: usize = 100;
 const LOOP_PAUSE_MS: u64 = 1_000;
-/// By how much `retain` is put off, each time that it finds an instance whose cancelled work still runs.
+/// By how much `retain` is put off, each time that it finds an instance with cancelled work that still
+/// runs, or with entries in its undo log.
 const RETAIN_PAUSE_MS: u64 = 60_000;
 
 impl Instance<'_> {
@@ -30,7 +32,7 @@ impl Instance<'_> {
                 let state = timer.state.map_or("", |state| self.definition.state_name(state));
                 InstanceChoice::RetryTimer { state, name: &timer.name }
             }
-            Step::Stopped => InstanceChoice::RetryStopped,
+            Step::Compensation => InstanceChoice::RetryCompensation,
             Step::Deferred => InstanceChoice::RetryDeferred,
         }
     }
@@ -45,7 +47,7 @@ impl Instance<'_> {
     /// Fails if the instance has not [caught up](Self::check_caught_up), or if it has timed out and
     /// could not leave its state. An operator can force it out of that state in both cases.
     pub(crate) fn check_ready_for(&self, trigger: &Trigger, now_ms: u64) -> Result<(), Reason> {
-        if matches!(trigger, Trigger::Force(_)) {
+        if matches!(trigger, Trigger::Force { .. }) {
             return Ok(());
         }
         self.check_caught_up(now_ms)?;
@@ -109,13 +111,13 @@ impl Apply<'_> {
             let record = &mut instance.record;
             let timer = record.timers.first().copied().filter(|timer| timer.at_ms <= now_ms);
             let next_ms = timer.map_or(now_ms, |timer| timer.at_ms);
-            // Once it is due, `invoke.stopped` counts as a timer of the instance.
-            if record.runs.stopped_due_ms.is_some_and(|due_ms| due_ms <= next_ms) {
+            // Once it is due, a compensation step counts as a timer of the instance.
+            if record.runs.compensation_due_ms.is_some_and(|due_ms| due_ms <= next_ms) {
                 if is_loop {
-                    record.runs.stopped_due_ms = now_ms.checked_add(LOOP_PAUSE_MS);
+                    record.runs.compensation_due_ms = now_ms.checked_add(LOOP_PAUSE_MS);
                     self.save_without_revision(&mut instance);
                 } else {
-                    self.with_entry(&self.anonymous_entry()).deliver_stopped(&mut instance);
+                    self.with_entry(&self.anonymous_entry()).compensate(&mut instance);
                 }
                 continue;
             }
@@ -127,7 +129,8 @@ impl Apply<'_> {
             }
             let Some(due) = timer else { break };
             if instance.definition.timer(due.id).kind == TimerKind::Retain {
-                if instance.record.runs.stopping > 0 {
+                if instance.record.runs.stopping > 0 || has_undo_entries(self.db, &instance, meter)
+                {
                     instance.record.timers.postpone(now_ms, now_ms.saturating_add(RETAIN_PAUSE_MS));
                     self.save_without_revision(&mut instance);
                     continue;
@@ -149,7 +152,7 @@ impl Apply<'_> {
         let new = record.timers.iter().filter(|timer| timer.started_ms >= now_ms);
         let paused: Vec<_> = new.map(|timer| timer.not_before(after_pause_ms)).collect();
         record.timers.extend(paused);
-        if let Some(due_ms) = &mut record.runs.stopped_due_ms {
+        if let Some(due_ms) = &mut record.runs.compensation_due_ms {
             *due_ms = after_pause_ms.max(*due_ms);
         }
         self.save_without_revision(instance);
@@ -252,7 +255,7 @@ impl Apply<'_> {
         (self.on_step)(Choice::Instance(address.name(), instance.retry_of(step)));
         match step {
             Step::Timer(_) => self.fire_timer(instance, timer.expect("the step is a timer"), false),
-            Step::Stopped => self.with_entry(&self.anonymous_entry()).deliver_stopped(instance),
+            Step::Compensation => self.with_entry(&self.anonymous_entry()).compensate(instance),
             Step::Deferred => {
                 instance.set_deferred_due_ms(Some(now_ms));
                 self.offer_deferred(instance);
@@ -265,7 +268,7 @@ impl Apply<'_> {
         let instance =
             &mut self.db.load_at(address, self.meter).expect("its deletion lifts the hold");
         let step = instance.stalled_by(hold).expect("the instance keeps the hold").step;
-        if step == Step::Stopped || instance.is_timeout(step) {
+        if step == Step::Compensation || instance.is_timeout(step) {
             return Err(Reason::CannotDiscard);
         }
         self.lift_stalled(instance, |other| other == step);

@@ -33,7 +33,7 @@ impl Apply<'_> {
         };
         self.write_revision(
             &mut instance,
-            RevisionKind::Creation { is_import: new.import.is_some() },
+            RevisionKind::Creation,
             messages,
             appends,
             kind,
@@ -64,13 +64,15 @@ impl Apply<'_> {
             }
             Cause::Timer(id) => EventKind::TimedOut { timer: &definition.timer(id).name, from, to },
             Cause::Force => EventKind::Forced { from, to },
-            Cause::Done(_) | Cause::Error(_) | Cause::Stopped | Cause::SendRejected => {
-                EventKind::Committed { event: &label, from, to }
-            }
+            Cause::Done(_)
+            | Cause::Error(_)
+            | Cause::Undone
+            | Cause::Compensated
+            | Cause::SendRejected => EventKind::Committed { event: &label, from, to },
         };
         self.write_revision(
             instance,
-            RevisionKind::Transition { cause, exited: change.exited },
+            RevisionKind::Transition { cause, exited: change.exited, commits: change.commits },
             messages,
             appends,
             kind,
@@ -92,8 +94,8 @@ impl Apply<'_> {
         mut to: MigratingInstance,
         successors: &Successors<'_>,
     ) {
-        let old = Arc::clone(&instance.definition);
-        let revision_kind = RevisionKind::Migration { old: &old, exited: to.exited, successors };
+        let revision_kind =
+            RevisionKind::Migration { exited: to.exited, commits: to.commits, successors };
         let messages = std::mem::take(&mut to.messages);
         let appends = std::mem::take(&mut to.appends);
         self.change_version(instance, to);

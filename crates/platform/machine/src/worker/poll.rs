@@ -40,7 +40,7 @@ impl Apply<'_> {
         }
         // Both can make tasks ready, which this poll can then start.
         self.catch_up_queues(queues);
-        self.deliver_newly_stopped();
+        self.compensate_newly_due();
 
         let leases =
             request.map(|it| self.with_meter(&self.task_meter()).start_tasks(&allowances, it));

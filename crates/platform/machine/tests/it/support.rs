@@ -195,7 +195,7 @@ pub(crate) fn propose(line: &str) -> Command {
     let trigger = words.next().unwrap();
     let trigger = match (trigger.strip_prefix('>'), trigger.strip_prefix('!')) {
         (Some(state), _) => Trigger::State(state.to_owned()),
-        (_, Some(state)) => Trigger::Force(state.to_owned()),
+        (_, Some(state)) => Trigger::Force { state: state.to_owned(), skip_undo: false },
         (None, None) => Trigger::Event(trigger.to_owned()),
     };
     let mut expect = Expect::default();

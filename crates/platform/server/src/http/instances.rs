@@ -19,7 +19,7 @@ use super::extract::{InstancePath, Json, MachinePath, PageParams, Path, Query, f
 use super::openapi::resource;
 use super::response;
 use crate::error::{ApiError, Result};
-use crate::service::{InstanceFilter, Read, RequestContext, Service};
+use crate::service::{DeleteOptions, InstanceFilter, Read, RequestContext, Service};
 
 resource![
     create_instance,
@@ -174,6 +174,10 @@ struct DeleteParams {
     force: bool,
     /// Why the deletion is forced. It is recorded in the audit log.
     reason: Option<String>,
+    /// Delete the instance even if its undo log has entries, which are then never undone. Requires
+    /// the operator role.
+    #[serde(default, deserialize_with = "flag")]
+    skip_undo: bool,
     /// Reject the deletion with `conflict` unless the instance still has this etag.
     #[cfg_attr(feature = "schemas", param(value_type = Option<String>))]
     etag: Option<Etag>,
@@ -196,10 +200,10 @@ async fn delete_instance(
     Path(path): Path<InstancePath>,
     Query(query): Query<DeleteParams>,
 ) -> Result<Response> {
-    let force_reason = query.force.then(|| query.reason.unwrap_or_default());
-    let deletion = service
-        .delete_instance(&context, path.machine, path.id, force_reason, query.etag, query.purge)
-        .await?;
+    let DeleteParams { force, reason, skip_undo, etag, purge } = query;
+    let force_reason = force.then(|| reason.unwrap_or_default());
+    let options = DeleteOptions { force_reason, skip_undo, etag, purge };
+    let deletion = service.delete_instance(&context, path.machine, path.id, options).await?;
     Ok(response::outcome(deletion.status_codes(), &deletion))
 }
 

@@ -36,20 +36,21 @@ impl Service {
         machine: String,
         mut request: Bulk,
     ) -> Result<BulkOutcome> {
-        let role = if request.purge { Role::Operator } else { Role::Proposer };
+        let role = if request.purge || request.skip_undo { Role::Operator } else { Role::Proposer };
         self.authorize_machine(context, role, &machine)?;
         if let Some(reason) = &request.force {
             self.authorize_force(context, &machine, reason)?;
         }
         let mode = Mode { dry_run: request.dry_run, cursor: request.cursor.take() };
+        let Bulk { purge, skip_undo, .. } = request;
+        let reason = request.force.clone();
         let is_audited =
-            request.delete && !request.dry_run && (request.purge || request.force.is_some());
-        let (purge, reason) = (request.purge, request.force.clone());
+            request.delete && !request.dry_run && (purge || skip_undo || reason.is_some());
         let command = Command::Bulk(bulk_command(context, machine.clone(), request)?);
         let outcome = self.start_job(context, command, mode).await?;
         if is_audited && let BulkOutcome::Accepted(job) = &outcome {
             let by = context.caller.as_ref().map(|it| &*it.name);
-            tracing::warn!(target: "audit", machine, job = job.id, by, purge, reason, "a bulk job purges or forcibly deletes instances");
+            tracing::warn!(target: "audit", machine, job = job.id, by, purge, skip_undo, reason, "a bulk job purges or forcibly deletes instances");
         }
         Ok(outcome)
     }
@@ -237,7 +238,7 @@ fn job_not_found(id: u64) -> ApiError {
 
 fn bulk_command(context: &RequestContext, machine: String, request: Bulk) -> Result<BulkCommand> {
     let Bulk { state, condition, older_than, all, .. } = request;
-    let Bulk { prefix, event, to, delete, purge, force, data, .. } = request;
+    let Bulk { prefix, event, to, delete, purge, force, skip_undo, data, .. } = request;
     if prefix.as_deref() == Some("") {
         let hint = r#"omit it; for every instance, send {"all": true}"#;
         return Err(ApiError::invalid_argument("`prefix` must not be empty", hint));
@@ -252,16 +253,20 @@ fn bulk_command(context: &RequestContext, machine: String, request: Bulk) -> Res
         let hint = r#"send {"delete": true, "purge": true}"#;
         return Err(ApiError::invalid_argument("`purge` requires `delete`", hint));
     }
+    if skip_undo && !delete && force.is_none() {
+        let hint = r#"send {"to": "Done", "force": "a reason", "skip_undo": true}"#;
+        return Err(ApiError::invalid_argument("`skip_undo` requires `force` or `delete`", hint));
+    }
     let action = if delete {
         let is_alone = event.is_none() && to.is_none() && data.is_none();
         let force = force.is_some();
         is_alone.then_some(if purge {
-            BulkAction::Purge { force }
+            BulkAction::Purge { force, skip_undo }
         } else {
-            BulkAction::Delete { force }
+            BulkAction::Delete { force, skip_undo }
         })
     } else {
-        let propose = Propose { event, to, force, data, ..Propose::default() };
+        let propose = Propose { event, to, force, skip_undo, data, ..Propose::default() };
         let roles = context.roles_for(&machine);
         ProposeCommand::from_request(String::new(), String::new(), propose).map(
             |ProposeCommand { trigger, data, .. }| BulkAction::Propose { trigger, data, roles },

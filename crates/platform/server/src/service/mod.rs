@@ -34,9 +34,9 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::admin::metadata::published_backup;
 use self::admin::{metadata, monitoring, test_clock, watermark};
 pub(crate) use self::feed::WatchItem;
-pub(crate) use self::instances::InstanceFilter;
 pub(crate) use self::instances::batch::BatchLine;
 pub(crate) use self::instances::wait::{WaitProgress, WaitSet};
+pub(crate) use self::instances::{DeleteOptions, InstanceFilter};
 pub(crate) use self::request::apply_time::ApplyTime;
 pub(crate) use self::request::context::{
     RequestContext, WriteMetadata, parse_actor, parse_json, parse_request_id,

@@ -125,10 +125,12 @@ async fn each_step_and_each_forced_change_is_authorized_separately() {
         cluster.send("POST", &format!("{instance}/proposals"), &[token], force).await.0,
         403
     );
-    assert_eq!(
-        cluster.send("DELETE", &format!("{instance}?force&reason=x"), &[token], "").await.0,
-        403
-    );
+    for query in ["force&reason=x", "skip_undo"] {
+        let path = format!("{instance}?{query}");
+        assert_eq!(cluster.send("DELETE", &path, &[token], "").await.0, 403, "{query}");
+    }
+    let discard = r#"{"all":true,"delete":true,"skip_undo":true}"#;
+    assert_eq!(cluster.send("POST", "/v1/machines/lifecycle/bulk", &[token], discard).await.0, 403);
 }
 
 /// Regression test: a role for `acme` also read `acmecorp_orders`.

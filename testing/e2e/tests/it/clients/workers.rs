@@ -387,13 +387,14 @@ fn a_cancelled_handler_is_told_and_keeps_its_place_until_it_ends(clients: &[&'st
         assert_eq!(queue.get("first")["state"], "Cancelling");
 
         queue.resume("first");
-        let stopped = &queue.wait_end("first", "Cancelled")["data"]["tasks"][0];
-        assert_eq!(stopped["outcome"], "completed");
-        assert_eq!(stopped["output"]["by"], queue.client.name);
+        queue.wait_end("first", "Cancelled");
+        assert_eq!(queue.record("first", "(done work)")["data"]["output"]["by"], queue.client.name);
 
         queue.client.wait_event("started", "second");
         queue.cancel("second");
-        assert_eq!(queue.wait_end("second", "Cancelled")["data"]["tasks"][0]["outcome"], "failed");
+        queue.wait_end("second", "Cancelled");
+        let failure = queue.record("second", "(error work)");
+        assert_eq!(failure["tasks"][0]["attempts"][0]["outcome"], "failed");
         queue.stop(worker);
     });
 }

@@ -28,7 +28,10 @@ struct Books {
     silent: BTreeSet<u64>,
     /// The numbers of the tasks that have lost a lease by accident, as can happen on a busy host.
     lost: BTreeSet<u64>,
-    refunded: BTreeMap<u64, TaskId>,
+    /// The task that undoes the charge of each customer.
+    undone: BTreeMap<u64, TaskId>,
+    /// The customers whose undo task was not told that the charge has failed.
+    refunded: BTreeSet<u64>,
     /// The number of charges that wait for their cancellation.
     in_flight: usize,
     /// A panic in a handler would only fail its attempt.
@@ -64,7 +67,7 @@ async fn exactly_those_who_may_have_been_charged_are_refunded() {
     timeout(TIMEOUT, wait_for_reports(&client, silent)).await.unwrap();
     first_worker.abort();
     let second_worker = spawn_worker(&client, &bank);
-    bank.wait_for(|books| books.refunded.len() as u64 >= customers / 8).await;
+    bank.wait_for(|books| books.undone.len() as u64 >= customers / 8).await;
     kill_leader(&mut cluster);
 
     let end = client.wait("billing", "1").state("Refunded").max_wait(TIMEOUT).await.unwrap();
@@ -76,12 +79,13 @@ async fn exactly_those_who_may_have_been_charged_are_refunded() {
 
 fn check(books: &Books, customers: u64) {
     assert!(books.violations.is_empty(), "{:?}", books.violations);
+    assert!(books.started.keys().all(|customer| books.undone.contains_key(customer)));
     for customer in 0..customers {
         let is_due = books.charged.contains(&customer) || books.silent.contains(&customer);
         let is_doubtful =
             books.started.get(&customer).is_some_and(|id| books.lost.contains(&id.number));
         if is_due || !is_doubtful {
-            assert_eq!(books.refunded.contains_key(&customer), is_due, "customer {customer}");
+            assert_eq!(books.refunded.contains(&customer), is_due, "customer {customer}");
         }
     }
     assert!((books.started.len() as u64) < customers, "the cancellation has stopped no charge");
@@ -161,7 +165,7 @@ impl Bank {
             books.charged.extend((!is_declined).then_some(customer));
             books.silent.extend(is_silent.then_some(customer));
             books.in_flight -= usize::from(is_late);
-            if !books.refunded.is_empty() {
+            if !books.undone.is_empty() {
                 books.violations.push(format!("a refund has overtaken the charge of {customer}"));
             }
         });
@@ -172,12 +176,16 @@ impl Bank {
     }
 
     async fn refund(self: Arc<Self>, task: Task) -> Result<(), TaskError> {
-        let customer = task.input["customer"].as_u64().unwrap();
+        let customer = task.input["input"]["customer"].as_u64().unwrap();
         self.books.send_modify(|books| {
             // Another attempt of the same task has the same idempotency key.
-            if books.refunded.insert(customer, task.id).is_some_and(|earlier| earlier != task.id) {
+            if books.undone.insert(customer, task.id).is_some_and(|earlier| earlier != task.id) {
                 books.violations.push(format!("{customer} has two refunds"));
             }
+            if books.started.get(&customer).is_some_and(|id| json!(id) != task.input["id"]) {
+                books.violations.push(format!("the refund of {customer} names another charge"));
+            }
+            books.refunded.extend((task.input["outcome"] != "failed").then_some(customer));
         });
         spread(customer).await;
         Ok(())

@@ -3,13 +3,13 @@
 //! The model never sees a parsed [`Definition`](quorate_machine::Definition), so a mistake in the
 //! parser shows as a difference too. States are named by their full paths.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_machine::Hash;
 use quorate_machine::task::FlowLimits;
 use serde_json::{Map, Value, json};
 
-use super::data::{Assignment, Context, Effect, Field, Guard, MAX_TRIES, child_id_text};
+use super::data::{Assignment, Context, Field, Guard, MAX_TRIES, child_id_text};
 use super::zones;
 
 /// The path of the top level, which contains all states.
@@ -18,14 +18,16 @@ pub(super) const ROOT: &str = "";
 pub(super) const FINISH: &str = "finish";
 /// The one event whose transition lists its source states in `from`.
 pub(super) const CANCEL: &str = "cancel";
-/// The event that reports cancelled tasks.
-pub(super) const STOPPED: &str = "invoke.stopped";
 /// The event that reports a rejected message to its sender.
 pub(super) const REJECTED: &str = "send.rejected";
 /// The name of the one stream. Its items are integers.
 pub(super) const STREAM: &str = "notes";
-/// The names of the tasks. Input and output of each are the integer `value`.
-pub(super) const TASKS: [&str; 2] = ["charge", "ship"];
+/// The tasks that states invoke. Input and output of each are the integer `value`.
+pub(super) const INVOKED_TASKS: [&str; 2] = ["charge", "ship"];
+/// The undo task of all tasks, and that of all children.
+const UNDO_TASKS: [&str; 2] = ["refund", "recall"];
+pub(super) const TASKS: [&str; 4] =
+    [INVOKED_TASKS[0], INVOKED_TASKS[1], UNDO_TASKS[0], UNDO_TASKS[1]];
 
 /// One version of a machine.
 #[derive(Clone, Debug, Default)]
@@ -37,7 +39,7 @@ pub(super) struct Chart {
     /// The source states and the transition of [`CANCEL`].
     pub(super) cancel: Option<(Vec<String>, Handler)>,
     pub(super) indexes: Vec<Field>,
-    /// The settings of all [`TASKS`], even of those that no state invokes.
+    /// The settings of all [`TASKS`], even of those that no state uses.
     pub(super) tasks: BTreeMap<&'static str, TaskSettings>,
     pub(super) history: Option<u64>,
     /// The retention of [`STREAM`], if the machine has it. It is the same in all versions.
@@ -62,6 +64,15 @@ pub(super) struct State {
     pub(super) limit: Option<Limit>,
     pub(super) invoke: Vec<Invoke>,
     pub(super) result: Option<FinalResult>,
+    pub(super) commit: bool,
+    pub(super) compensate: Option<Compensate>,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum Compensate {
+    All,
+    /// A list with the names of one or two invocations.
+    Only(&'static str, Option<&'static str>),
 }
 
 #[derive(Clone, Debug)]
@@ -78,6 +89,13 @@ impl Handler {
         match self {
             Handler::Take(transitions) | Handler::TakeOrIgnore(transitions) => Some(transitions),
             Handler::Ignore | Handler::Defer => None,
+        }
+    }
+
+    pub(super) fn transitions_mut(&mut self) -> &mut [Transition] {
+        match self {
+            Handler::Take(transitions) | Handler::TakeOrIgnore(transitions) => transitions,
+            Handler::Ignore | Handler::Defer => &mut [],
         }
     }
 }
@@ -187,10 +205,13 @@ pub(super) struct Limit {
 pub(super) struct Invoke {
     pub(super) name: &'static str,
     pub(super) work: Invoked,
-    pub(super) for_each: Option<ForEach>,
+    /// The field that gives the number of items. It fails to evaluate if the field is not set.
+    pub(super) for_each: Option<Field>,
     pub(super) max_concurrency: Option<usize>,
     pub(super) fail_fast: bool,
     pub(super) abandon: bool,
+    pub(super) has_undo: bool,
+    pub(super) accumulate: bool,
     /// The input is the sum of this field, the item and 1, and fails to evaluate if the field is not
     /// set. The id of a child follows from it.
     pub(super) input: Field,
@@ -204,14 +225,6 @@ pub(super) enum Invoked {
     Machine(&'static str),
 }
 
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(super) enum ForEach {
-    /// As many items as this field says. It fails to evaluate if the field is not set.
-    Count(Field),
-    /// These outcomes of the invocation with this name.
-    Outcomes(&'static str, &'static [Effect]),
-}
-
 impl Invoked {
     pub(super) fn name(self) -> &'static str {
         let (Invoked::Task(name) | Invoked::Machine(name)) = self;
@@ -220,9 +233,8 @@ impl Invoked {
 }
 
 impl Invoke {
-    /// The name of the invocation whose outcomes it runs over.
-    pub(super) fn reads(&self) -> Option<&'static str> {
-        if let Some(ForEach::Outcomes(name, _)) = self.for_each { Some(name) } else { None }
+    pub(super) fn undo_task(&self) -> Option<&'static str> {
+        self.has_undo.then(|| UNDO_TASKS[usize::from(matches!(self.work, Invoked::Machine(_)))])
     }
 
     fn to_json(&self, state: &str) -> Value {
@@ -241,17 +253,13 @@ impl Invoke {
         if self.name != self.work.name() {
             json["name"] = json!(self.name);
         }
-        if let Some(for_each) = self.for_each {
+        if let Some(field) = self.for_each {
             json["failFast"] = json!(self.fail_fast);
-            json["forEach"] = match for_each {
-                ForEach::Count(field) => {
-                    json!(format!("{} % {}", field.reference(), MAX_TRIES + 1))
-                }
-                ForEach::Outcomes(name, effects) => {
-                    let outcomes: Value = effects.iter().map(|effect| effect.name()).collect();
-                    json!({ "invocation": name, "outcomes": outcomes })
-                }
-            };
+            json["forEach"] = json!(format!("{} % {}", field.reference(), MAX_TRIES + 1));
+        }
+        if let Some(task) = self.undo_task() {
+            json["undo"] = json!(task);
+            json["accumulate"] = json!(self.accumulate);
         }
         if let Some(max) = self.max_concurrency {
             json["maxConcurrency"] = json!(max);
@@ -280,10 +288,9 @@ pub(super) struct TaskSettings {
 }
 
 impl TaskSettings {
-    fn to_json(self) -> Value {
+    fn to_json(self, name: &str) -> Value {
         let duration = |ms: u64| json!(format!("{ms}ms"));
         let mut json = json!({
-            "output": { "value": { "type": "int" } },
             "retry": {
                 "attempts": self.attempts,
                 "delay": duration(self.delay_ms),
@@ -293,6 +300,9 @@ impl TaskSettings {
             "timeout": duration(self.timeout_ms),
             "ordered": self.ordered,
         });
+        if INVOKED_TASKS.contains(&name) {
+            json["output"] = json!({ "value": { "type": "int" } });
+        }
         if self.has_priority {
             json["priority"] = json!(Field::Priority.reference());
         }
@@ -416,6 +426,11 @@ impl Chart {
         self.states.values().flat_map(|state| &state.invoke)
     }
 
+    pub(super) fn names_with_undo(&self) -> Vec<&'static str> {
+        let names = self.invocations().filter(|it| it.has_undo).map(|it| it.name);
+        names.collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
     pub(super) fn has_invocation(&self, name: &str) -> bool {
         self.invocations().any(|it| it.name == name)
     }
@@ -441,19 +456,12 @@ impl Chart {
         })
     }
 
-    pub(super) fn invokes_children(&self) -> bool {
-        self.invocations().any(|it| matches!(it.work, Invoked::Machine(_)))
-    }
-
-    /// The names of the invocations whose outcomes a `forEach` reads.
-    pub(super) fn outcomes_read(&self) -> impl Iterator<Item = &'static str> {
-        self.invocations().filter_map(Invoke::reads)
-    }
-
-    pub(super) fn invoked_tasks(&self) -> impl Iterator<Item = (&&'static str, &TaskSettings)> {
-        self.tasks
-            .iter()
-            .filter(|(name, _)| self.invocations().any(|it| it.work == Invoked::Task(name)))
+    /// The tasks that an invocation runs, or names as its `undo`.
+    pub(super) fn used_tasks(&self) -> impl Iterator<Item = (&&'static str, &TaskSettings)> {
+        self.tasks.iter().filter(|(name, _)| {
+            self.invocations()
+                .any(|it| it.work == Invoked::Task(name) || it.undo_task() == Some(name))
+        })
     }
 
     /// The definition, as a user would write it.
@@ -477,8 +485,8 @@ impl Chart {
             json["on"][CANCEL] = transitions[0].to_json(ROOT);
             json["on"][CANCEL]["from"] = json!(sources);
         }
-        for (name, settings) in self.invoked_tasks() {
-            json["tasks"][name] = settings.to_json();
+        for (name, settings) in self.used_tasks() {
+            json["tasks"][name] = settings.to_json(name);
         }
         if let Some(max) = self.max_stream_items {
             json["streams"][STREAM] = json!({ "items": "int", "retention": { "maxItems": max } });
@@ -570,6 +578,16 @@ impl Chart {
             [only] => json["invoke"] = only.to_json(path),
             all => json["invoke"] = all.iter().map(|it| it.to_json(path)).collect(),
         }
+        if state.commit {
+            json["commit"] = json!(true);
+        }
+        match state.compensate {
+            Some(Compensate::All) => json["compensate"] = json!(true),
+            Some(Compensate::Only(first, second)) => {
+                json["compensate"] = [first].into_iter().chain(second).collect();
+            }
+            None => {}
+        }
         match state.result {
             Some(FinalResult::Output(field)) => json["output"]["value"] = json!(field.reference()),
             Some(FinalResult::Error(code)) => json["error"] = json!(code),
@@ -580,27 +598,39 @@ impl Chart {
 }
 
 /// The keys under `on` that match an event, in the order in which a state tries them.
-fn keys_of(event: &str) -> impl Iterator<Item = &str> {
+pub(super) fn keys_of(event: &str) -> impl Iterator<Item = &str> {
     let is_log = is_within(event, "log");
-    [Some(event), is_log.then_some("log.*"), (event != STOPPED && event != REJECTED).then_some("*")]
+    [Some(event), is_log.then_some("log.*"), (event != REJECTED).then_some("*")]
         .into_iter()
         .flatten()
 }
 
 impl State {
-    /// The paths of the initial child and of all targets.
-    pub(super) fn references(&mut self) -> impl Iterator<Item = &mut String> {
-        let of_events = self.on.values_mut().flat_map(|handler| match handler {
-            Handler::Take(transitions) | Handler::TakeOrIgnore(transitions) => &mut transitions[..],
-            Handler::Ignore | Handler::Defer => &mut [],
-        });
+    /// Whether it compensates the invocation with this name. `None` stands for an invocation of an
+    /// earlier version whose name another one has taken.
+    pub(super) fn compensates(&self, name: Option<&str>) -> bool {
+        self.compensate.is_some_and(|it| match it {
+            Compensate::All => true,
+            Compensate::Only(first, second) => {
+                name.is_some_and(|it| it == first || Some(it) == second)
+            }
+        })
+    }
+
+    /// The transitions of its events, timers and invocations.
+    pub(super) fn triggered_transitions(&mut self) -> impl Iterator<Item = &mut Transition> {
+        let of_events = self.on.values_mut().flat_map(Handler::transitions_mut);
         let of_timers = self.timers.iter_mut().flat_map(|timer| &mut timer.transitions);
-        let all = of_events.chain(of_timers).chain(&mut self.always).chain(&mut self.on_done);
-        let of_task =
+        let of_runs =
             self.invoke.iter_mut().flat_map(|it| it.on_done.iter_mut().chain(&mut it.on_error));
-        all.chain(of_task)
-            .filter_map(|transition| transition.target.as_mut())
-            .chain(&mut self.initial)
+        of_events.chain(of_timers).chain(of_runs)
+    }
+
+    /// Visits the path of the initial child and those of all targets.
+    pub(super) fn for_each_reference(&mut self, mut visit: impl FnMut(&mut String)) {
+        self.triggered_transitions().flat_map(|it| &mut it.target).for_each(&mut visit);
+        let eventless = self.always.iter_mut().chain(&mut self.on_done);
+        eventless.flat_map(|it| &mut it.target).chain(&mut self.initial).for_each(visit);
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use quorate_api::incident::{IncidentFilter, WorkKind};
-use quorate_api::task::Lease;
+use quorate_api::task::{Lease, error_code};
 use quorate_machine::task::{
     Action, HandlerError, LeaseRequest, Operation, Output, Renewal, Report, TaskCommand, TaskReply,
 };
@@ -23,6 +23,7 @@ use super::{CLIENT_IDS, Catalog, IDS, Key, MACHINES, pick};
 
 const EVENTS: [&str; 8] =
     ["start", "next", "retry", FINISH, "log", "log.slow disk", CANCEL, "unheard of"];
+const ERROR_CODES: [&str; 5] = ["error", "error", DECLINED, DECLINED, error_code::OUTCOME_UNKNOWN];
 /// How many leases a client keeps. Most of them have ended.
 const MAX_LEASES: usize = 6;
 
@@ -98,12 +99,14 @@ impl Client {
                 machine: machine.to_owned(),
                 id: self.key(machine, model).id.to_owned(),
                 force: self.rng.chance(600),
+                skip_undo: self.rng.chance(400),
                 etag: None,
             },
             73..78 => Command::Delete {
                 machine: machine.to_owned(),
                 id: self.key(machine, model).id.to_owned(),
                 force: self.rng.chance(600),
+                skip_undo: self.rng.chance(400),
                 etag: None,
             },
             78..81 => self.migration(machine, model),
@@ -167,6 +170,7 @@ impl Client {
                     .chance(400)
                     .then(|| model.now_ms().saturating_sub(self.rng.between(0, 300))),
                 allow_overdue: self.rng.chance(500),
+                skip_undo: self.rng.chance(400),
                 ..Import::in_state(self.state(key, model))
             });
             let id = key.id.to_owned();
@@ -184,7 +188,8 @@ impl Client {
             etag: None,
         };
         let trigger = if self.rng.chance(60) {
-            Trigger::Force(self.state(key, model))
+            let state = self.state(key, model);
+            self.force(state)
         } else {
             Trigger::Event(self.event(key, model).to_owned())
         };
@@ -196,6 +201,10 @@ impl Client {
             ..plain_proposal(key, trigger)
         };
         Command::Propose(proposal)
+    }
+
+    fn force(&mut self, state: String) -> Trigger {
+        Trigger::Force { state, skip_undo: self.rng.chance(400) }
     }
 
     fn append(&mut self, key: Key, lease: Option<Lease>) -> Command {
@@ -254,10 +263,11 @@ impl Client {
         let key = self.key(machine, model);
         let action = if self.rng.chance(200) {
             let force = self.rng.chance(300);
+            let skip_undo = self.rng.chance(400);
             if self.rng.chance(400) {
-                BulkAction::Purge { force }
+                BulkAction::Purge { force, skip_undo }
             } else {
-                BulkAction::Delete { force }
+                BulkAction::Delete { force, skip_undo }
             }
         } else {
             let trigger = Trigger::Event(self.plain_event(key, model));
@@ -300,7 +310,7 @@ impl Client {
             tasks.iter().filter(|it| it.instance == task.instance && it.task == task.task).count()
                 > 1;
         if is_fan_out && model.has_open_attempt(task.instance) && self.rng.chance(300) {
-            let end = Trigger::Force(DONE.to_owned());
+            let end = self.force(DONE.to_owned());
             return Some(Command::Propose(plain_proposal(task.instance, end)));
         }
         self.rng.chance(300).then(|| self.append(task.instance, task.lease))
@@ -384,7 +394,7 @@ impl Client {
             0..4 => Action::Complete(self.output()),
             4..8 => Action::Fail {
                 error: HandlerError {
-                    code: pick(&mut self.rng, &["error", DECLINED]).to_owned(),
+                    code: pick(&mut self.rng, &ERROR_CODES).to_owned(),
                     message: "it broke".to_owned(),
                     stack: None,
                 },
@@ -417,7 +427,7 @@ impl Client {
         };
         self.rng
             .chance(if has_failed { 400 } else { 150 })
-            .then(|| Command::Propose(plain_proposal(key, Trigger::Force(state))))
+            .then(|| Command::Propose(plain_proposal(key, self.force(state))))
     }
 
     fn repair(&mut self, machine: &'static str, mut ids: Vec<u64>, model: &Model) -> Command {

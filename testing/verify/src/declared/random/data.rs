@@ -24,22 +24,19 @@ pub(super) enum Field {
     Tries,
     /// [`Assignment::Mark`] appends a digit to it, so it shows the order of assignments.
     Trail,
-    /// How often `invoke.stopped` was handled. Its guards read this, so that it cannot loop.
-    Stops,
     /// An assignment fails if it exceeds [`MAX_SPENT`], which ends loops of messages and invocations.
     Spent,
     /// The length of the stream. It is not in the real context, but expressions read it in the same way.
     Length,
 }
 
-pub(super) const FIELDS: [Field; 9] = [
+pub(super) const FIELDS: [Field; 8] = [
     Field::Owner,
     Field::Priority,
     Field::Account,
     Field::Due,
     Field::Tries,
     Field::Trail,
-    Field::Stops,
     Field::Spent,
     Field::Length,
 ];
@@ -51,26 +48,26 @@ pub(super) const DECLINED: &str = "declined";
 const TRAIL_MODULUS: u64 = 1_000_003;
 const MAX_SPENT: u64 = 12;
 
-/// The most that a task or a child may have done. [`Assignment::CountStop`] adds up these numbers.
+/// The most that a task or a child may have done.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) enum Effect {
     #[default]
-    NotStarted = 1,
-    Failed = 10,
-    Unknown = 100,
-    Completed = 1_000,
+    NotStarted,
+    Failed,
+    Unknown,
+    Completed,
+    /// A child has ended after it accepted its cancellation.
+    Cancelled,
 }
 
 impl Effect {
-    pub(super) const ALL: [Effect; 4] =
-        [Effect::NotStarted, Effect::Failed, Effect::Unknown, Effect::Completed];
-
     pub(super) fn name(self) -> &'static str {
         match self {
             Effect::NotStarted => "not_started",
             Effect::Failed => "failed",
             Effect::Unknown => "unknown",
             Effect::Completed => "completed",
+            Effect::Cancelled => "cancelled",
         }
     }
 }
@@ -103,7 +100,6 @@ impl Field {
             Field::Due => "due",
             Field::Tries => "tries",
             Field::Trail => "trail",
-            Field::Stops => "stops",
             Field::Spent => "spent",
             Field::Length => "length",
         }
@@ -145,7 +141,6 @@ impl Context {
             "due": { "type": "int", "optional": true },
             "tries": { "type": "int", "default": 0, "max": MAX_TRIES },
             "trail": { "type": "int", "default": 0 },
-            "stops": { "type": "int", "default": 0 },
             "spent": { "type": "int", "default": 0, "max": MAX_SPENT },
         })
     }
@@ -190,7 +185,6 @@ impl Context {
         let mut context = Context::from_json(&serde_json::from_str(text).expect("it is an object"));
         context[Field::Tries].get_or_insert(0);
         context[Field::Trail].get_or_insert(0);
-        context[Field::Stops].get_or_insert(0);
         context[Field::Spent].get_or_insert(0);
         context[Field::Length] = Some(0);
         context
@@ -289,12 +283,6 @@ pub(super) enum Assignment {
     CopyPayload,
     /// The same for the output of a task.
     CopyOutput,
-    /// Counts an `invoke.stopped`, and adds a power of ten to the trail for each of its outcomes.
-    /// The model's payload is their sum.
-    CountStop {
-        /// Whether the definition invokes children, without which the event has no such list.
-        has_children: bool,
-    },
     /// Sets the priority to the number of completed items of a `forEach`.
     CopyCompleted,
     /// Sets the trail to the milliseconds of a timer's deadline, which is the model's payload.
@@ -319,18 +307,6 @@ impl Assignment {
             Assignment::CopyCompleted => json!({ "priority": "event.completed" }),
             Assignment::CopyScheduled => json!({ "trail": "event.scheduled.getMilliseconds()" }),
             Assignment::Spend => json!({ "spent": "ctx.spent + 1" }),
-            Assignment::CountStop { has_children } => {
-                let mut trail = Field::Trail.reference();
-                for list in std::iter::once("tasks").chain(has_children.then_some("children")) {
-                    for effect in Effect::ALL {
-                        let outcome = effect.name();
-                        let count =
-                            format!("size(event.{list}.filter(t, t.outcome == '{outcome}'))");
-                        trail += &format!(" + {} * {count}", effect as u64);
-                    }
-                }
-                json!({ "stops": "ctx.stops + 1", "trail": trail })
-            }
         }
     }
 
@@ -356,10 +332,6 @@ impl Assignment {
             }
             Assignment::CopyScheduled => context[Field::Trail] = payload.map(|it| it % 1_000),
             Assignment::Spend => context[Field::Spent] = old[Field::Spent].map(|it| it + 1),
-            Assignment::CountStop { .. } => {
-                context[Field::Stops] = old[Field::Stops].map(|it| it + 1);
-                context[Field::Trail] = old[Field::Trail].map(|it| it + payload.unwrap_or(0));
-            }
         }
         if context[Field::Tries] > Some(MAX_TRIES) || context[Field::Spent] > Some(MAX_SPENT) {
             return Err(RejectionCode::InvariantViolated);

@@ -9,11 +9,12 @@ use quorate_machine::{Definition, Format, parse};
 use quorate_sim::rng::Rng;
 
 use super::chart::{
-    Actions, Chart, FINISH, FinalResult, ForEach, Handler, Invoke, Invoked, Limit, Migration,
-    REJECTED, RETAIN, ROOT, STOPPED, Schedule, SendAction, State, TASKS, TIMEOUT, TaskSettings,
-    Timer, Transition, is_within, lineage, parent,
+    Actions, Chart, Compensate, FINISH, FinalResult, Handler, INVOKED_TASKS, Invoke, Invoked,
+    Limit, Migration, REJECTED, RETAIN, ROOT, Schedule, SendAction, State, TASKS, TIMEOUT,
+    TaskSettings, Timer, Transition, is_within, lineage, parent,
 };
-use super::data::{Assignment, DECLINED, Effect, Field, Guard, MAX_TRIES};
+use super::data::{Assignment, DECLINED, Field, Guard, MAX_TRIES};
+use super::model::proof;
 use super::{IDS, MACHINES, pick};
 
 /// The final state that every version has.
@@ -36,13 +37,11 @@ const KEYS: [(&str, u64); 7] = [
 pub(super) const SENT_EVENTS: [&str; 3] = ["start", "next", FINISH];
 
 /// The names of invocations that a new version may exchange.
-const NAME_PAIRS: [[&str; 2]; 4] =
-    [TASKS, ["each", "every"], ["undo", "revert"], [MACHINES[1].0, "part"]];
+const NAME_PAIRS: [[&str; 2]; 3] = [INVOKED_TASKS, ["each", "every"], [MACHINES[1].0, "part"]];
 
 /// Parts of the errors that a drawn definition may have. It is then drawn again, which is simpler
 /// than avoiding them.
-const EXPECTED_ERRORS: [&str; 4] =
-    ["never end", "cannot have run", "unknown invocation", "cannot target a state with a `limit`"];
+const EXPECTED_ERRORS: [&str; 2] = ["never end", "cannot target a state with a `limit`"];
 
 /// A version, with its compiled form.
 #[derive(Debug)]
@@ -53,8 +52,8 @@ pub(super) struct Version {
 
 /// Draws the first `len` versions of `machine`.
 ///
-/// # Panics
-/// If the parser refuses a definition for an unexpected reason.
+/// # Panics If the parser refuses a definition for an unexpected reason, or disagrees with the
+/// model's proof.
 pub(super) fn versions(machine: &'static str, len: usize, rng: &mut Rng) -> Vec<Version> {
     let mut generator = Generator {
         max_depth: pick(rng, &[1, 2, 3, 3]),
@@ -69,6 +68,8 @@ pub(super) fn versions(machine: &'static str, len: usize, rng: &mut Rng) -> Vec<
         appends_per_mille: pick(rng, &[0, 200, 600]),
         defers_per_mille: pick(rng, &[0, 200, 400]),
         limits_per_mille: pick(rng, &[300, 300, 800]),
+        undos_per_mille: pick(rng, &[0, 500, 900]),
+        commits_per_mille: pick(rng, &[0, 200]),
         rng,
         names: 0,
     };
@@ -84,8 +85,8 @@ pub(super) fn versions(machine: &'static str, len: usize, rng: &mut Rng) -> Vec<
         let errors = &checked.errors;
         let is_expected = |part: &&str| errors.iter().any(|error| error.message.contains(part));
         assert!(
-            errors.is_empty() || EXPECTED_ERRORS.iter().any(is_expected),
-            "a generated definition is invalid: {errors:?} in {text}"
+            EXPECTED_ERRORS.iter().any(is_expected) || errors.is_empty() == proof::holds(&chart),
+            "a generated definition has the unexpected errors {errors:?}: {text}"
         );
         if let Some(definition) = checked.definition {
             versions.push(Version { chart: Arc::new(chart), definition });
@@ -132,6 +133,10 @@ struct Generator<'a> {
     defers_per_mille: u64,
     /// The chance that a state has a limit.
     limits_per_mille: u64,
+    /// The chance that an invocation has an `undo`, where that is allowed.
+    undos_per_mille: u64,
+    /// The chance that a state has `commit`. With 0, not even the final states have it.
+    commits_per_mille: u64,
     /// How many states have been named.
     names: u64,
 }
@@ -224,7 +229,7 @@ impl Generator<'_> {
     fn rename(&mut self, chart: &mut Chart, path: &str) {
         chart.migration.rename = Some((path.to_owned(), self.new_path(parent(path))));
         for (path, mut state) in std::mem::take(&mut chart.states) {
-            state.references().for_each(|path| *path = chart.migration.translate(path));
+            state.for_each_reference(|path| *path = chart.migration.translate(path));
             chart.states.insert(chart.migration.translate(&path), state);
         }
     }
@@ -255,8 +260,8 @@ impl Generator<'_> {
     fn draw_behavior(&mut self, chart: &mut Chart, per_mille: u64) {
         for (path, mut state) in chart.states.clone() {
             let has_children = chart.children(&path).next().is_some();
-            let fits = has_children == state.initial.is_some()
-                && state.references().all(|path| chart.has_state(path));
+            let mut fits = has_children == state.initial.is_some();
+            state.for_each_reference(|path| fits &= chart.has_state(path));
             let is_new = !state.is_final && !has_children && state.on.is_empty();
             if is_new || !fits || self.rng.chance(per_mille) {
                 let state = self.state(chart, &path);
@@ -267,26 +272,21 @@ impl Generator<'_> {
             let sources = self.live_states(chart);
             (sources, Handler::Take(vec![self.transition(chart, None)]))
         });
-        let has_children = chart.invokes_children();
-        for state in chart.states.values_mut() {
-            if let Some(Handler::Take(transitions)) = state.on.get_mut(STOPPED) {
-                let assign = &mut transitions[0].actions.assign;
-                assign.retain(|it| !matches!(it, Assignment::CountStop { .. }));
-                assign.push(Assignment::CountStop { has_children });
-            }
-        }
+        self.draw_compensation(chart);
         let indexed = [Field::Owner, Field::Priority, Field::Account, Field::Tries];
         chart.indexes = indexed.into_iter().filter(|_| self.rng.chance(600)).collect();
         for name in TASKS {
             if self.rng.chance(per_mille.max(500)) {
-                chart.tasks.insert(name, self.task_settings());
+                chart.tasks.insert(name, self.task_settings(INVOKED_TASKS.contains(&name)));
             }
         }
     }
 
-    fn task_settings(&mut self) -> TaskSettings {
+    /// Only a task that `is_invoked` has a key and a priority. An undo task has those of its item.
+    fn task_settings(&mut self, is_invoked: bool) -> TaskSettings {
         let rng = &mut *self.rng;
         let key = pick(rng, &[None, Some(Field::Owner), Some(Field::Owner), Some(Field::Account)]);
+        let key = key.filter(|_| is_invoked);
         let lease_ms = pick(rng, &[150, 500, 1_500]);
         TaskSettings {
             attempts: pick(rng, &[1, 2, 4]),
@@ -294,10 +294,10 @@ impl Generator<'_> {
             max_delay_ms: 300,
             lease_ms,
             timeout_ms: lease_ms + pick(rng, &[0, 50, 2_000]),
-            has_priority: rng.chance(400),
+            has_priority: is_invoked && rng.chance(400),
             key,
             ordered: rng.chance(250),
-            limits: flow_limits(rng, key.is_some()),
+            limits: flow_limits(rng, key.is_some() || !is_invoked),
         }
     }
 
@@ -306,9 +306,10 @@ impl Generator<'_> {
             Invoked::Machine(MACHINES[usize::from(chart.machine == MACHINES[0].0)].0)
         } else {
             // Most tasks share one queue, so that they compete.
-            Invoked::Task(TASKS[usize::from(self.rng.chance(250))])
+            Invoked::Task(INVOKED_TASKS[usize::from(self.rng.chance(250))])
         };
-        let for_each = self.rng.chance(self.fan_outs_per_mille).then(|| self.for_each(chart));
+        let counts = [Field::Priority, Field::Priority, Field::Trail, Field::Account];
+        let for_each = self.rng.chance(self.fan_outs_per_mille).then(|| pick(self.rng, &counts));
         let fail_fast = for_each.is_none() || self.rng.chance(650);
         let mut on_done =
             if self.rng.chance(900) { self.transitions(chart, None) } else { Vec::new() };
@@ -335,16 +336,14 @@ impl Generator<'_> {
             on_error = spending(on_error);
         }
         Invoke {
-            name: match for_each {
-                None => work.name(),
-                Some(ForEach::Count(_)) => "each",
-                Some(ForEach::Outcomes(..)) => "undo",
-            },
+            name: if for_each.is_some() { "each" } else { work.name() },
             work,
             for_each,
             max_concurrency: for_each.and(pick(self.rng, &[None, None, Some(1), Some(1), Some(2)])),
             fail_fast,
             abandon: has_children && self.rng.chance(200),
+            has_undo: self.rng.chance(self.undos_per_mille),
+            accumulate: self.rng.chance(800),
             input: if self.rng.chance(100) {
                 Field::Account
             } else if self.reads_length() {
@@ -369,7 +368,8 @@ impl Generator<'_> {
             invoke.max_concurrency = pick(rng, &[None, None, Some(1), Some(2)]);
             invoke.fail_fast ^= invoke.on_error.is_empty();
         }
-        if let Some(ForEach::Count(field)) = &mut invoke.for_each {
+        invoke.has_undo ^= rng.chance(self.undos_per_mille / 6);
+        if let Some(field) = &mut invoke.for_each {
             *field = pick(rng, &[*field, Field::Priority, Field::Trail]);
         }
     }
@@ -383,28 +383,13 @@ impl Generator<'_> {
         let rename = |name: &mut &'static str| *name = renames.get(name).copied().unwrap_or(*name);
         for invoke in chart.states.values_mut().flat_map(|state| &mut state.invoke) {
             rename(&mut invoke.name);
-            if let Some(ForEach::Outcomes(source, _)) = &mut invoke.for_each {
-                rename(source);
+        }
+        for state in chart.states.values_mut() {
+            if let Some(Compensate::Only(first, second)) = &mut state.compensate {
+                [first].into_iter().chain(second).for_each(rename);
             }
         }
         renames
-    }
-
-    fn for_each(&mut self, chart: &Chart) -> ForEach {
-        let sources: Vec<_> =
-            chart.invocations().filter(|it| it.reads().is_none()).map(|it| it.name).collect();
-        if sources.is_empty() || self.rng.chance(600) {
-            return ForEach::Count(pick(
-                self.rng,
-                &[Field::Priority, Field::Priority, Field::Trail, Field::Account],
-            ));
-        }
-        let effects: [&[Effect]; 3] = [
-            &Effect::ALL,
-            &[Effect::Unknown, Effect::Completed],
-            &[Effect::NotStarted, Effect::Failed],
-        ];
-        ForEach::Outcomes(pick(self.rng, &sources), pick(self.rng, &effects))
     }
 
     fn invocations(&mut self, chart: &Chart) -> Vec<Invoke> {
@@ -461,6 +446,7 @@ impl Generator<'_> {
             is_final: chart.states[path].is_final,
             entry: self.state_actions(),
             exit: self.state_actions(),
+            commit: path != ROOT && self.rng.chance(self.commits_per_mille),
             ..State::default()
         };
         if chart.ends(path) && self.rng.chance(800) {
@@ -492,7 +478,9 @@ impl Generator<'_> {
             };
             state.on.insert(REJECTED, handler);
         }
-        if self.rng.chance(self.invokes_per_mille / if path == ROOT { 6 } else { 1 }) {
+        if live.is_empty() && self.rng.chance(self.invokes_per_mille / 6) {
+            self.make_compensating(chart, &mut state);
+        } else if self.rng.chance(self.invokes_per_mille / if path == ROOT { 6 } else { 1 }) {
             state.invoke = self.invocations(chart);
         }
         if live.is_empty() && state.invoke.len() > 1 {
@@ -517,11 +505,6 @@ impl Generator<'_> {
                     max: pick(self.rng, &[1, 1, 2]),
                     per: pick(self.rng, &[None, Some(Field::Owner), Some(Field::Account)]),
                 });
-            if self.rng.chance(self.invokes_per_mille / 4) {
-                let mut transition = self.transition(chart, None);
-                transition.guard = Some(Guard::Below(Field::Stops, self.rng.between(2, 8)));
-                state.on.insert(STOPPED, Handler::Take(vec![transition]));
-            }
         }
         state
     }
@@ -662,6 +645,106 @@ impl Generator<'_> {
             4 => Assignment::Set(Field::Account, pick(self.rng, &[None, Some(0), Some(1)])),
             5 => Assignment::Swap,
             _ => Assignment::Mark(self.rng.between(1, 9)),
+        }
+    }
+}
+
+/// # Compensation
+impl Generator<'_> {
+    fn make_compensating(&mut self, chart: &Chart, state: &mut State) {
+        let names = chart.names_with_undo();
+        state.commit = false;
+        state.compensate = Some(match self.rng.pick(&names).filter(|_| self.rng.chance(500)) {
+            Some(first) => {
+                let second = Some(pick(self.rng, &names)).filter(|second| second != first);
+                Compensate::Only(first, second)
+            }
+            None => Compensate::All,
+        });
+        state.on_done = spending(self.transitions(chart, None));
+        for transition in &mut state.on_done {
+            transition.target.get_or_insert_with(|| DONE.to_owned());
+        }
+    }
+
+    /// Removes each `undo` that is not allowed, and redirects transitions so that the proof usually
+    /// holds. Hardly any random chart would pass it otherwise.
+    fn draw_compensation(&mut self, chart: &mut Chart) {
+        let settles = |state: &State| state.commit || state.compensate.is_some();
+        let settling = paths_where(chart, settles);
+        for (path, state) in &mut chart.states {
+            let is_allowed = path != ROOT && !settling.iter().any(|it| is_within(it, path));
+            for invoke in &mut state.invoke {
+                invoke.has_undo &= is_allowed && !invoke.abandon;
+            }
+        }
+        let names = chart.names_with_undo();
+        for state in chart.states.values_mut() {
+            if let Some(Compensate::Only(first, second)) = state.compensate
+                && ![first].iter().chain(&second).all(|name| names.contains(name))
+            {
+                state.compensate = Some(Compensate::All);
+            }
+        }
+        if names.is_empty() {
+            return;
+        }
+        let undoing = self.undoing_state(chart);
+        if self.commits_per_mille == 0 {
+            let ends: Vec<String> =
+                chart.paths().filter(|it| chart.ends(it)).map(Into::into).collect();
+            redirect(chart, &undoing, |_, target| ends.iter().any(|end| end == target));
+        } else {
+            // A path from an unfinished compensation would almost always reach a commit.
+            let compensating = paths_where(chart, |state| state.compensate.is_some());
+            redirect(chart, &undoing, |source, _| {
+                compensating.iter().any(|path| is_within(path, source))
+            });
+            for path in [DONE, FAILED] {
+                chart.states.entry(path.to_owned()).and_modify(|state| state.commit = true);
+            }
+        }
+    }
+
+    /// Returns a state that compensates everything, and adds one if there is none.
+    fn undoing_state(&mut self, chart: &mut Chart) -> String {
+        let undoes_all = |state: &State| state.compensate == Some(Compensate::All);
+        paths_where(chart, undoes_all).pop().unwrap_or_else(|| {
+            let mut state = State::default();
+            self.make_compensating(chart, &mut state);
+            state.compensate = Some(Compensate::All);
+            let path = self.new_path(ROOT);
+            chart.states.insert(path.clone(), state);
+            path
+        })
+    }
+}
+
+fn paths_where(chart: &Chart, holds: impl Fn(&State) -> bool) -> Vec<String> {
+    chart.states.iter().filter(|(_, state)| holds(state)).map(|(path, _)| path.clone()).collect()
+}
+
+/// Gives the transitions that `selects` accepts by their source and target the target `undoing`. It
+/// removes such an `always`, which could loop, and leaves the `onDone` of a compensation alone.
+fn redirect(chart: &mut Chart, undoing: &str, selects: impl Fn(&str, &str) -> bool) {
+    let is_selected = |source: &str, transition: &Transition| {
+        transition.target.as_ref().is_some_and(|target| selects(source, target))
+    };
+    let retarget = |source: &str, transition: &mut Transition| {
+        if is_selected(source, transition) {
+            transition.target = Some(undoing.to_owned());
+        }
+    };
+    for (path, state) in &mut chart.states {
+        state.always.retain(|it| !is_selected(path, it));
+        state.triggered_transitions().for_each(|it| retarget(path, it));
+        if state.compensate.is_none() {
+            state.on_done.iter_mut().for_each(|it| retarget(path, it));
+        }
+    }
+    if let Some((sources, handler)) = &mut chart.cancel {
+        for source in sources {
+            handler.transitions_mut().iter_mut().for_each(|it| retarget(source, it));
         }
     }
 }

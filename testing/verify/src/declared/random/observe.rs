@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 
 use quorate_api::incident::{IncidentFilter, WaitReason, WorkKind};
+use quorate_api::relations::LoggedRun;
 use quorate_api::stream::StreamRecord;
 use quorate_api::task::{Lease, TaskId, TaskStatus};
 use quorate_machine::task::LeaseRequest;
@@ -16,6 +17,7 @@ use quorate_machine::{
 };
 use quorate_replica::state_machine::{self, StateMachine};
 use quorate_sim::check::Violation;
+use serde_json::Value;
 
 use super::chart::{STREAM, TASKS};
 use super::data::{CONDITIONS, Context, Field, parse_payload};
@@ -42,6 +44,7 @@ pub(super) struct Summary {
     /// The parent that waits for it.
     pub(super) awaited_by: Option<Key>,
     pub(super) stream: Option<StreamSummary>,
+    pub(super) undo_log: Vec<LoggedRun>,
 }
 
 /// What a reader gets from a stream.
@@ -101,10 +104,38 @@ pub(super) struct TaskSummary {
     /// When its lease or its delay ends.
     pub(super) due_ms: Option<u64>,
     /// Only while it has a lease, because reading it takes another query.
-    pub(super) input: Option<u64>,
+    pub(super) input: Option<Input>,
     /// The code of its last error.
     pub(super) error: Option<String>,
     pub(super) progress: Option<String>,
+}
+
+/// The input of a task.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Input {
+    Value(u64),
+    /// The item that an undo task undoes.
+    Entry {
+        id: String,
+        /// The `value` of a task, or the `trail` of a child.
+        input: Option<u64>,
+        outcome: String,
+        output: Option<u64>,
+    },
+}
+
+impl Input {
+    fn from_json(json: &Value) -> Option<Input> {
+        let Some(outcome) = json["outcome"].as_str() else {
+            return json["value"].as_u64().map(Input::Value);
+        };
+        Some(Input::Entry {
+            id: json["id"].as_str()?.to_owned(),
+            input: json["input"]["value"].as_u64().or(json["input"][Field::Trail.name()].as_u64()),
+            outcome: outcome.to_owned(),
+            output: json["output"]["value"].as_u64(),
+        })
+    }
 }
 
 /// A [`Choice`] that borrows nothing.
@@ -137,7 +168,7 @@ pub(super) struct JobPosition {
 #[derive(Clone, Debug)]
 pub(super) enum OwnStep {
     Timer { state: String, name: String },
-    Stopped,
+    Compensation,
     Deferred,
 }
 
@@ -194,7 +225,7 @@ impl StateObserver for StepSender {
                     InstanceChoice::RetryTimer { state, name } => {
                         Step::Retry(key, OwnStep::Timer { state: state.into(), name: name.into() })
                     }
-                    InstanceChoice::RetryStopped => Step::Retry(key, OwnStep::Stopped),
+                    InstanceChoice::RetryCompensation => Step::Retry(key, OwnStep::Compensation),
                     InstanceChoice::RetryDeferred => Step::Retry(key, OwnStep::Deferred),
                     // The model has no costs, so it reports any pause that this causes.
                     InstanceChoice::PauseEarly { .. } => return,
@@ -444,6 +475,7 @@ fn read_instances(registry: &Registry) -> Result<Vec<Summary>, QueryError> {
             timers: timers
                 .map(|it| (it.state.unwrap_or_default(), it.name, it.deadline_ms))
                 .collect(),
+            undo_log: instance.undo_log,
             deferred: instance.deferred.into_iter().map(|it| it.event).collect(),
             awaited_by: instance
                 .parent
@@ -476,7 +508,7 @@ fn read_tasks(registry: &Registry) -> Result<Vec<TaskSummary>, QueryError> {
                 attempt: task.attempt,
                 lease: task.lease,
                 due_ms: task.lease_expires_ms.or(delayed_until_ms),
-                input: task.input.and_then(|input| input.get("value")?.as_u64()),
+                input: task.input.and_then(|input| Input::from_json(&input.into())),
                 error: task.error.map(|error| error.code),
                 progress: task.progress.map(|progress| progress.to_string()),
             });

@@ -35,6 +35,9 @@ pub(crate) enum BulkCommand {
         /// Why --force is needed; recorded in each history
         #[arg(long, value_name = "TEXT", requires = "force")]
         reason: Option<String>,
+        /// Force the state even if effects in an undo log might then be neither committed nor undone
+        #[arg(long, requires = "force")]
+        skip_undo: bool,
     },
     /// Delete all matching instances that are in a final state
     Delete {
@@ -46,6 +49,9 @@ pub(crate) enum BulkCommand {
         /// Why --force is needed; written to the node's log
         #[arg(long, value_name = "TEXT", requires = "force")]
         reason: Option<String>,
+        /// Also delete instances whose undo logs have entries, and never undo those (operators only)
+        #[arg(long)]
+        skip_undo: bool,
         /// Also erase their events from the feed, and their data from the disks at the next
         /// compaction. No restore undoes it, so try --dry-run first (operators only)
         #[arg(long)]
@@ -90,13 +96,14 @@ pub(crate) struct BulkArgs {
 
 pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<Exit, CliError> {
     match command {
-        BulkCommand::Propose { args, event, to, data, reason, .. } => {
+        BulkCommand::Propose { args, event, to, data, reason, skip_undo, .. } => {
             let data = data.as_deref().map(|text| json_object("--data", text)).transpose()?;
-            start(context, args, Bulk { event, to, data, force: reason, ..Bulk::default() }).await
+            let action = Bulk { event, to, data, force: reason, skip_undo, ..Bulk::default() };
+            start(context, args, action).await
         }
-        BulkCommand::Delete { args, reason, purge, .. } => {
-            start(context, args, Bulk { delete: true, purge, force: reason, ..Bulk::default() })
-                .await
+        BulkCommand::Delete { args, reason, skip_undo, purge, .. } => {
+            let action = Bulk { delete: true, purge, force: reason, skip_undo, ..Bulk::default() };
+            start(context, args, action).await
         }
         BulkCommand::List { machine } => list(context, machine.as_deref()).await,
         BulkCommand::Wait { job } => {

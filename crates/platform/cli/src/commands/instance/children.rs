@@ -2,7 +2,7 @@
 
 use quorate_api::instance::Instance;
 use quorate_api::relations::{
-    Abandonment, Invocation, InvocationItem, InvocationStatus, ItemStatus,
+    Abandonment, Invocation, InvocationItem, InvocationStatus, ItemStatus, LoggedRun,
 };
 use quorate_api::status_codes::Exit;
 use quorate_api::text::escape;
@@ -155,7 +155,8 @@ impl Tree {
         below.any(|tree| tree.instance.incidents.iter().any(|it| it.id == incident))
     }
 
-    /// Draws the incidents and waiting work of the instance, and its invocations with their items.
+    /// Draws the incidents and waiting work of the instance, its invocations with their items, and
+    /// its undo log.
     fn lines(&self) -> Vec<String> {
         let incidents = self.instance.incidents.iter().filter(|it| !self.shows_below(it.id));
         let incidents = incidents.map(|it| format!("incident {}", describe_incident(it)));
@@ -172,7 +173,9 @@ impl Tree {
             }
             (describe_invocation(invocation), draw_branches(items))
         });
-        draw_branches(blocked.chain(invocations).collect())
+        let log = self.instance.undo_log.iter().map(describe_logged_run);
+        let log = log.map(|run| (format!("undo log: {run}"), Vec::new()));
+        draw_branches(blocked.chain(invocations).chain(log).collect())
     }
 }
 
@@ -214,7 +217,18 @@ pub(super) fn describe_invocation(invocation: &Invocation) -> String {
     let unstarted = total.saturating_sub(started_items(invocation));
     parts.extend((unstarted > 0).then(|| format!("{unstarted} not started")));
     parts.extend((invocation.status == InvocationStatus::Stopping).then(|| "stopping".to_owned()));
+    parts.extend((invocation.status == InvocationStatus::Undoing).then(|| "undoing".to_owned()));
     parts.join(", ")
+}
+
+/// Describes a run in the undo log, as in `charge: 2 entries for refund, 1 item still open`.
+pub(super) fn describe_logged_run(run: &LoggedRun) -> String {
+    let LoggedRun { name, undo, entries, open_items, .. } = run;
+    let text = format!("{name}: {} for {undo}", pluralize((*entries).into(), "entry", "entries"));
+    match *open_items {
+        0 => text,
+        open => format!("{text}, {} still open", pluralize(open.into(), "item", "items")),
+    }
 }
 
 fn started_items(invocation: &Invocation) -> u32 {
@@ -245,6 +259,7 @@ fn status_name(status: ItemStatus) -> &'static str {
         ItemStatus::CancelRejected => "rejects its cancellation",
         ItemStatus::Completed => "completed",
         ItemStatus::Failed => "failed",
+        ItemStatus::Cancelled => "cancelled",
         ItemStatus::NotStarted => "not started",
         ItemStatus::Unknown => "unknown",
         ItemStatus::Incident => "incident",

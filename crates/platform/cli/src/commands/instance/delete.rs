@@ -5,7 +5,7 @@ use quorate_api::status_codes::Exit;
 use quorate_client::request::Delete;
 
 use crate::commands::instance::write::{
-    WriteArgs, decision, print_rejection, report_rejection, with_args, with_key,
+    WriteArgs, decision, print_rejection, report_rejection, skip_undo_hint, with_args, with_key,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -25,6 +25,9 @@ pub(crate) struct DeleteArgs {
     /// Why --force is needed; written to the node's log
     #[arg(long, value_name = "TEXT", requires = "force")]
     reason: Option<String>,
+    /// Delete an instance even if its undo log has entries, and never undo those (operators only)
+    #[arg(long)]
+    skip_undo: bool,
     /// Also erase its events from the feed, and its data from the disks at the next compaction.
     /// Works for an instance that was deleted earlier, too. No restore undoes it (operators only)
     #[arg(long)]
@@ -34,12 +37,13 @@ pub(crate) struct DeleteArgs {
 }
 
 pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit, CliError> {
-    let DeleteArgs { target, force, reason, purge, write } = args;
+    let DeleteArgs { target, force, reason, skip_undo, purge, write } = args;
     let (machine, id) = target::split(&target)?;
     let key = write.choose_key();
     let Some(id) = id else {
-        if reason.is_some() || purge {
-            let flag = if purge { "--purge" } else { "--reason" };
+        let flags =
+            [("--purge", purge), ("--skip-undo", skip_undo), ("--reason", reason.is_some())];
+        if let Some((flag, _)) = flags.into_iter().find(|(_, is_given)| *is_given) {
             let hint = format!(
                 "use {machine}/ID, or omit {flag} to delete a machine that has no instances"
             );
@@ -61,6 +65,9 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
         request = request.force(reason);
     } else if force {
         return Err(CliError::usage("--force needs --reason TEXT to delete an instance"));
+    }
+    if skip_undo {
+        request = request.skip_undo();
     }
     if purge {
         request = request.purge();
@@ -89,7 +96,7 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
             }
             let hint = (!force && rejection.state.is_some())
                 .then(|| "use --force --reason TEXT to delete it in any state".to_owned());
-            report_rejection(rejection, hint);
+            report_rejection(rejection, skip_undo_hint(rejection).or(hint));
         }
     }
     Ok(deletion.status_codes().exit)

@@ -1,9 +1,10 @@
 //! `quorate get`: shows an instance.
 
 use quorate_api::instance::Timer;
+use quorate_api::relations::InvocationStatus;
 use quorate_api::status_codes::Exit;
 
-use super::children::describe_invocation;
+use super::children::{describe_invocation, describe_logged_run};
 use crate::commands::incident::describe::{describe_incident, describe_waiting};
 use crate::commands::task::show::print_task;
 use crate::context::Context;
@@ -61,10 +62,12 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
     for invocation in &instance.invocations {
         // A single open task has a table of its own below.
         let is_open = invocation.running + invocation.incidents > 0;
-        if !(invocation.task.is_some() && invocation.total == 1 && is_open) {
+        let has_table = invocation.task.is_some() && invocation.total == 1 && is_open;
+        if !has_table || invocation.status == InvocationStatus::Undoing {
             rows.push(("invoked", describe_invocation(invocation)));
         }
     }
+    rows.extend(instance.undo_log.iter().map(|run| ("undo log", describe_logged_run(run))));
     for event in &instance.deferred {
         rows.push(("deferred", format!("{} since {}", event.event, timestamp(event.time_ms))));
     }

@@ -13,7 +13,7 @@ use crate::commands::task::show::describe_ended;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::note;
-use crate::output::{entry, pages, timestamp};
+use crate::output::{entry, pages, pluralize, timestamp};
 use crate::target::Target;
 
 #[derive(clap::Args, Debug)]
@@ -87,9 +87,10 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
     }
 }
 
-/// Describes the tasks that a record has ended, or its incident.
+/// Describes the tasks that a record has ended, the run that it has undone, or its incident.
 pub(crate) fn describe_details(record: &HistoryRecord) -> Vec<String> {
-    let mut lines = describe_ended(&record.tasks);
+    let mut lines = Vec::from_iter(describe_undone(record));
+    lines.extend(describe_ended(&record.tasks));
     if let HistoryKind::Incident { action, incident, work, name, code } = &record.kind {
         let work = describe_work(*work, name, None);
         let actor = record.actor.as_ref().map(|actor| format!(" by {actor}")).unwrap_or_default();
@@ -97,6 +98,15 @@ pub(crate) fn describe_details(record: &HistoryRecord) -> Vec<String> {
         lines.push(escape(&line).into_owned());
     }
     lines
+}
+
+/// Describes an `(undone)` record, as in `refund has undone 3 items of charge`.
+fn describe_undone(record: &HistoryRecord) -> Option<String> {
+    let HistoryKind::Committed { event, .. } = &record.kind else { return None };
+    let data = record.data.as_ref().filter(|_| event == "(undone)")?;
+    let items = pluralize(data.get("items")?.as_u64()?, "item", "items");
+    let (task, invocation) = (data.get("task")?.as_str()?, data.get("invocation")?.as_str()?);
+    Some(format!("{task} has undone {items} of {invocation}"))
 }
 
 /// The table row of a history record. The caller adds the last column (data or signature).

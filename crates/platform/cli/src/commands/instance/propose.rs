@@ -15,7 +15,8 @@ use quorate_client::{Client, ClientError, random_id};
 use crate::commands::auth::key;
 use crate::commands::instance::wait::{self, AndWaitArgs};
 use crate::commands::instance::write::{
-    NEW_KEY_HINT, WriteArgs, outcome_name, print_rejection, report_rejection, with_args,
+    NEW_KEY_HINT, WriteArgs, outcome_name, print_rejection, report_rejection, skip_undo_hint,
+    with_args,
 };
 use crate::context::{Context, Vocabulary};
 use crate::error::CliError;
@@ -47,6 +48,9 @@ pub(crate) struct ProposeArgs {
     /// Why --force is needed; recorded in the history
     #[arg(long, value_name = "TEXT", requires = "force")]
     reason: Option<String>,
+    /// Force the state even if effects in the undo log might then be neither committed nor undone
+    #[arg(long, requires = "force")]
+    skip_undo: bool,
     /// Event data as a JSON object; recorded in the history
     #[arg(long, value_name = "JSON")]
     data: Option<String>,
@@ -201,6 +205,9 @@ fn request(
     if let Some(reason) = &args.reason {
         request = request.force(reason);
     }
+    if args.skip_undo {
+        request = request.skip_undo();
+    }
     if let Some(revision) = args.expect_revision {
         request = request.revision(revision);
     }
@@ -291,7 +298,8 @@ async fn rejection_hint(
     } else if code == RejectionCode::UnknownEvent || code == RejectionCode::NoTransition {
         known_names(context, machine, args, rejection).await.or_else(|| allowed(rejection))
     } else if code == RejectionCode::Conflict {
-        Some(format!("run `quorate get {machine}/{id}` to see the current state"))
+        let hint = format!("run `quorate get {machine}/{id}` to see the current state");
+        skip_undo_hint(rejection).or(Some(hint))
     } else if code == RejectionCode::IdempotencyConflict {
         Some(NEW_KEY_HINT.to_owned())
     } else {

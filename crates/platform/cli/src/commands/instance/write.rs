@@ -74,6 +74,13 @@ pub(crate) fn with_key(failure: CliError, key: &str) -> CliError {
 /// The hint for an idempotency key that was already used for a different request.
 pub(crate) const NEW_KEY_HINT: &str = "this key was used for a different request; choose a new key";
 
+/// The hint for a rejection that `--skip-undo` overrides. Only its text distinguishes it from other
+/// conflicts.
+pub(crate) fn skip_undo_hint(rejection: &Rejection) -> Option<String> {
+    let hint = "`quorate get` shows the undo log; --skip-undo accepts that it may never be undone";
+    rejection.detail.contains("`skip_undo`").then(|| hint.to_owned())
+}
+
 /// Names the outcome of a proposal that may have created its instance.
 pub(crate) fn outcome_name(outcome: &str, created: bool) -> String {
     if created { format!("created, {outcome}") } else { outcome.to_owned() }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use quorate_client::{Client, ClientConfig, ClientError, Endpoint, Task, TaskError};
 use serde_json::json;
 use tempfile::TempDir;
+use tokio::sync::watch;
 
 use super::{check_committed, definition, guide_block, here};
 use crate::support::dev::Dev;
@@ -115,6 +116,32 @@ async fn every_event_is_accepted_under_its_name() -> Result<(), ClientError> {
     client
         .propose(machine, "1", wildcard::Event::JobAny { event: "job.done".into(), data })
         .await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_undo_handler_gets_the_typed_input_and_output_of_its_item() -> Result<(), ClientError> {
+    use nasty::{ContextTask, Default as Nasty, Event, InputInputOutcome, InputTask};
+    use nasty::{Task2ndTryOutput, Task2ndTryTask};
+
+    let (_dir, _dev, client) = start(&[&definition("nasty")]);
+    client.create(Nasty, nasty::Input::new(json!(1), "")).id("1").await?;
+    client.propose(Nasty, "1", Event::Proto).await?;
+    client.propose(Nasty, "1", Event::Work).await?;
+    let (sender, mut undone) = watch::channel(None);
+    let worker = client
+        .worker(Nasty)
+        .task(ContextTask, |_| async { Ok(()) })
+        .task(Task2ndTryTask, |_| async { Ok(Task2ndTryOutput::new("receipt")) })
+        .task(InputTask, move |task: Task<nasty::InputInput>| {
+            sender.send_replace(Some(task.input.clone()));
+            async { Ok(()) }
+        });
+    worker.run_until(tokio::time::timeout(quorate_e2e::TIMEOUT, undone.changed())).await?;
+
+    let item = undone.borrow().clone().expect("the undo task has run");
+    assert_eq!((item.outcome, item.input.items), (InputInputOutcome::Completed, vec![7]));
+    assert_eq!((item.output.map(|it| it.id), item.error), (Some("receipt".to_owned()), None));
     Ok(())
 }
 

@@ -202,7 +202,7 @@ impl Client {
     /// # Errors
     ///
     /// Rejected with `machine_not_found`, `instance_not_found`, or `conflict` if the state is not
-    /// final. See also the [common errors](Client#errors).
+    /// final or the undo log has entries. See also the [common errors](Client#errors).
     pub fn delete(&self, machine: impl Machine, id: &str) -> Delete {
         Delete::new(self, &["v1", "machines", machine.name(), "instances", id])
     }
@@ -271,6 +271,13 @@ impl<M> Create<M> {
     /// Imports the instance even if a timer is overdue, and so fires immediately.
     pub fn allow_overdue(mut self) -> Self {
         self.body.allow_overdue = true;
+        self
+    }
+
+    /// Imports the instance even if its state comes after a step with `undo`. The effects of that
+    /// step are not in the undo log, so they are never undone.
+    pub fn skip_undo(mut self) -> Self {
+        self.body.skip_undo = true;
         self
     }
 
@@ -364,6 +371,13 @@ impl<M: Machine> Propose<M> {
         self
     }
 
+    /// After [`force`](Self::force): enters the state even if the effects in the undo log might
+    /// then be neither committed nor undone.
+    pub fn skip_undo(mut self) -> Self {
+        self.body.skip_undo = true;
+        self
+    }
+
     /// Asks for the steps of the proposal through the cluster, with timings. They are in
     /// [`Proposed::explain`]; a rejection has none.
     pub fn explain(mut self) -> Self {
@@ -419,7 +433,8 @@ impl<M: Machine> IntoFuture for Propose<M> {
         let Propose { draft, id, body, explain, signer, .. } = self;
         // A line without an event or a target would be a creation.
         let is_complete = !id.is_empty() && (body.event.is_some() || body.to.is_some());
-        let can_share = is_complete && !explain && signer.is_none() && body.force.is_none();
+        let is_forced = body.force.is_some() || body.skip_undo;
+        let can_share = is_complete && !explain && signer.is_none() && !is_forced;
         Box::pin(propose(draft, operation, can_share.then_some(ProposalFields { id, body })))
     }
 }
@@ -458,6 +473,12 @@ impl Delete {
     pub fn force(self, reason: impl Into<String>) -> Self {
         let operation = self.operation.query("force", Some(true));
         Delete { operation: operation.query("reason", Some(reason.into())), ..self }
+    }
+
+    /// Deletes the instance even if its undo log has entries, which are then never undone. Requires
+    /// the operator role.
+    pub fn skip_undo(self) -> Self {
+        Delete { operation: self.operation.query("skip_undo", Some(true)), ..self }
     }
 
     /// Also erases the instance's events and data, even if it was deleted earlier. Requires the

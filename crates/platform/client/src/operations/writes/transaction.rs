@@ -78,7 +78,8 @@ impl From<Mutation> for Write {
 
 impl<M> From<Create<M>> for Write {
     fn from(Create { draft, body, .. }: Create<M>) -> Write {
-        let CreateInstance { id, context, state, created_ms, entered_ms, allow_overdue } = body;
+        let CreateInstance { id, context, state, created_ms, entered_ms, allow_overdue, skip_undo } =
+            body;
 
         // From a request id, the server derives the same id as for a single creation.
         let generate_id = id.is_none() && draft.request_id.is_some();
@@ -92,6 +93,7 @@ impl<M> From<Create<M>> for Write {
             created_ms,
             entered_ms,
             allow_overdue,
+            skip_undo,
             ..Mutation::default()
         };
         Write { has_random_id, ..Write::new(draft, line) }
@@ -110,8 +112,8 @@ fn derive_id(request_id: &RequestId, step: usize) -> String {
 
 impl<M> From<Propose<M>> for Write {
     fn from(Propose { mut draft, id, body, explain, signer, .. }: Propose<M>) -> Write {
-        let proposal::Propose { event, to, data, expect, create, context, force } = body;
-        if force.is_some() || signer.is_some() || explain {
+        let proposal::Propose { event, to, data, expect, create, context, force, skip_undo } = body;
+        if force.is_some() || skip_undo || signer.is_some() || explain {
             draft.fail(format!("{LINE} cannot be forced, signed or explained"));
         }
         let line = Mutation { id, event, to, data, expect, create, context, ..Mutation::default() };

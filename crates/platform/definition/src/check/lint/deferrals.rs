@@ -6,6 +6,7 @@ use crate::check::draft::{Draft, DraftHandler, DraftState};
 use crate::foundation::names::is_wildcard;
 use crate::model::chart::{Handler, StateId};
 use crate::model::definition::Definition;
+use crate::model::reachability::consumes;
 use crate::syntax::diagnostic::Report;
 use crate::syntax::wording::join;
 
@@ -68,7 +69,7 @@ pub(super) fn rejected_deferrals(
 
 fn may_defer(definition: &Definition, leaf: StateId, event: &str) -> bool {
     let mut handlers = definition.matching(leaf, event).map(|(_, handler)| handler);
-    handlers.find(|handler| super::consumes(definition, handler)) == Some(&Handler::Defer)
+    handlers.find(|handler| consumes(handler)) == Some(&Handler::Defer)
 }
 
 /// Returns the leaves in which an instance can wait for events after it has entered one of `leaves`.

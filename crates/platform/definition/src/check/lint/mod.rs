@@ -1,19 +1,19 @@
 //! Finds mistakes in a definition that a node could run: warnings, and errors for unknown time zones,
-//! for transitions that certainly never end, and for outcomes that never exist.
+//! for transitions that certainly never end, and for effects that are neither kept nor undone.
 
+mod compensation;
 mod deferrals;
-mod outcomes;
-mod restarts;
 mod stale_timers;
 
 use std::collections::BTreeSet;
 
 use crate::check::draft::{Draft, DraftState, ZonedExpression};
 use crate::expr::Data;
-use crate::foundation::names::{STOPPED_EVENT, is_built_in_event};
+use crate::foundation::meter::Meter;
 use crate::foundation::quote::quoted;
-use crate::model::chart::{Handler, Repeat, Schedule, Setting, StateId, TimerKind, Transition};
+use crate::model::chart::{Repeat, Schedule, Setting, StateId, TimerKind, Transition};
 use crate::model::definition::Definition;
+use crate::model::reachability::{Move, Occasion, is_certain, moves};
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::members::find;
 use crate::syntax::tree::{Item, KeyPath, Value};
@@ -78,8 +78,8 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
         }
     }
     deferrals::rejected_deferrals(definition, draft, &exits, report);
-    outcomes::impossible_sources(definition, draft, report);
-    restarts::restarts_before_undo(definition, draft, &exits, report);
+    compensation::unsettled_effects(definition, draft, report);
+    compensation::overtaken_items(definition, draft, report);
     stale_timers::stale_timers(definition, draft, report);
     endless_chains(definition, draft, report);
     skipped_tasks(definition, draft, report);
@@ -94,56 +94,16 @@ fn exits(
     used: &mut BTreeSet<HandlerKey>,
 ) -> BTreeSet<StateId> {
     let mut leaves = BTreeSet::new();
-    if !definition.is_leaf(state) || definition.is_final(state) {
+    if !definition.is_leaf(state) {
         return leaves;
     }
-    let mut add = |all: &[Transition]| {
-        leaves
-            .extend(all.iter().map(|it| it.target.map_or(state, |to| definition.initial_leaf(to))));
-    };
-    // The events that an inner state never passes on.
-    let mut consumed = BTreeSet::new();
-    let mut consumes_all = false;
-    for owner in definition.ancestors(state).map(Some).chain([None]) {
-        let node = definition.tree.node(owner);
-        add(&node.always);
-        for invocation in node.invocations.iter().map(|id| definition.invocation(*id)) {
-            add(&invocation.on_done);
-            add(&invocation.on_error);
+    for Move { occasion, transition } in moves(definition, state, &Meter::default()) {
+        if let Occasion::Event(event) = occasion {
+            used.insert((transition.source, event));
         }
-        if owner == Some(state) {
-            add(&node.on_done);
-        }
-        node.timers.iter().for_each(|timer| add(&definition.timer(*timer).transitions));
-        if definition.node(state).is_final && definition.parent(state) == owner {
-            add(&node.on_done);
-        }
-        for (event, handler) in &node.handlers {
-            if consumes_all && !is_built_in_event(definition.event_name(*event)) {
-                continue;
-            }
-            if !consumed.contains(event) {
-                used.insert((owner, *event));
-                add(handler.transitions());
-            }
-            if consumes(definition, handler) {
-                consumed.insert(*event);
-            }
-        }
-        consumes_all |= definition.event("*").is_some_and(|any| consumed.contains(&any));
+        leaves.insert(transition.target.map_or(state, |to| definition.initial_leaf(to)));
     }
     leaves
-}
-
-fn consumes(definition: &Definition, handler: &Handler) -> bool {
-    !handler.falls_through() || handler.transitions().iter().any(|it| is_certain(definition, it))
-}
-
-/// Whether no guard, role or limit of its target can make an event try the next transition.
-fn is_certain(definition: &Definition, transition: &Transition) -> bool {
-    let mut entered =
-        transition.target.into_iter().flat_map(|to| definition.tree.entered(None, to));
-    transition.is_unconditional() && entered.all(|state| definition.declared_limit(state).is_none())
 }
 
 /// The leaves that an instance can reach, and their ancestors.
@@ -200,13 +160,10 @@ fn skipped_tasks(definition: &Definition, draft: &Draft, report: &mut Report) {
         let task = state.invocations.iter().find(|it| it.invocation.work.task().is_some());
         let Some(invoke) = task.filter(|_| definition.is_leaf(id)) else { continue };
         let leaves = |it: &Transition| it.guard.is_none() && it.target.is_some_and(|to| to != id);
-        let hint = if definition.active(id).find_map(|it| it.always.first()).is_some_and(leaves) {
-            "`always` does not wait for the task; use `onDone` in `invoke`"
-        } else if own_stopped_transition(definition, id).is_some_and(leaves) {
-            "`invoke.stopped` waits only for cancelled tasks; handle it in the state after this one"
-        } else {
+        if !definition.active(id).find_map(|it| it.always.first()).is_some_and(leaves) {
             continue;
-        };
+        }
+        let hint = "`always` does not wait for the task; use `onDone` in `invoke`";
         let message = format!(
             "the state is left before the task {:?} is done",
             invoke.invocation.work.name()
@@ -255,18 +212,13 @@ fn unknown_task_events(definition: &Definition, state: &DraftState, report: &mut
         return;
     }
     for (event, _) in &state.on {
-        if event.starts_with("invoke.") && event != STOPPED_EVENT {
+        if event.starts_with("invoke.") {
             let message = format!("no task causes an event that matches {event:?}");
-            let hint = "use `invoke.stopped`, or the `onDone` or `onError` of `invoke`";
+            let hint = "use the `onDone` or `onError` of `invoke`; a `compensate` state waits for cancelled work";
             let path = join(&join(&state.key_path, "on"), event);
             report.warning(state.key_span, &path, message, Some(hint.to_owned()));
         }
     }
-}
-
-/// Returns the first transition that a state itself has for `invoke.stopped`.
-fn own_stopped_transition(definition: &Definition, state: StateId) -> Option<&Transition> {
-    definition.node(state).handler(definition.event(STOPPED_EVENT)?)?.transitions().first()
 }
 
 fn unknown_zones(state: &DraftState, report: &mut Report) {
@@ -327,7 +279,7 @@ fn starved_timers(state: &DraftState, report: &mut Report) {
     }
 }
 
-/// Reports each cycle of `always`, `onDone` and `invoke.stopped` transitions without guards.
+/// Reports each cycle of `always` and `onDone` transitions without guards.
 fn endless_chains(definition: &Definition, draft: &Draft, report: &mut Report) {
     let next: Vec<_> = definition.states().map(|state| certain_next(definition, state)).collect();
     let after = |state: &StateId| next[usize::from(state.0)];
@@ -349,9 +301,9 @@ fn endless_chains(definition: &Definition, draft: &Draft, report: &mut Report) {
 fn certain_next(definition: &Definition, leaf: StateId) -> Option<StateId> {
     let node = Some(definition.node(leaf)).filter(|node| node.children.is_empty())?;
     let Some(always) = definition.active(leaf).find_map(|state| state.always.first()) else {
-        if let Some(stopped) = own_stopped_transition(definition, leaf) {
-            let target = stopped.target.filter(|target| *target != leaf || stopped.reenter)?;
-            return is_certain(definition, stopped).then(|| definition.initial_leaf(target));
+        if node.compensate.is_some() {
+            let on_done = node.on_done.first().filter(|it| is_certain(definition, it))?;
+            return Some(definition.initial_leaf(on_done.target?));
         }
         let on_done = definition.node(node.parent.filter(|_| node.is_final)?).on_done.first()?;
         return Some(definition.initial_leaf(on_done.target.filter(|_| on_done.guard.is_none())?));

@@ -5,18 +5,17 @@
 
 use std::collections::BTreeSet;
 
-use super::restarts::leaf_after_exit;
 use crate::check::draft::Draft;
-use crate::model::chart::{Schedule, StateId, TimerId, TimerKind, Transition};
+use crate::foundation::meter::Meter;
+use crate::model::chart::{Schedule, StateId, TimerId, TimerKind};
 use crate::model::definition::Definition;
+use crate::model::reachability::{Occasion, moves};
 use crate::syntax::diagnostic::Report;
 use crate::syntax::wording::{assignment, join};
 
-/// The most timers that are examined. Each takes a search through all transitions, and a node checks the
-/// definitions of its clients.
-const MAX_SEARCHES: usize = 100;
-
 pub(super) fn stale_timers(definition: &Definition, draft: &Draft, report: &mut Report) {
+    // A node checks the definitions of its clients, so the searches share one budget.
+    let meter = &Meter::default();
     let states = draft.states.iter().chain([&draft.root]).filter(|state| !state.is_final);
     let computed = states.flat_map(|state| {
         let node = state.id.map_or(definition.root(), |id| definition.node(id));
@@ -25,8 +24,8 @@ pub(super) fn stale_timers(definition: &Definition, draft: &Draft, report: &mut 
             Schedule::Fixed(_) | Schedule::Repeat(_) => None,
         })
     });
-    for (state, id, expression) in computed.take(MAX_SEARCHES) {
-        let mut assigned = assigned_meanwhile(definition, id).into_iter();
+    for (state, id, expression) in computed {
+        let mut assigned = assigned_meanwhile(definition, id, meter).into_iter();
         let Some(index) = assigned.find(|index| expression.reads_field(|it| it == *index)) else {
             continue;
         };
@@ -43,33 +42,38 @@ pub(super) fn stale_timers(definition: &Definition, draft: &Draft, report: &mut 
     }
 }
 
-/// Returns the fields that are assigned by the transitions that leave a timer running.
-fn assigned_meanwhile(definition: &Definition, timer: TimerId) -> BTreeSet<usize> {
+/// Returns the fields that are assigned by the transitions that leave a timer running, including the
+/// `exit` and the `entry` of the states below the timer's own.
+fn assigned_meanwhile(definition: &Definition, timer: TimerId, meter: &Meter) -> BTreeSet<usize> {
     let own = definition.timer(timer).state;
-    let is_related = |other: &StateId| {
-        own.is_none_or(|own| definition.is_within(*other, own) || definition.is_within(own, *other))
-    };
-    let keeps_timer = |transition: &&Transition| match own {
-        Some(own) => leaf_after_exit(definition, own, transition).is_none(),
-        None => !transition.target.is_some_and(|target| definition.is_final(target)),
-    };
-    // `always` or `onDone` may exit the state within the same step.
-    let comes_to_rest = |transition: &&Transition| {
-        transition.target.is_none_or(|it| !definition.may_continue(definition.initial_leaf(it)))
-    };
-    let nodes = definition.states().filter(is_related).map(|id| definition.node(id));
-    let transitions = nodes.chain([definition.root()]).flat_map(|node| {
-        let events = node.handlers.iter().flat_map(|(_, handler)| handler.transitions());
-        let others = node.timers.iter().map(|id| (*id, definition.timer(*id)));
-        // A timeout exits its state even without `reenter`.
-        let others = others.filter(|(id, it)| *id != timer && it.kind == TimerKind::After);
-        let outcomes =
-            node.invocations.iter().flat_map(|id| definition.invocation(*id).transitions());
-        events.chain(others.flat_map(|(_, it)| &it.transitions)).chain(outcomes)
-    });
-    let tables = transitions
-        .filter(keeps_timer)
-        .filter(comes_to_rest)
-        .flat_map(|it| it.actions.assign.iter());
-    tables.flatten().map(|(index, _)| *index).collect()
+    let is_inside = |state: StateId| own.is_none_or(|own| definition.is_within(state, own));
+    let mut assigned = BTreeSet::new();
+    for leaf in definition.states().filter(|it| definition.is_leaf(*it) && is_inside(*it)) {
+        if meter.is_exhausted() {
+            break;
+        }
+        for step in moves(definition, leaf, meter) {
+            // An `always` belongs to the step that has enabled it, which may have started the timer.
+            if [Occasion::Timer(timer), Occasion::Always].contains(&step.occasion) {
+                continue;
+            }
+            let mut actions = vec![&step.transition.actions];
+            if let Some(target) = step.transition.target {
+                let domain = step.domain(definition, leaf, target);
+                let keeps_timer = domain.map_or(own.is_none(), is_inside);
+                // `always` or `onDone` may exit the state within the same step.
+                let may_continue = definition.may_continue(definition.initial_leaf(target));
+                if !keeps_timer || may_continue || definition.is_final(target) {
+                    continue;
+                }
+                let exited = definition.ancestors(leaf).take_while(|it| Some(*it) != domain);
+                actions.extend(exited.map(|state| &definition.node(state).exit));
+                let entered = definition.tree.entered(domain, target);
+                actions.extend(entered.map(|state| &definition.node(state).entry));
+            }
+            let tables = actions.into_iter().flat_map(|it| it.assign.iter());
+            assigned.extend(tables.flatten().map(|(index, _)| *index));
+        }
+    }
+    assigned
 }

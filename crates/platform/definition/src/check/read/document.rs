@@ -16,7 +16,6 @@ use crate::expr::parser::{TOO_MUCH_WORK, TOO_MUCH_WORK_HINT};
 use crate::foundation::limits::{MAX_EVENTS, MAX_TRANSITIONS, MAX_WILDCARDS};
 use crate::foundation::names::{is_built_in_event, is_wildcard, matches_wildcard};
 use crate::model::chart::StateId;
-use crate::model::invocation::stopped::stopped_fields;
 use crate::syntax::diagnostic::Report;
 use crate::syntax::format::Format;
 use crate::syntax::members::{find, named, object, root_span, string, type_mismatch};
@@ -54,26 +53,25 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let tasks = reader.read_tasks(members, &sources);
     let mut states: Vec<_> =
         tree.ids().zip(&sources).map(|(id, source)| reader.start_state(id, source)).collect();
-    // Invocations come first, because the fields of `invoke.stopped` depend on all of them.
-    let invocations = reader.invocations(members, &sources, &tasks);
-    let stopped_fields = stopped_fields(invocations.iter().map(|it| &it.invocation));
-    for draft in invocations {
+
+    for draft in reader.invocations(members, &sources, &tasks) {
         let state = draft.invocation.state.map_or(&mut top, |id| &mut states[usize::from(id.0)]);
         state.invocations.push(draft);
     }
-    reader.behavior(members, "", &stopped_fields, &mut top);
+    reader.behavior(members, "", &mut top);
     if let Some(found) = find(members, "entry") {
         top.entry = reader.state_actions(found, "", Environment::new(&context));
     }
     for (state, source) in states.iter_mut().zip(&sources) {
-        reader.finish_state(state, source, &stopped_fields);
+        reader.finish_state(state, source);
     }
     let send_roles = find(members, "sendRoles").map(|found| roles::read(found, "", reader.report));
     // The checks across states take time in proportion to these numbers.
     if reader.check_sizes(root, members, &top, &states) {
-        reader.entries(&top, &mut states, &sources, &stopped_fields);
+        reader.entries(&top, &mut states, &sources);
         reader.check_timers(&top, &states);
         reader.check_inferred_inputs(&top, &states);
+        reader.check_compensation(&states, &sources);
     }
     let migrations =
         find(members, "migrate").zip(version).map_or_else(Vec::new, |(found, version)| {
@@ -225,16 +223,11 @@ impl Reader<'_, '_> {
     }
 
     /// Reads the rest of a state, except for its children and its `entry`.
-    fn finish_state(
-        &mut self,
-        draft: &mut DraftState,
-        source: &Source<'_>,
-        stopped_fields: &[Field],
-    ) {
+    fn finish_state(&mut self, draft: &mut DraftState, source: &Source<'_>) {
         let members = source.members;
         let path = source.key_path.as_str();
         let node = self.tree.node(draft.id);
-        self.behavior(members, path, stopped_fields, draft);
+        self.behavior(members, path, draft);
         for (key, is_used, message) in [
             ("on", !draft.on.is_empty(), "a final state cannot handle events"),
             ("always", !draft.always.is_empty(), "a final state cannot have transitions"),
@@ -248,8 +241,10 @@ impl Reader<'_, '_> {
         if let Some(found) = find(members, "onDone") {
             let path = join(path, "onDone");
             draft.on_done = self.eventless(found, &path, draft.id);
-            if node.children.is_empty() && find(members, "invoke").is_none() {
-                let message = "`onDone` requires child states or `invoke`";
+            if node.children.is_empty()
+                && ["invoke", "compensate"].iter().all(|key| find(members, key).is_none())
+            {
+                let message = "`onDone` requires child states, `invoke` or `compensate`";
                 let hint = "it is taken when a final child is entered, or all invocations are done";
                 self.report.error(found.key_span, &path, message, Some(hint.to_owned()));
             }
@@ -257,19 +252,14 @@ impl Reader<'_, '_> {
         self.timeout(members, path, draft);
         self.retain(members, path, draft);
         self.limit(members, path, draft);
+        self.compensation(members, path, draft);
         draft.result = self.final_result(members, draft);
     }
 
     /// Reads the keys that the top level has in common with states.
-    fn behavior(
-        &mut self,
-        members: &[Member],
-        path: &str,
-        stopped_fields: &[Field],
-        draft: &mut DraftState,
-    ) {
+    fn behavior(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
         if let Some(found) = find(members, "on") {
-            draft.on = self.handlers(found, &join(path, "on"), draft.id, stopped_fields);
+            draft.on = self.handlers(found, &join(path, "on"), draft.id);
         }
         if let Some(found) = find(members, "always") {
             draft.always = self.eventless(found, &join(path, "always"), draft.id);

@@ -11,7 +11,6 @@ use crate::check::schema::keys::{ITEM_KEYS, TYPES, TransitionTable, schemas};
 use crate::expr::field::MAX_FIELDS;
 use crate::foundation::limits::{MAX_ALTERNATIVES, MAX_DESCRIPTION_BYTES, MAX_TABLES, MAX_TAGS};
 use crate::foundation::names::MAX_NAME_BYTES;
-use crate::model::invocation::OutcomeKind;
 use crate::model::message::MAX_MESSAGES_PER_TRANSITION;
 use crate::model::stream::MAX_APPENDED_ITEMS;
 use crate::model::task::MAX_COUNT;
@@ -135,7 +134,6 @@ fn shared_values() -> Value {
         ),
         "fields": described("Field declarations, by name.", fields),
         "type": described("The type of a value.", json!({ "enum": TYPES })),
-        "outcome": json!({ "enum": OutcomeKind::ALL.map(OutcomeKind::as_str) }),
         "count": positive_up_to(MAX_COUNT),
         "duration": matching(DURATION),
     })

@@ -173,7 +173,7 @@ tables! {
         /// Transitions without an event, taken as soon as their guard is true.
         always: shared("transitions"),
         /// Transitions that are taken when a final child is entered, or in a state without
-        /// children, when all its invocations are done.
+        /// children, when all its invocations are done or its compensation has finished.
         on_done as "onDone": shared("transitions"),
         /// Assignments, `append` and `send` for when the state is entered.
         entry: shared("actions"),
@@ -188,6 +188,10 @@ tables! {
         limit: shared("limit"),
         /// A task or a child machine, or a list of them.
         invoke: one_or_list(shared("invoke"), 1..=MAX_INVOCATIONS_PER_STATE),
+        /// Wait for cancelled work, and then undo all logged invocations, or those with these names.
+        compensate: either([json!({ "const": true }), json!({ "type": "array", "items": matching(NAME) })]),
+        /// Keep all effects in the undo log for good when the state is entered.
+        commit: boolean(),
         /// For a final state: what the parent of the instance gets.
         output: shared("expressions"),
         /// Marks a final state as a failure: a code, or a table with `code` and `message`.
@@ -316,9 +320,12 @@ tables! {
         on_done as "onDone": shared("transitions"),
         /// Transitions after the last attempt has failed. They can read `event.error`.
         on_error as "onError": shared("transitions"),
-        /// A CEL expression for a list or a count, or the outcomes of an earlier invocation.
-        /// `input` and `id` can read `item` and `index`.
-        for_each as "forEach": either([types(["string", "integer"]), shared("outcomes")]),
+        /// A CEL expression for a list or a count. `input` and `id` can read `item` and `index`.
+        for_each as "forEach": types(["string", "integer"]),
+        /// The task that undoes an item in a `compensate` state.
+        undo: matching(NAME),
+        /// Let the invocation run again while its earlier items are in the undo log.
+        accumulate: boolean(),
         /// How many items may run at once.
         max_concurrency as "maxConcurrency": positive_up_to(MAX_FAN_OUT_ITEMS),
         /// If false, all items run, and `onDone` gets the outcome of each.
@@ -335,15 +342,6 @@ tables! {
     rules { "oneOf": [{ "required": ["task"] }, { "required": ["machine"] }] }
     // The settings of the task are easily put here by mistake.
     unsupported TaskTable::KEYS.known;
-
-    /// The items of an earlier invocation. `input` and `id` can also read `outcome`.
-    OutcomesTable("`forEach`") {
-        /// The name of the invocation. Its latest run is read.
-        invocation: matching(NAME),
-        /// Only the items that have ended in one of these ways are used.
-        outcomes: either([shared("outcome"), non_empty_list(shared("outcome"))]),
-    }
-    rules { "required": ["invocation", "outcomes"] }
 
     /// The failure that the parent of an instance gets.
     ErrorTable("`error`") {

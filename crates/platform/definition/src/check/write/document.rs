@@ -97,6 +97,8 @@ impl Draft {
             retain: duration(TimerKind::Retain),
             limit: state.limit.as_ref().map(|limit| self.limit(limit)),
             invoke: one_or_many(state.invocations.iter().map(|it| self.invocation(it)).collect()),
+            compensate: state.compensate.as_ref().map(work::compensate_value),
+            commit: state.commit.then_some(Value::Bool(true)),
             output: state.result.as_ref().and_then(work::output_value),
             error: state.result.as_ref().and_then(work::error_value),
         }

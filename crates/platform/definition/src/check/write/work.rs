@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::check::schema::keys::{ErrorTable, InvokeTable, MessageTable, OutcomesTable};
+use crate::check::schema::keys::{ErrorTable, InvokeTable, MessageTable};
 use crate::check::write::fields;
 use crate::expr::Expression;
-use crate::model::invocation::{DEFAULT_CANCEL_EVENT, FinalResult, ForEach, Invocation};
+use crate::model::invocation::{Compensate, DEFAULT_CANCEL_EVENT, FinalResult, Invocation};
 use crate::model::message::SendAction;
 use crate::model::task::Input;
 use crate::syntax::tree::{Value, member};
@@ -33,7 +33,9 @@ pub(crate) fn invocation_value(
         input: invocation.input.as_ref().map(input_value),
         on_done,
         on_error,
-        for_each: invocation.for_each.as_ref().map(for_each_value),
+        for_each: invocation.for_each.as_ref().map(text),
+        undo: invocation.undo.as_ref().map(|task| Value::string(&task.name)),
+        accumulate: invocation.accumulate.then_some(Value::Bool(true)),
         max_concurrency: invocation.max_concurrency.map(|max| Value::Int(max.into())),
         fail_fast: (!invocation.fail_fast).then_some(Value::Bool(false)),
         id: child.and_then(|child| child.id.as_ref()).map(text),
@@ -44,14 +46,10 @@ pub(crate) fn invocation_value(
     .into_value()
 }
 
-fn for_each_value(for_each: &ForEach) -> Value {
-    match for_each {
-        ForEach::Expression(expression) => Value::string(expression.text()),
-        ForEach::Outcomes { invocation, outcomes } => OutcomesTable {
-            invocation: Some(Value::string(invocation)),
-            outcomes: Some(Value::strings(outcomes.iter().map(|kind| kind.as_str()))),
-        }
-        .into_value(),
+pub(crate) fn compensate_value(compensate: &Compensate) -> Value {
+    match compensate {
+        Compensate::All => Value::Bool(true),
+        Compensate::Only(names) => Value::strings(names),
     }
 }
 

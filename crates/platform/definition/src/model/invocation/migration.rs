@@ -1,31 +1,18 @@
 //! Whether an invocation can read the items and the outputs that an older version has stored.
 
 use crate::expr::Type;
-use crate::expr::field::{self, Field};
+use crate::expr::field::Field;
 use crate::expr::reads::Reads;
 use crate::foundation::meter::{FIELD_COST, Meter};
 use crate::model::invocation::Invocation;
 
 impl Invocation {
-    /// Returns the path of a part of `item` that the arguments of this invocation read, and that the
-    /// items of `earlier` may not have in that form.
-    pub fn unreadable_item(&self, earlier: &Invocation, meter: &Meter) -> Option<String> {
-        self.unreadable_part_of_item(self.variable_reads.member("item"), earlier, meter)
-    }
-
-    /// Likewise for what `onDone` reads of the items.
+    /// Returns the path of a part of `item` that `onDone` reads, and that the items of `earlier` may not
+    /// have in that form.
     pub fn unreadable_collected_item(&self, earlier: &Invocation, meter: &Meter) -> Option<String> {
-        self.unreadable_part_of_item(self.collected("item"), earlier, meter)
-    }
-
-    fn unreadable_part_of_item(
-        &self,
-        reads: Option<&Reads>,
-        earlier: &Invocation,
-        meter: &Meter,
-    ) -> Option<String> {
         let index = Field::new("item", Type::Int);
-        unreadable([reads], self.item_field()?, earlier.item_field().unwrap_or(&index), meter)
+        let stored = earlier.item_field().unwrap_or(&index);
+        unreadable([self.collected("item")], self.item_field()?, stored, meter)
     }
 
     /// Likewise for the outputs that `onDone` gets, of which `earlier` has accepted some.
@@ -37,13 +24,6 @@ impl Invocation {
         }
         let reads = [self.done_reads.member("outputs").map(Reads::items), self.collected("output")];
         unreadable(reads, &self.output, &earlier.output, meter)
-    }
-
-    /// Likewise for `outcome.output`, if `forEach` goes over the outcomes of `source`.
-    pub fn unreadable_source(&self, source: &Invocation, meter: &Meter) -> Option<String> {
-        let outcome = &self.variable_fields[field::position(&self.variable_fields, "outcome")?];
-        let reads = self.variable_reads.member("outcome")?.member("output");
-        unreadable([reads], outcome.member("output")?, &source.output, meter)
     }
 
     /// What `onDone` reads of one member of the entries of `event.outcomes`.

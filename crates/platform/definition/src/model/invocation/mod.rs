@@ -1,8 +1,7 @@
 //! Invocations: the work that runs while a state is active (`invoke`, section 6.4 of SCXML).
 //!
 //! An invocation has a name and *items*, each of which is a task or a child instance. With `forEach`
-//! it has one item for each element of a list, or for some outcomes of an earlier invocation.
-//! Otherwise it has a single item.
+//! it has one item for each element of a list. Otherwise it has a single item.
 //!
 //! ```
 //! use quorate_definition::invocation::Work;
@@ -29,13 +28,14 @@
 
 mod migration;
 pub(crate) mod outcome;
-pub(crate) mod stopped;
+mod undo;
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 pub use outcome::{ItemOutcome, OutcomeKind};
+pub use undo::{COMPENSATED_EVENT, Compensate, UNDONE_EVENT};
 
 use crate::expr::field::{self, Field};
 use crate::expr::reads::Reads;
@@ -72,8 +72,12 @@ pub struct Invocation {
     pub state: Option<StateId>,
     /// What runs for each item.
     pub work: Work,
-    /// Where the items come from. `None` for a single item.
-    pub for_each: Option<ForEach>,
+    /// The expression for a list of items or for their count. `None` for a single item.
+    pub for_each: Option<Arc<Expression>>,
+    /// The task that undoes one item. With it, the items enter the undo log.
+    pub undo: Option<Arc<Task>>,
+    /// Whether the invocation may run again while its earlier items are in the undo log.
+    pub accumulate: bool,
     /// How many items may run at once. `None` for no limit.
     pub max_concurrency: Option<u32>,
     /// Whether the first failure cancels the other items, and leads to `onError`.
@@ -94,24 +98,8 @@ pub struct Invocation {
     pub(crate) done_reads: Reads,
     /// The variables that `forEach` declares.
     pub(crate) variable_fields: Vec<Field>,
-    /// What `input` and `id` read of `variable_fields`.
-    pub(crate) variable_reads: Reads,
     pub(crate) done_name: Arc<str>,
     pub(crate) error_name: Arc<str>,
-}
-
-/// Where the items of an invocation come from.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ForEach {
-    /// A list or a count.
-    Expression(Arc<Expression>),
-    /// The items of the latest run of another invocation that have ended in certain ways.
-    Outcomes {
-        /// The name of that invocation.
-        invocation: Arc<str>,
-        /// Sorted, distinct and not empty.
-        outcomes: Vec<OutcomeKind>,
-    },
 }
 
 /// What an invocation runs for each item.
@@ -157,13 +145,6 @@ pub struct Items {
     len: u32,
 }
 
-impl ForEach {
-    /// Returns the expression, unless the items are outcomes.
-    pub fn expression(&self) -> Option<&Arc<Expression>> {
-        if let ForEach::Expression(expression) = self { Some(expression) } else { None }
-    }
-}
-
 impl Work {
     /// The name of the task or the machine.
     pub fn name(&self) -> &str {
@@ -204,7 +185,7 @@ impl Invocation {
     pub(crate) fn expressions(&self) -> impl Iterator<Item = &Arc<Expression>> {
         let (task, child) = (self.work.task(), self.work.child());
         let others = [
-            self.for_each.as_ref().and_then(ForEach::expression),
+            self.for_each.as_ref(),
             task.and_then(|task| task.key.as_ref()),
             task.and_then(|task| task.priority.as_ref()),
             child.and_then(|child| child.id.as_ref()),
@@ -232,19 +213,12 @@ impl Invocation {
         self.output.members()
     }
 
-    /// Returns the name of the invocation whose outcomes `forEach` reads, if it reads any.
-    pub fn source(&self) -> Option<&Arc<str>> {
-        let Some(ForEach::Outcomes { invocation, .. }) = &self.for_each else { return None };
-        Some(invocation)
-    }
-
     /// Whether an expression reads `event.outputs` or `event.outcomes` when `onDone` is taken.
     pub fn collects_results(&self) -> bool {
         ["outcomes", "outputs"].iter().any(|list| self.done_reads.member(list).is_some())
     }
 
-    /// Evaluates `forEach`. An optional list that is not set has no items. Neither has a `forEach`
-    /// over outcomes, because only the caller knows them.
+    /// Evaluates `forEach`. An optional list that is not set has no items.
     ///
     /// # Errors
     /// If the expression fails, or yields a count that is negative or too large: above
@@ -252,8 +226,7 @@ impl Invocation {
     pub fn eval_items(&self, scope: &Scope<'_>) -> Result<Items, InputError> {
         let value = match &self.for_each {
             None => Data::Int(1),
-            Some(ForEach::Expression(expression)) => eval(expression, scope)?,
-            Some(ForEach::Outcomes { .. }) => Data::Null,
+            Some(expression) => eval(expression, scope)?,
         };
         let (list, count) = if let Data::List(list) = value {
             let count = list.len() as i64;

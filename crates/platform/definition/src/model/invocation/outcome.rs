@@ -1,6 +1,5 @@
 //! The outcomes of items, and the values that expressions read from them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -11,7 +10,7 @@ use crate::expr::{Data, Type};
 use crate::foundation::meter::{FIELD_COST, Meter};
 use crate::model::invocation::{Invocation, MAX_COLLECTED_ITEMS};
 use crate::model::task::event::{ERROR_FIELDS, error_value, parse_output};
-use crate::model::task::{InputError, OutputError, TaskEvent};
+use crate::model::task::{OutputError, TaskEvent};
 
 /// What became of the work of an item.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -24,12 +23,14 @@ pub enum OutcomeKind {
     Unknown,
     /// The worker or the child reported a success.
     Completed,
+    /// The child accepted its cancel event, and has ended since.
+    Cancelled,
 }
 
 impl OutcomeKind {
     /// All outcomes, in ascending order.
-    pub const ALL: [OutcomeKind; 4] =
-        [Self::NotStarted, Self::Failed, Self::Unknown, Self::Completed];
+    pub const ALL: [OutcomeKind; 5] =
+        [Self::NotStarted, Self::Failed, Self::Unknown, Self::Completed, Self::Cancelled];
 
     /// Returns the name of the outcome in definitions, such as `not_started`.
     pub fn as_str(self) -> &'static str {
@@ -38,6 +39,7 @@ impl OutcomeKind {
             OutcomeKind::Failed => "failed",
             OutcomeKind::Unknown => "unknown",
             OutcomeKind::Completed => "completed",
+            OutcomeKind::Cancelled => "cancelled",
         }
     }
 }
@@ -45,12 +47,6 @@ impl OutcomeKind {
 /// An item that has ended. It may have run under another version of the machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ItemOutcome {
-    /// The name of the invocation.
-    pub invocation: Arc<str>,
-    /// The name of the task, or the machine of the child.
-    pub work: Arc<str>,
-    /// Whether `work` names a machine.
-    pub is_child: bool,
     /// The id of the task or the child. Empty if none was created.
     pub id: String,
     /// The position of the item in its invocation, from 0.
@@ -67,13 +63,11 @@ pub struct ItemOutcome {
 
 impl ItemOutcome {
     /// Builds an object with the members that `declared` has.
-    pub(super) fn to_value(&self, declared: &Field, meter: &Meter) -> Result<Data, OutputError> {
+    fn to_value(&self, declared: &Field, meter: &Meter) -> Result<Data, OutputError> {
         meter.charge(FIELD_COST * (1 + declared.members().len()));
         let mut members = Vec::new();
         for field in declared.members() {
             let value = match field.name.as_str() {
-                "invocation" => Data::String(Arc::clone(&self.invocation)),
-                "task" | "machine" => Data::String(Arc::clone(&self.work)),
                 "id" => Data::String(self.id.as_str().into()),
                 "index" => Data::Int(self.index.into()),
                 "item" => field.restore(self.item.clone(), meter)?,
@@ -97,7 +91,7 @@ impl ItemOutcome {
 }
 
 /// Reads an output that was accepted earlier. It already has the defaults of that time.
-pub(super) fn stored_output(
+fn stored_output(
     declared: &Field,
     output: Option<&str>,
     meter: &Meter,
@@ -105,62 +99,37 @@ pub(super) fn stored_output(
     Ok(declared.restore(parse_output(declared, output, meter)?, meter)?)
 }
 
-/// Declares an object with the members that all outcomes have, and `others`.
-pub(super) fn outcome_field(name: &str, others: impl IntoIterator<Item = Field>) -> Field {
-    let mut kinds = OutcomeKind::ALL.map(|kind| kind.as_str().to_owned());
-    kinds.sort();
-    let mut members = vec![
-        Field::new("id", Type::String),
-        Field::new("index", Type::Int),
-        Field::enumeration("outcome", kinds.into()),
-    ];
-    members.extend(others);
-    members.sort_by(|a, b| a.name.cmp(&b.name));
-    Field::object(name, members)
+/// Declares the field `outcome`, with all kinds but one that cannot occur there.
+pub(super) fn outcome_kinds(impossible: OutcomeKind) -> Field {
+    let possible = OutcomeKind::ALL.into_iter().filter(|kind| *kind != impossible);
+    let mut names: Vec<String> = possible.map(|kind| kind.as_str().to_owned()).collect();
+    names.sort();
+    Field::enumeration("outcome", names)
 }
 
-/// Returns the `output` of each invocation, but only once for each task. Thousands of invocations can
-/// share one large declaration.
-pub(crate) fn distinct_outputs<'a>(all: &[&'a Invocation]) -> impl Iterator<Item = &'a Field> {
-    let mut tasks = BTreeSet::new();
-    let distinct =
-        all.iter().filter(move |it| it.work.task().is_none_or(|task| tasks.insert(&task.name)));
-    distinct.map(|it| &it.output)
-}
-
-fn result_members(output: &Field) -> [Field; 2] {
+/// Declares the optional fields `error` and `output`.
+pub(super) fn result_members(output: &Field) -> [Field; 2] {
     [ERROR_FIELDS[0].clone(), output.clone()].map(Field::into_optional)
 }
 
-/// Declares `index` and `item`, and `outcome` if the items are outcomes with this `source_output`.
-pub(crate) fn variable_fields(item: Field, source_output: Option<&Field>) -> Vec<Field> {
-    let outcome = source_output.map(|output| outcome_field("outcome", result_members(output)));
-    [Field::new("index", Type::Int), item].into_iter().chain(outcome).collect()
-}
-
 /// A list of an event while its entries are collected.
-pub(super) struct Collector<'a> {
+struct Collector<'a> {
     list: &'a Field,
     /// The declaration of an entry, without the members that no expression reads.
-    pub(super) entry: Field,
+    entry: Field,
     entries: Vec<Data>,
     size: RunningSize<'a>,
 }
 
 impl<'a> Collector<'a> {
     /// Starts the list `name` among the `fields` of an event. Returns `None` if it is not read.
-    pub(super) fn new(
-        name: &str,
-        fields: &'a [Field],
-        reads: &Reads,
-        meter: &Meter,
-    ) -> Option<Self> {
+    fn new(name: &str, fields: &'a [Field], reads: &Reads, meter: &Meter) -> Option<Self> {
         let list = &fields[field::position(fields, name)?];
         let entry = reads.member(name)?.items().narrow(list.item()?, meter).into_owned();
         Some(Collector { list, entry, entries: Vec::new(), size: RunningSize::default() })
     }
 
-    pub(super) fn push(&mut self, entry: Data, meter: &Meter) -> Result<(), FieldError> {
+    fn push(&mut self, entry: Data, meter: &Meter) -> Result<(), FieldError> {
         if self.entries.len() == MAX_COLLECTED_ITEMS as usize {
             return Err(self.list.error(FieldErrorKind::TooManyItems(MAX_COLLECTED_ITEMS.into())));
         }
@@ -169,39 +138,12 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
-    pub(super) fn finish(self) -> Data {
+    fn finish(self) -> Data {
         Data::List(self.entries.into())
     }
 }
 
 impl Invocation {
-    /// Returns the values of `index`, `item` and `outcome`, or nothing without `forEach`. Pass them
-    /// as [`Scope::event`](crate::expr::Scope::event) to evaluate the `input` and the `id` of an
-    /// item. `source` is the earlier item, if `forEach` runs over outcomes.
-    ///
-    /// # Errors
-    /// If an expression reads a part of `item` or of `source` that does not fit this version.
-    pub fn variables(
-        &self,
-        index: u32,
-        item: &Data,
-        source: Option<&ItemOutcome>,
-        meter: &Meter,
-    ) -> Result<Vec<Data>, InputError> {
-        let value = |field: &Field| -> Result<Data, OutputError> {
-            let Some(reads) = self.variable_reads.member(&field.name) else {
-                return Ok(Data::Null);
-            };
-            let field = reads.narrow(field, meter);
-            match field.name.as_str() {
-                "index" => Ok(Data::Int(index.into())),
-                "item" => Ok(field.restore(item.clone(), meter)?),
-                _ => source.map_or(Ok(Data::Null), |source| source.to_value(&field, meter)),
-            }
-        };
-        self.variable_fields.iter().map(value).collect::<Result<_, _>>().map_err(InputError::Item)
-    }
-
     /// Returns the event for `onDone`, given all `items` in order. They are consumed only if the
     /// event needs them.
     ///
@@ -264,11 +206,16 @@ impl Invocation {
     /// Declares the fields of `event` in `onDone`, sorted by name.
     pub(crate) fn declare_done_fields(&self) -> Vec<Field> {
         let Some(item) = self.item_field() else { return vec![self.output.clone()] };
-        let members = result_members(&self.output).into_iter().chain([item.clone()]);
+        let [error, output] = result_members(&self.output);
+        let id = Field::new("id", Type::String);
+        let index = Field::new("index", Type::Int);
+        // Children are cancelled only together with their run, which then takes no `onDone`.
+        let members =
+            vec![error, id, index, item.clone(), outcome_kinds(OutcomeKind::Cancelled), output];
         let mut fields = vec![
             Field::new("completed", Type::Int),
             Field::new("failed", Type::Int),
-            Field::container("outcomes", Type::List, outcome_field("", members)),
+            Field::container("outcomes", Type::List, Field::object("", members)),
         ];
         if self.fail_fast && !self.output().is_empty() {
             // The entries keep the name `output`, with which the path in an error starts.

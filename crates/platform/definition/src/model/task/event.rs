@@ -16,7 +16,7 @@ pub(crate) static ERROR_FIELDS: LazyLock<[Field; 1]> = LazyLock::new(|| {
 /// An event that the cluster raises, ready for guards and assignments to read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TaskEvent<'d> {
-    /// `(done NAME)`, `(error NAME)`, `invoke.stopped` or `send.rejected`.
+    /// `(done NAME)`, `(error NAME)`, `(compensated)` or `send.rejected`.
     pub name: Arc<str>,
     /// The fields of `event` with which the transitions were parsed.
     pub fields: &'d [Field],
@@ -25,6 +25,11 @@ pub struct TaskEvent<'d> {
 }
 
 impl TaskEvent<'_> {
+    /// Returns an event without fields.
+    pub fn empty(name: &str) -> TaskEvent<'static> {
+        TaskEvent { name: name.into(), fields: &[], values: Vec::new() }
+    }
+
     /// Returns the values as a JSON object, such as `{"output":{"id":"ch_1"}}`.
     pub fn to_json(&self) -> String {
         field::to_text(self.fields, &self.values)

@@ -10,7 +10,7 @@ use crate::foundation::meter::{FIELD_COST, JSON_BYTES_PER_UNIT};
 use crate::foundation::names::check_id;
 use crate::foundation::quote::quoted;
 use crate::model::definition::Definition;
-use crate::model::task::{Input, OutputError, Task};
+use crate::model::task::{Input, Task};
 
 /// The maximum length of the key of a task, in bytes.
 pub const MAX_KEY_BYTES: usize = 256;
@@ -29,9 +29,6 @@ pub enum InputError {
     /// A value violates the declaration of the input, or the input is too large.
     #[error("input {0}")]
     Field(#[from] FieldError),
-    /// The stored value of `item` or `outcome` does not fit this version of the machine.
-    #[error("cannot read the item: {0}")]
-    Item(OutputError),
     /// The key has this many bytes, which is more than [`MAX_KEY_BYTES`].
     #[error("key is too long: {0} bytes (limit {MAX_KEY_BYTES})")]
     KeyTooLong(usize),
@@ -124,7 +121,7 @@ fn given(
 }
 
 /// Describes what an invocation passes to a task that declares no input.
-fn inferred_fields(input: Option<&Input>, context: &[Field]) -> Vec<Field> {
+pub(crate) fn inferred_fields(input: Option<&Input>, context: &[Field]) -> Vec<Field> {
     let Some(input) = input else { return context.to_vec() };
     input.iter().map(|(name, expression)| expression.to_field(name, context)).collect()
 }
@@ -147,7 +144,7 @@ impl Definition {
     }
 
     /// Returns the fields that a handler of `task` reads, sorted by name: the declared input, or
-    /// else the fields that the invocations pass. Only [optional](Field::is_optional) fields can be
+    /// else the fields that the invocations pass, or those of an undo task. Only [optional](Field::is_optional) fields can be
     /// absent.
     ///
     /// This is meant for code generators. It is computed on each call.
@@ -159,6 +156,7 @@ impl Definition {
             .iter()
             .filter(|it| it.work.task().is_some_and(|invoked| invoked.name == task.name))
             .map(|it| inferred_fields(it.input.as_ref(), self.context()))
+            .chain(self.undone_by(task).map(|it| self.undo_input_fields(it)))
             // Validation has made sure that all invocations pass the same names and types.
             .reduce(|all, next| all.iter().zip(&next).map(|(one, other)| one.or(other)).collect())
             .unwrap_or_default()

@@ -32,7 +32,6 @@ pub(crate) mod input;
 
 use std::sync::Arc;
 
-pub use crate::foundation::names::STOPPED_EVENT;
 pub use event::{OutputError, TaskEvent};
 pub use input::{InputError, MAX_KEY_BYTES};
 

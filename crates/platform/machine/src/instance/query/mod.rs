@@ -48,6 +48,7 @@ impl Database {
             tasks: Vec::new(),
             parent: record.relations().parent.as_ref().map(ParentLink::describe),
             invocations: Vec::new(),
+            undo_log: Vec::new(),
             incidents: Vec::new(),
             waiting: Vec::new(),
             deferred: instance.describe_deferred(&self.storage),

@@ -95,7 +95,13 @@ fn costs_are_stable() {
         propose("stop"),
         Command::Transact(vec![propose("go"); 2]),
         Command::Migrate(crate::MigrateCommand::new("m")),
-        Command::Delete { machine: "m".into(), id: "1".into(), force: true, etag: None },
+        Command::Delete {
+            machine: "m".into(),
+            id: "1".into(),
+            force: true,
+            skip_undo: false,
+            etag: None,
+        },
     ]
     .map(|command| apply(registry, command).1);
     assert_eq!(costs, [55, 107, 40, 214, 236, 222]);

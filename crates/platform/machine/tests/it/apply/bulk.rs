@@ -25,7 +25,7 @@ type = "final"
 "#;
 
 pub(crate) fn delete(force: bool) -> BulkCommand {
-    BulkCommand::new("job", BulkAction::Delete { force })
+    BulkCommand::new("job", BulkAction::Delete { force, skip_undo: false })
 }
 
 pub(crate) fn propose(event: &str) -> BulkCommand {
@@ -99,6 +99,7 @@ fn a_job_visits_each_instance_of_its_start_once_whatever_happens_meanwhile() {
         machine: "job".into(),
         id: "8".into(),
         force: true,
+        skip_undo: false,
         etag: None,
     });
     create(driver, 8);

@@ -165,6 +165,7 @@ pub(crate) fn delete(driver: &mut Driver, id: &str, force: bool) -> String {
         machine: "order".to_owned(),
         id: id.to_owned(),
         force,
+        skip_undo: false,
         etag: None,
     }))
 }

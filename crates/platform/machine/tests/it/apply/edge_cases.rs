@@ -170,7 +170,10 @@ fn a_request_names_either_an_event_or_a_target_state() {
     for (request, expected) in [
         (r#"{"event":"go"}"#, Some(Trigger::Event("go".into()))),
         (r#"{"to":"B"}"#, Some(Trigger::State("B".into()))),
-        (r#"{"to":"B","force":"stuck"}"#, Some(Trigger::Force("B".into()))),
+        (
+            r#"{"to":"B","force":"stuck"}"#,
+            Some(Trigger::Force { state: "B".into(), skip_undo: false }),
+        ),
         (r#"{"to":"B","force":"stuck","data":{}}"#, None),
         (r#"{"event":"go","force":"stuck"}"#, None),
         (r#"{"event":"go","to":"B"}"#, None),

@@ -9,7 +9,13 @@ fn a_deletion_with_an_etag_spares_an_instance_that_has_changed() {
     let mut driver = Driver::new(Limits::default());
     let deletion = |driver: &Driver| {
         let etag = Some(driver.registry.instance("lifecycle", "a").unwrap().etag);
-        Command::Delete { machine: "lifecycle".into(), id: "a".into(), force: true, etag }
+        Command::Delete {
+            machine: "lifecycle".into(),
+            id: "a".into(),
+            force: true,
+            skip_undo: false,
+            etag,
+        }
     };
     driver.line("create lifecycle/a");
     let stale = deletion(&driver);
@@ -83,6 +89,7 @@ fn every_read_and_write_gives_the_etag_of_the_last_change() {
         machine: "job".into(),
         id: "0".into(),
         force: true,
+        skip_undo: false,
         etag: None,
     });
     driver.line("create job/0");

@@ -58,7 +58,7 @@ fn command(kind: u8, machine: &str, id: u8) -> Command {
         // Enough revisions for a landmark.
         8 => Command::Transact(vec![event("touch"); 20]),
         9 => Command::Transact(vec![event("go"), event("touch"), event("touch"), event("go")]),
-        10..12 => Command::Delete { machine, id, force: true, etag: None },
+        10..12 => Command::Delete { machine, id, force: true, skip_undo: false, etag: None },
         12 => Command::Bulk(BulkCommand { machine, ..crate::apply::bulk::propose("go") }),
         13 => Command::Drop { machine, force: true },
         14 => Command::Migrate(MigrateCommand::new(machine)),

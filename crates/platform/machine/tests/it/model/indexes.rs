@@ -246,6 +246,7 @@ impl World {
             machine: "m".into(),
             id: id.into(),
             force: true,
+            skip_undo: false,
             etag: None,
         });
         self.observe(id);

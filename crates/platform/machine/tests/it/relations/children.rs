@@ -67,12 +67,12 @@ fn no_more_than_max_concurrency_run_at_once() {
 }
 
 #[test]
-fn the_first_failure_cancels_the_others_and_is_reported_once_they_have_ended() {
+fn the_first_failure_cancels_the_others_and_starts_no_more() {
     let mut machines =
         Machines::new(&[("child", CHILD), ("parent", &parent("maxConcurrency = 2"))]);
     machines.create("parent/p", json!({ "n": 5 }));
     machines.propose("child/p.1.0 fail");
-    assert_eq!([machines.state("parent/p"), machines.state("child/p.1.1")], ["A", "Undoing"]);
+    assert_eq!([machines.state("parent/p"), machines.state("child/p.1.1")], ["Failed", "Undoing"]);
     assert_eq!(machines.get("parent/p").invocations[0].status, InvocationStatus::Stopping);
     machines.propose("child/p.1.1 undone");
     assert_eq!(machines.field("parent/p", "code"), "broken");
@@ -178,18 +178,6 @@ fn a_large_invocation_takes_many_bounded_entries() {
     assert_eq!((machines.count("child"), machines.get("parent/p").revision), (3_000, 2));
 }
 
-/// Nobody has proposed `invoke.stopped`, although it can follow a proposal at once.
-#[test]
-fn invoke_stopped_has_no_actor() {
-    let chart = "states.A.invoke.task = 'work'\nstates.A.on.stop = 'B'\nstates.B.on.'invoke.stopped' = 'C'\nstates.C.type = 'final'";
-    let mut machines = Machines::new(&[("m", chart)]);
-    machines.driver.actor = Some("ann".into());
-    machines.create("m/p", json!({}));
-    machines.propose("m/p stop");
-    let actors: Vec<_> = machines.history("m/p").into_iter().map(|it| it.actor).collect();
-    assert_eq!(json!(actors), json!(["ann", "ann", null]));
-}
-
 #[test]
 fn a_parent_does_not_overtake_the_task_that_its_child_has_cancelled() {
     let child = r#"
@@ -226,16 +214,14 @@ fn family_with_charges() -> (Machines, Vec<LeasedTask>) {
     "#;
     let parent = r#"
         states.A.on.stop = "Undoing"
+        states.Undoing = { compensate = true, onDone = "Undone" }
+        states.Undone.type = "final"
 
         [states.A.invoke]
         machine = "child"
         id = "id"
+        undo = "refund"
         onError = { guard = "event.error.code == 'broken'", target = "Undoing" }
-
-        [states.Undoing.invoke]
-        task = "refund"
-        forEach = { invocation = "child", outcomes = ["completed", "unknown"] }
-        input.n = "index"
     "#;
     let mut machines = Machines::new(&[("child", child), ("parent", parent)]);
     machines.create("parent/p", json!({}));
@@ -244,20 +230,17 @@ fn family_with_charges() -> (Machines, Vec<LeasedTask>) {
 }
 
 #[test]
-fn a_failed_child_is_undone_if_it_leaves_completed_work_behind() {
-    for is_cancelled in [true, false] {
-        for (action, refunds) in [("complete", 1), ("release", 0)] {
-            let (mut machines, charges) = family_with_charges();
-            if is_cancelled {
-                machines.propose("parent/p stop");
-            }
-            machines.fail("child", &charges[0], "declined");
-            machines.report("child", &charges[1], json!({ "action": action }));
-            machines.retry_waiting();
-            assert_eq!(machines.state("parent/p"), "Undoing");
-            assert_eq!(machines.poll("parent/refund").len(), refunds, "{action} {is_cancelled}");
-        }
-    }
+fn a_child_is_undone_only_after_the_tasks_that_it_has_cancelled() {
+    let (mut machines, charges) = family_with_charges();
+    machines.propose("parent/p stop");
+    machines.fail("child", &charges[0], "declined");
+    machines.retry_waiting();
+    assert_eq!(machines.state("child/p"), "Failed");
+    assert_eq!(machines.poll("parent/refund"), []);
+
+    machines.report("child", &charges[1], json!({ "action": "complete" }));
+    machines.retry_waiting();
+    assert_eq!(machines.poll("parent/refund")[0].input["outcome"], "cancelled");
 }
 
 #[test]

@@ -22,7 +22,7 @@ const FAULTY: &str = r#"
     states.Task.invoke = { task = "work", input.n = "1 / ctx.n", onDone = "Done" }
     states.Child.invoke = { machine = "brief", input.n = "1 / ctx.n", onDone = "Done" }
     states.Timer.after.renew = { delay = "1s", target = "Done", assign.n = "1 / ctx.n" }
-    states.Transition.on."invoke.stopped" = { target = "Done", assign.n = "1 / ctx.n" }
+    states.Transition = { compensate = true, onDone = { target = "Done", assign.n = "1 / ctx.n" } }
     states.Deferring = { on.finish = "defer", after.1s = "A" }
     [states.A.on]
     task = "Task"
@@ -40,7 +40,7 @@ const KINDS: [(&str, &str, &str); 6] = [
     ("task", "work", "input_invalid"),
     ("child", "brief", "input_invalid"),
     ("timer", "renew", "transition_failed"),
-    ("transition", "invoke.stopped", "transition_failed"),
+    ("transition", "(compensated)", "transition_failed"),
     ("message", "finish", "guard_failed"),
     ("deferred_event", "finish", "guard_failed"),
 ];
@@ -252,6 +252,7 @@ fn a_purge_erases_the_incidents_of_its_instance() {
             machine: "m".into(),
             id: "q".into(),
             force: true,
+            skip_undo: false,
             etag: None,
         });
         assert_eq!(machines.incidents("m"), format!("p {kind} {name}: {code}"));
@@ -477,6 +478,7 @@ fn the_incident_of_a_purged_instance_cannot_be_retried() {
             machine: "m".into(),
             id: "p".into(),
             force: true,
+            skip_undo: false,
             etag: None,
         });
         assert_eq!(machines.retry("m"), "0 repaired", "{kind}");
@@ -535,7 +537,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "80f0b41dcc71cffebbf75654bb5586c8c9bce25498297f0febd17dbfb1109dd7",
+        "407527784c1fb2dc0f4ae2faa1dc21b89f5b74ada27fa5eb9d70c2761a9231c7",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -5,7 +5,7 @@ use quorate_machine::Command;
 use quorate_machine::task::TaskCommand;
 use serde_json::json;
 
-use super::shapes::{Form, Invoker, Shape, WORKER};
+use super::shapes::{Form, Invoker, STOPPABLE, Shape, WORKER};
 use super::{Machines, creation};
 use crate::support::{propose, summary};
 
@@ -20,8 +20,7 @@ fn shapes_with_children() -> impl Iterator<Item = Shape> {
 fn no_item_starts_after_the_state_is_exited() {
     for shape in Shape::all() {
         for entries in 0..4 {
-            let mut invoker =
-                Invoker::define(shape, &shape.chart("'Done'", &[], &shape.stoppable()));
+            let mut invoker = Invoker::define(shape, &shape.chart("'Done'", &[], STOPPABLE));
             invoker.machines.driver.apply(&creation("m/p"));
             (0..entries).for_each(|_| invoker.machines.driver.wake());
             let children = usize::try_from(invoker.machines.count("work")).unwrap();
@@ -33,9 +32,7 @@ fn no_item_starts_after_the_state_is_exited() {
             assert!(invoker.begin().is_empty());
 
             invoker.complete(&begun);
-            let mut expected = vec!["completed"; children];
-            expected.resize(shape.items().len(), "not_started");
-            assert_eq!(invoker.seen(), json!(expected));
+            assert_eq!(invoker.state(), "Stopped");
         }
     }
 }
@@ -88,23 +85,31 @@ fn without_fail_fast_a_failure_is_an_outcome() {
 }
 
 #[test]
-fn a_matching_on_error_is_chosen_at_once_and_taken_when_all_items_have_ended() {
+fn a_matching_on_error_is_taken_immediately_and_cancels_the_other_items() {
     for shape in Shape::all() {
         let mut invoker = Invoker::start(shape, &shape.chart("'Done'", &[ON_DECLINED], UNDOING));
         invoker.fail(0, "declined");
+        assert_eq!(invoker.state(), "Undoing");
         assert_eq!(invoker.cancelling(), shape.items()[1..]);
-        if shape.form != Form::Single {
-            // Neither a guard that has become false nor a second failure changes the choice.
-            invoker.machines.propose("m/p flag");
-            invoker.fail(1, "offline");
-            invoker.machines.retry_waiting();
-            assert_eq!(invoker.state(), "A");
-            assert_eq!(invoker.machines.poll("m/undo"), []);
-            invoker.complete(&[2]);
-            invoker.machines.retry_waiting();
-        }
-        assert_eq!(invoker.machines.poll("m/undo").len(), 1);
+        invoker.complete(&shape.items()[1..]);
+        assert_eq!(invoker.machines.get("m/p").revision, 2);
         assert_eq!(invoker.machines.driver.registry.blocked_counts(), []);
+    }
+}
+
+#[test]
+fn an_on_error_that_fails_is_an_incident_that_only_an_operator_retries() {
+    for shape in Shape::of(&[Form::ForEach]) {
+        let on_error = "onError = { target = 'Done', assign.flag = '7 / ctx.flag' }";
+        let mut invoker = Invoker::start(shape, &shape.chart("'Done'", &[on_error], ""));
+        invoker.fail(0, "declined");
+        assert_eq!(invoker.cancelling(), [1, 2]);
+        invoker.machines.propose("m/p flag");
+        invoker.complete(&[1]);
+        assert_eq!(invoker.machines.incidents("m"), "p transition work: transition_failed");
+        assert_eq!(invoker.machines.retry("m"), "1 repaired");
+        assert_eq!(invoker.state(), "Done");
+        invoker.complete(&[2]);
     }
 }
 
@@ -161,7 +166,7 @@ fn a_failure_that_no_on_error_matches_is_an_incident_of_its_item() {
 #[test]
 fn an_incident_keeps_its_slot_under_max_concurrency() {
     for shape in Shape::of(&[Form::ForEach]) {
-        let chart = shape.chart("'Done'", &["maxConcurrency = 1"], &shape.stoppable());
+        let chart = shape.chart("'Done'", &["maxConcurrency = 1"], STOPPABLE);
         let mut invoker = Invoker::start(shape, &chart);
         invoker.fail(0, "offline");
         assert!(invoker.begin().is_empty());
@@ -183,7 +188,7 @@ fn an_incident_keeps_its_slot_under_max_concurrency() {
 fn an_output_that_does_not_fit_is_an_incident_that_keeps_the_output() {
     for shape in Shape::all() {
         for is_exited in [false, true] {
-            let chart = shape.chart("'Done'", &["onError = 'Stopped'"], &shape.stoppable());
+            let chart = shape.chart("'Done'", &["onError = 'Stopped'"], STOPPABLE);
             let mut invoker = Invoker::start(shape, &chart);
             invoker.complete(&shape.items()[1..]);
             invoker.complete_with(0, &json!("seven"));
@@ -195,7 +200,7 @@ fn an_output_that_does_not_fit_is_an_incident_that_keeps_the_output() {
 
             if is_exited {
                 invoker.machines.propose("m/p stop");
-                assert_eq!(invoker.seen(), json!(vec!["completed"; shape.items().len()]));
+                assert_eq!(invoker.state(), "Stopped");
             } else {
                 invoker.children.values().for_each(|child| _ = invoker.machines.delete(child));
                 invoker
@@ -356,47 +361,39 @@ fn a_list_of_outcomes_has_the_index_and_the_item_of_each_in_order() {
 #[test]
 fn a_list_of_outcomes_is_complete_or_an_incident_and_has_only_what_is_read() {
     for shape in Shape::of(&[Form::ForEach]) {
-        for (event, list) in [("work", "event.outcomes"), ("invoke.stopped", shape.stopped_list())]
-        {
-            let chart = |member: &str| {
-                let transition = format!(
-                    "{{ target = 'Done', assign.flag = 'size({list}.filter(it, size(it.{member}) > 0))' }}"
-                );
-                let chart = if event == "work" {
-                    shape.chart(&transition, &[], "")
-                } else {
-                    shape.chart("'B'", &[], &format!("states.B.on.'invoke.stopped' = {transition}"))
-                };
-                chart
-                    .replace("'ctx.items'", "6")
-                    .replace("result.type = 'int'", "result.type = 'string'")
-            };
-            let mut invoker = Invoker::start(shape, &chart("output.result"));
-            (0..6).for_each(|n| invoker.complete_with(n, &json!("x".repeat(60_000))));
-            assert_eq!(
-                invoker.machines.incidents("m"),
-                format!("p transition {event}: transition_failed")
+        let chart = |member: &str| {
+            let on_done = format!(
+                "{{ target = 'Done', assign.flag = 'size(event.outcomes.filter(it, size(it.{member}) > 0))' }}"
             );
+            shape
+                .chart(&on_done, &[], "")
+                .replace("'ctx.items'", "6")
+                .replace("result.type = 'int'", "result.type = 'string'")
+        };
+        let mut invoker = Invoker::start(shape, &chart("output.result"));
+        (0..6).for_each(|n| invoker.complete_with(n, &json!("x".repeat(60_000))));
+        assert_eq!(invoker.machines.incidents("m"), "p transition work: transition_failed");
 
-            let mut invoker = Invoker::start(shape, &chart("id"));
-            (0..6).for_each(|n| invoker.complete_with(n, &json!("x".repeat(60_000))));
-            assert_eq!(invoker.machines.field("m/p", "flag"), 6);
-        }
+        let mut invoker = Invoker::start(shape, &chart("id"));
+        (0..6).for_each(|n| invoker.complete_with(n, &json!("x".repeat(60_000))));
+        assert_eq!(invoker.machines.field("m/p", "flag"), 6);
     }
 }
 
 #[test]
 fn no_output_is_made_up_from_defaults() {
-    for shape in Shape::all() {
+    for shape in Shape::of(&[Form::Single]) {
         let chart = shape
-            .chart("'Done'", &[], &shape.stoppable())
-            .replace("result.type = 'int'", "result = { type = 'int', default = 0 }")
-            .replace("it.outcome", "has(it.output) ? string(it.output.result) : 'none'");
+            .chart("{}", &["undo = 'refund'"], STOPPABLE)
+            .replace("result.type = 'int'", "result = { type = 'int', default = 0 }");
         let mut invoker = Invoker::start(shape, &chart);
         invoker.machines.propose("m/p stop");
         invoker.complete_with(0, &json!("seven"));
-        invoker.complete(&shape.items()[1..]);
-        assert_eq!(invoker.seen(), json!(["none", "11", "12"][..shape.items().len()]));
+        let input = json!(invoker.machines.poll("m/refund")[0].input);
+        assert_eq!(
+            json!([input["output"], input["error"]["code"]]),
+            json!([null, "output_invalid"])
+        );
     }
 }
 
@@ -414,38 +411,6 @@ fn long_error_messages_do_not_block_an_invocation_that_only_counts_them() {
         machines.report("m", &task, json!({ "action": "fail", "permanent": true, "error": error }));
     }
     assert_eq!(machines.field("m/p", "failed"), 200);
-}
-
-#[test]
-fn invoke_stopped_covers_the_items_that_had_finished() {
-    for shape in Shape::all() {
-        let chart = shape.chart("{ assign.flag = '1' }", &[], &shape.stoppable());
-        let mut invoker = Invoker::start(shape, &chart);
-        invoker.complete(&[0]);
-        invoker.machines.propose("m/p stop");
-        if shape.form != Form::Single {
-            invoker.fail(1, "declined");
-            assert_eq!(invoker.state(), "Stopping");
-            invoker.complete(&[2]);
-        }
-        assert_eq!(
-            invoker.seen(),
-            json!(["completed", "failed", "completed"][..shape.items().len()])
-        );
-    }
-}
-
-/// Regression test: the event had only the first 64 items.
-#[test]
-fn invoke_stopped_lists_every_item_of_a_large_run() {
-    for shape in Shape::of(&[Form::ForEach]) {
-        let chart = shape.chart("'Done'", &[], &shape.stoppable()).replace("'ctx.items'", "80");
-        let mut invoker = Invoker::start(shape, &chart);
-        invoker.complete(&Vec::from_iter(1..80));
-        invoker.machines.propose("m/p stop");
-        invoker.complete(&[0]);
-        assert_eq!(invoker.seen(), json!(vec!["completed"; 80]));
-    }
 }
 
 #[test]
@@ -524,26 +489,6 @@ fn a_final_state_cancels_a_top_level_invocation() {
 }
 
 #[test]
-fn a_nested_state_starts_no_work_once_on_error_is_chosen() {
-    let rest = r#"
-        states.A.initial = "Waiting"
-        states.A.states.Waiting.on.go = "Shipping"
-        states.A.states.Shipping.invoke = { task = "ship", onDone = "Done" }
-        states.Failed.type = "final"
-    "#;
-    for shape in Shape::of(&[Form::ForEach]) {
-        let mut invoker =
-            Invoker::start(shape, &shape.chart("'Done'", &["onError = 'Failed'"], rest));
-        invoker.fail(0, "declined");
-        invoker.machines.propose("m/p go");
-        assert_eq!(invoker.state(), "A.Shipping");
-        assert!(invoker.machines.poll("m/ship").is_empty());
-        invoker.complete(&[1, 2]);
-        assert_eq!(invoker.state(), "Failed");
-    }
-}
-
-#[test]
 fn the_items_of_one_invocation_can_be_listed_alone() {
     for shape in Shape::of(&[Form::List]) {
         let machines = &Invoker::start(shape, &shape.chart("'Done'", &[], "")).machines;
@@ -551,19 +496,4 @@ fn the_items_of_one_invocation_can_be_listed_alone() {
         let page = machines.driver.registry.children("m", "p", Some(second.invocation), 9, None);
         assert_eq!(page.unwrap().items, [second]);
     }
-}
-
-#[test]
-fn a_pending_on_error_does_not_hide_the_task_of_a_state_that_was_left() {
-    let chart = r#"
-        states.A.invoke = { task = "pay", forEach = 2, input = {}, onError = {} }
-        states.A.initial = "B"
-        states.A.states = { B = { invoke.task = "ship", on.stop = "C" }, C = {} }
-    "#;
-    let mut machines = Machines::new(&[("m", chart)]);
-    machines.create("m/p", json!({}));
-    let [pay, ship] = ["m/pay", "m/ship"].map(|queue| machines.poll(queue).remove(0));
-    machines.propose("m/p stop");
-    machines.fail("m", &pay, "offline");
-    assert_eq!(machines.get("m/p").tasks[0].id, ship.id);
 }

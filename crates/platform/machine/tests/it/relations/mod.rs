@@ -2,6 +2,7 @@
 //! it must wait or fails.
 
 mod children;
+mod compensation;
 mod deferred;
 mod deployments;
 mod incidents;
@@ -9,7 +10,6 @@ mod invocations;
 mod messages;
 mod migration;
 mod operations;
-mod outcomes;
 mod peers;
 mod shapes;
 mod suspensions;
@@ -46,7 +46,7 @@ fn parent(keys: &str) -> String {
         context.n = {{ type = "int", default = 2 }}
         context.code = {{ type = "string", optional = true }}
         states.A.on.stop = "Stopping"
-        states.Stopping.on."invoke.stopped" = "Stopped"
+        states.Stopping = {{ compensate = true, onDone = "Stopped" }}
         states.Done.on.again = "A"
         states.Failed.type = "final"
         states.Stopped = {{ type = "final", retain = "1h" }}
@@ -128,7 +128,7 @@ impl Machines {
 
     fn delete(&mut self, target: &str) -> String {
         let (machine, id) = split(target);
-        self.apply(&Command::Delete { machine, id, force: true, etag: None })
+        self.apply(&Command::Delete { machine, id, force: true, skip_undo: false, etag: None })
     }
 
     fn abandon(&mut self, target: &str) -> String {

@@ -121,6 +121,7 @@ fn the_queue_of_a_deleted_machine_goes_with_its_last_item() {
             machine: machine.clone(),
             id: "m".into(),
             force: true,
+            skip_undo: false,
             etag: None,
         });
         assert_eq!(machines.apply(&Command::Drop { machine, force: true }), "dropped");

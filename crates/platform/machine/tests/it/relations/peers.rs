@@ -83,7 +83,7 @@ fn each_cancelled_child_finishes_its_compensation() {
         ["Undoing", "Stopping"]
     );
     machines.propose("child/p.1.1 undone");
-    assert_eq!(machines.events("parent/p"), "stop invoke.stopped");
+    assert_eq!(machines.events("parent/p"), "stop (compensated)");
 }
 
 #[test]

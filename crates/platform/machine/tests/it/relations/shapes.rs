@@ -36,6 +36,13 @@ pub(super) struct Shape {
     pub(super) has_children: bool,
 }
 
+/// Lets the event `stop` leave `A`, and waits for the cancelled items.
+pub(super) const STOPPABLE: &str = r#"
+    states.A.on.stop = "Stopping"
+    states.Stopping = { compensate = true, onDone = "Stopped" }
+    states.Stopped.type = "final"
+"#;
+
 impl Shape {
     pub(super) fn all() -> impl Iterator<Item = Shape> {
         Shape::of(&[Form::Single, Form::List, Form::ForEach])
@@ -56,11 +63,6 @@ impl Shape {
     /// The kind of the work, as incidents name it.
     pub(super) fn kind(self) -> &'static str {
         if self.has_children { "child" } else { "task" }
-    }
-
-    /// The list of `invoke.stopped` that has the items.
-    pub(super) fn stopped_list(self) -> &'static str {
-        if self.has_children { "event.children" } else { "event.tasks" }
     }
 
     /// A chart whose state `A` invokes the items, and then takes `on_done`. Each invocation has the
@@ -98,18 +100,6 @@ impl Shape {
             states.Done.type = "final"
             {rest}
             "#
-        )
-    }
-
-    /// Lets the event `stop` leave `A`. `ctx.seen` then gets the outcomes that `invoke.stopped` lists.
-    pub(super) fn stoppable(self) -> String {
-        format!(
-            r#"
-            states.A.on.stop = "Stopping"
-            states.Stopping.on."invoke.stopped" = {{ target = "Stopped", assign.seen = "{}.map(it, it.outcome)" }}
-            states.Stopped.type = "final"
-            "#,
-            self.stopped_list()
         )
     }
 }

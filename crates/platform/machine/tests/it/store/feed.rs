@@ -82,8 +82,13 @@ fn each_change_appears_once_and_in_order() {
     driver.apply(&Command::Transact(vec![pay, pack]));
     driver.clock_offset_ms += 31 * MINUTE_MS;
     assert_eq!(driver.line("propose order/1 !Shipped"), "Paid -(force)-> Shipped r5");
-    let delete =
-        Command::Delete { machine: "order".into(), id: "1".into(), force: false, etag: None };
+    let delete = Command::Delete {
+        machine: "order".into(),
+        id: "1".into(),
+        force: false,
+        skip_undo: false,
+        etag: None,
+    };
     driver.apply(&delete);
     let all = [
         "1.1 order/ defined r0",
@@ -116,6 +121,7 @@ fn an_event_has_the_context_after_its_change() {
         machine: "order".into(),
         id: "1".into(),
         force: true,
+        skip_undo: false,
         etag: None,
     });
     let registry = &driver.registry;

@@ -131,6 +131,7 @@ fn the_history_and_the_feed_have_whole_contexts_while_retention_removes_old_ones
             machine: "doc".into(),
             id: "1".into(),
             force: true,
+            skip_undo: false,
             etag: None,
         });
         driver.clock_offset_ms += 1 << 40;

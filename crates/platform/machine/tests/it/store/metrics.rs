@@ -155,6 +155,7 @@ fn series_beyond_the_limits_are_summed_up_and_a_deletion_makes_room() {
         machine: "m0".into(),
         id: "a".into(),
         force: true,
+        skip_undo: false,
         etag: None,
     });
     driver.apply(&Command::Drop { machine: "m0".into(), force: true });

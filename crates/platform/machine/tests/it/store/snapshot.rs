@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "0f251df85316192668957e43b455994e6ec941f4e7415240c1f29d217904e59e",
+        "c03e44cb1c9bb83243a8d3c983ce5fc48a8e7148915c1c76f72fa7cdbc4dfbeb",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -57,6 +57,7 @@ fn the_log_has_at_most_a_third_more_than_the_feed_and_the_histories() {
                         machine,
                         id,
                         force: true,
+                        skip_undo: false,
                         etag: None,
                     })),
                     _ => {}

@@ -51,6 +51,7 @@ fn delete(driver: &mut Driver, machine: &str, id: &str) {
         machine: machine.into(),
         id: id.into(),
         force: true,
+        skip_undo: false,
         etag: None,
     });
 }

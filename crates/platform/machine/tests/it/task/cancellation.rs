@@ -1,27 +1,24 @@
-//! Leaving a state that has a task, and `invoke.stopped`.
+//! Leaving a state that has a task, and waiting for that task in a `compensate` state.
 
 use quorate_machine::{Command, Limits};
 use serde_json::{Value, json};
 
-use super::{Jobs, failure, instances, permanent, queue, success};
+use super::{Jobs, failure, instances, queue, success};
 use crate::support::summary;
 
-/// The event has only what an expression reads, so the guard reads all of it.
 const SAGA: &str = r#"
     tasks.work.output.id = { type = "string", optional = true }
-    states.A.invoke = { task = "work", onDone = "Done" }
-    states.A.on = { cancel = "Cancelling", hold = "Held", again = { target = "A", reenter = true } }
-    states.Held.on = { cancel = "Cancelling", "*" = "Done" }
-    states.Cancelling.on."invoke.stopped" = { target = "Refunding", guard = "ctx.n == 0 && event.tasks == event.tasks" }
-    states.Refunding = { limit = { max = 1 }, invoke = { task = "refund", onDone = "Done" } }
+    states.A.invoke = { task = "work", undo = "refund" }
+    states.A.on = { cancel = "Cancelling", hold = "Held" }
+    states.Held.on.cancel = "Cancelling"
+    states.Cancelling = { compensate = true, onDone = "Done" }
 "#;
 
-/// The `event.tasks` of the last record, which must be about `invoke.stopped`.
-fn stopped(jobs: &Jobs, id: &str) -> Vec<Value> {
-    let record = jobs.history(id).pop().unwrap();
-    assert_eq!(json!(record)["event"], "invoke.stopped");
-    let data: Value = serde_json::from_str(&record.data.unwrap()).unwrap();
-    data["tasks"].as_array().unwrap().clone()
+/// Leases the undo task, and returns the outcome in its input. It is `null` if there is no such task.
+fn outcome_to_undo(jobs: &mut Jobs) -> Value {
+    jobs.wait(0);
+    let refunds = jobs.poll_with(json!({ "tasks": ["refund"], "max": 1 }));
+    refunds.first().map_or(Value::Null, |refund| refund.input["outcome"].clone())
 }
 
 #[test]
@@ -37,32 +34,26 @@ fn the_refund_waits_for_the_charge_that_is_in_flight() {
     jobs.wait(20_000);
     assert_eq!(jobs.renew(task.lease, None), "cancelled 30000");
     jobs.wait(20_000);
-    assert!(jobs.propose("a invoke.stopped").contains("cannot be proposed"));
-    assert!(jobs.propose("a >Refunding").starts_with("no_transition"));
     assert_eq!(jobs.status("a"), "Cancelling cancelling");
 
     assert_eq!(jobs.report(task.lease, success(json!({ "id": "ch" }))), "cancelled");
-    assert_eq!(jobs.status("a"), "Refunding ready");
-    let expected = json!({ "id": task.id, "invocation": "work", "index": 0, "task": "work", "outcome": "completed", "output": { "id": "ch" } });
-    assert_eq!(stopped(&jobs, "a"), [expected]);
-    let late = json!(jobs.history("a").iter().rev().nth(1));
+    assert_eq!(outcome_to_undo(&mut jobs), "completed");
+    let late = json!(jobs.history("a").last());
     assert_eq!(late["event"], "(done work)");
     assert_eq!(late["code"], "conflict");
     assert_eq!(late["tasks"][0]["attempts"][0]["outcome"], "completed");
 }
 
 #[test]
-fn the_event_says_what_is_known_about_all_attempts() {
+fn the_outcome_says_what_is_known_about_all_attempts() {
     for (steps, expected) in [
-        ("cancel", "not_started"),
-        ("start cancel release", "not_started"),
+        ("start cancel release", "unknown"),
         ("start fail cancel", "failed"),
         ("start cancel fail", "failed"),
         ("start cancel wait", "unknown"),
         ("start wait wait start fail cancel", "unknown"),
         ("start interrupt start fail cancel", "unknown"),
         ("start misfit cancel", "completed"),
-        // The wildcard of `Held` does not match, and the outcome is kept until a state asks.
         ("start hold fail wait cancel", "failed"),
     ] {
         let mut jobs = Jobs::new(SAGA);
@@ -83,8 +74,7 @@ fn the_event_says_what_is_known_about_all_attempts() {
                 event => _ = jobs.propose(&format!("a {event}")),
             }
         }
-        assert_eq!(jobs.status("a"), "Refunding ready", "{steps}");
-        assert_eq!(stopped(&jobs, "a")[0]["outcome"], expected, "{steps}");
+        assert_eq!(outcome_to_undo(&mut jobs), expected, "{steps}");
     }
 }
 
@@ -120,52 +110,35 @@ fn an_overdue_timer_comes_before_an_outcome_and_before_a_start() {
 }
 
 #[test]
-fn the_event_waits_for_a_place_but_not_for_a_guard() {
-    let mut jobs = Jobs::new(SAGA);
+fn the_end_of_a_compensation_waits_for_a_slot_and_is_an_incident_if_no_guard_holds() {
+    let mut jobs = Jobs::new(
+        r#"
+        states.A = { invoke.task = "work", on.cancel = "Cancelling" }
+        states.Cancelling = { compensate = true, onDone = { target = "Narrow", guard = "ctx.n == 0" } }
+        states.Narrow.limit.max = 1
+        "#,
+    );
     jobs.add("a b c+");
     for id in ["a", "b", "c+"] {
         jobs.propose(&format!("{id} cancel"));
     }
     assert_eq!(json!(jobs.get("b").waiting[0].reason), "limit");
-    assert_eq!(json!(jobs.history("c+").pop())["code"], "guard_failed");
+    assert_eq!(jobs.get("c+").incidents[0].name, "(compensated)");
     assert_eq!((0..100).map(|_| jobs.wait(1_000)).sum::<u64>(), 2, "one try, and one after a rest");
     jobs.delete("a");
     jobs.wait(100);
-    assert_eq!(jobs.status("b"), "Refunding ready");
-    assert_eq!(stopped(&jobs, "b").len(), 1);
-    // A false guard is an answer, so that event is not repeated.
-    assert_eq!(jobs.history("c+").len(), 3);
+    assert_eq!(jobs.status("b"), "Narrow");
 }
 
 #[test]
-fn a_loop_through_the_event_is_slowed_down() {
-    for back in ["on.'invoke.stopped' = { target = 'A', guard = 'ctx.n == 0' }", "after.0ms = 'A'"]
-    {
-        let mut jobs = Jobs::new(&format!(
-            "states.A.invoke.task = 'work'\nstates.A.on.'invoke.stopped' = 'B'\nstates.B.{back}"
-        ));
-        jobs.add("a");
-        assert_eq!(jobs.wait(999), 0);
-        assert!((100..=101).contains(&jobs.get("a").revision));
-        assert_eq!(jobs.wait(1), 1);
-        assert!((199..=201).contains(&jobs.get("a").revision));
-    }
-}
-
-#[test]
-fn the_event_has_the_outcomes_of_all_runs_since_the_last_one() {
-    let mut jobs = Jobs::new(SAGA);
+fn a_loop_through_a_compensate_state_is_slowed_down() {
+    let mut jobs =
+        Jobs::new("states.A = { compensate = true, onDone = 'B' }\nstates.B.after.0ms = 'A'");
     jobs.add("a");
-    let first = jobs.start();
-    jobs.propose("a again");
-    let second = jobs.start();
-    jobs.complete(first);
-    for event in ["again", "again", "again", "cancel"] {
-        jobs.propose(&format!("a {event}"));
-    }
-    jobs.report(second, permanent("no"));
-    let outcomes: Vec<Value> = stopped(&jobs, "a").iter().map(|it| it["outcome"].clone()).collect();
-    assert_eq!(outcomes, ["completed", "failed", "not_started", "not_started", "not_started"]);
+    assert_eq!(jobs.wait(999), 0);
+    assert!((100..=101).contains(&jobs.get("a").revision));
+    assert_eq!(jobs.wait(1), 1);
+    assert!((199..=201).contains(&jobs.get("a").revision));
 }
 
 #[test]

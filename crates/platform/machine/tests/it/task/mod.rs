@@ -118,8 +118,13 @@ impl Jobs {
     }
 
     fn delete(&mut self, id: &str) {
-        let delete =
-            Command::Delete { machine: "m".into(), id: id.into(), force: true, etag: None };
+        let delete = Command::Delete {
+            machine: "m".into(),
+            id: id.into(),
+            force: true,
+            skip_undo: true,
+            etag: None,
+        };
         self.driver.apply(&delete);
     }
 

@@ -226,8 +226,9 @@ fn a_loop_of_tasks_slows_down_beyond_the_quota() {
 }
 
 #[test]
-fn a_loop_through_a_timer_and_invoke_stopped_slows_down_beyond_the_quota() {
-    let mut jobs = Jobs::new("states.A.after.1ms = 'B'\nstates.B.on.'invoke.stopped' = 'A'");
+fn a_loop_through_a_timer_and_a_compensation_slows_down_beyond_the_quota() {
+    let mut jobs =
+        Jobs::new("states.A.after.1ms = 'B'\nstates.B = { compensate = true, onDone = 'A' }");
     jobs.add("a");
     jobs.driver.set_quota(100);
     for _ in 0..100 {
@@ -260,7 +261,7 @@ fn earlier_revisions_do_not_make_an_instance_a_loop() {
 fn the_stored_format_is_pinned() {
     let chart = queue("rate = { perKey = 5, per = '1s' }");
     let mut jobs = Jobs::new(&format!(
-        "states.A.on.hold = 'B'\nstates.B.on.go = 'C'\nstates.C.on.'invoke.stopped' = 'Done'\n{chart}"
+        "states.A.on.hold = 'B'\nstates.B.on.go = 'C'\nstates.C = {{ compensate = true, onDone = 'Done' }}\n{chart}"
     ));
     jobs.add("a b c d e f g-");
     let tasks = jobs.poll(5);
@@ -272,7 +273,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "ca53c153860f6a0e41659e29e3725e8b01263b14ef6e7fddd8eb3b53de55b1c3",
+        "08e65ef2266ec833c3f1c839e62c76673b325c6c41c0f3ebb8ca1abb942933fc",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -16,7 +16,13 @@ impl Jobs {
     fn purge(&mut self, id: &str) -> Reply {
         let machine = "m".into();
         let id = id.into();
-        self.driver.apply(&Command::Purge { machine, id, force: true, etag: None })
+        self.driver.apply(&Command::Purge {
+            machine,
+            id,
+            force: true,
+            skip_undo: false,
+            etag: None,
+        })
     }
 
     /// Whether any key or value of the state holds the secret.

@@ -23,7 +23,7 @@ fn chart(rng: &mut fastrand::Rng) -> String {
     format!(
         r##"
         on.bump.assign.n = "(ctx.n + 1) % 4"
-        states.Stopping.on."invoke.stopped" = "A"
+        states.Stopping = {{ compensate = true, onDone = "A" }}
         [states.A]
         initial = "One"
         {parent}

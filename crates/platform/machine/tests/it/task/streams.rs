@@ -282,7 +282,13 @@ fn a_purge_removes_records_in_steps_and_its_compaction_waits_for_them() {
     jobs.add("a");
     let lease = jobs.start();
     jobs.append(&["secret"; 20].join(" "), Some(lease));
-    jobs.audited(&Command::Purge { machine: "m".into(), id: "a".into(), force: true, etag: None });
+    jobs.audited(&Command::Purge {
+        machine: "m".into(),
+        id: "a".into(),
+        force: true,
+        skip_undo: false,
+        etag: None,
+    });
     jobs.audited(&Command::Compact);
     let steps = (1..100).find(|_| {
         jobs.driver.wake();

@@ -169,8 +169,13 @@ impl Catalog {
         if lost > 0 {
             warnings.push(format!("the archive has lost the records of {lost} of the later purges; purge those instances again"));
         }
-        let repeat =
-            |Purge { machine, id, .. }| Command::Purge { machine, id, force: true, etag: None };
+        let repeat = |Purge { machine, id, .. }| Command::Purge {
+            machine,
+            id,
+            force: true,
+            skip_undo: true,
+            etag: None,
+        };
         let later = purges.into_values().filter(|purge| purge.index > plan.index());
         Ok((later.map(repeat).collect(), warnings))
     }

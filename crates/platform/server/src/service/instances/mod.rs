@@ -53,6 +53,17 @@ pub(crate) struct InstanceFilter {
     pub(crate) with_open_work: bool,
 }
 
+/// How an instance is deleted. All options but `etag` need an operator.
+pub(crate) struct DeleteOptions {
+    /// Allows the deletion of an instance that is not in a final state.
+    pub(crate) force_reason: Option<String>,
+    /// Allows the deletion of an instance whose undo log has entries.
+    pub(crate) skip_undo: bool,
+    pub(crate) etag: Option<Etag>,
+    /// Also erases what the feed has recorded.
+    pub(crate) purge: bool,
+}
+
 impl Service {
     pub(crate) async fn create_instance(
         &self,
@@ -65,9 +76,16 @@ impl Service {
         let id =
             request.id.map_or_else(|| generate_id(&machine, options.request_id.as_ref()), Ok)?;
         let fields = encode_context(request.context);
-        let CreateInstance { state, created_ms, entered_ms, allow_overdue, .. } = request;
-        let line =
-            &mut Mutation { state, created_ms, entered_ms, allow_overdue, ..Mutation::default() };
+        let CreateInstance { state, created_ms, entered_ms, allow_overdue, skip_undo, .. } =
+            request;
+        let line = &mut Mutation {
+            state,
+            created_ms,
+            entered_ms,
+            allow_overdue,
+            skip_undo,
+            ..Mutation::default()
+        };
         let command = Command::creation(machine, id, fields, take_import(line)?);
         let command = self.authorize_import(context, command)?;
         self.record_outcome(self.execute(options, command).await?)
@@ -207,28 +225,25 @@ impl Service {
         })
     }
 
-    /// Deletes an instance with its history. With a `force_reason`, an operator may delete an
-    /// instance that is not in a final state. Only an operator may `purge`, because that changes
-    /// what the feed has recorded.
+    /// Deletes an instance with its history.
     pub(crate) async fn delete_instance(
         &self,
         context: &RequestContext,
         machine: String,
         id: String,
-        force_reason: Option<String>,
-        etag: Option<Etag>,
-        purge: bool,
+        options: DeleteOptions,
     ) -> Result<Deletion> {
-        let role = if purge { Role::Operator } else { Role::Proposer };
+        let DeleteOptions { force_reason, skip_undo, etag, purge } = options;
+        let role = if purge || skip_undo { Role::Operator } else { Role::Proposer };
         self.authorize_machine(context, role, &machine)?;
         if let Some(reason) = &force_reason {
             self.authorize_force(context, &machine, reason)?;
         }
         let force = force_reason.is_some();
         let command = if purge {
-            Command::Purge { machine, id, force, etag }
+            Command::Purge { machine, id, force, skip_undo, etag }
         } else {
-            Command::Delete { machine, id, force, etag }
+            Command::Delete { machine, id, force, skip_undo, etag }
         };
         let deleted = match self
             .execute(context.write_options()?, command)
@@ -239,17 +254,14 @@ impl Service {
             Ok(_) => return Err(ApiError::unexpected_reply()),
             Err(rejection) => return Ok(Deletion::Rejected(rejection)),
         };
-        if let Some(reason) = force_reason {
-            let machine = &deleted.machine;
-            let id = &deleted.id;
-            let state = &deleted.state;
-            let by = context.caller.as_ref().map(|caller| &*caller.name);
-            tracing::warn!(target: "audit", machine, id, state, by, reason, "an instance was deleted by force");
+        let machine = &deleted.machine;
+        let by = context.caller.as_ref().map(|caller| &*caller.name);
+        if force || skip_undo {
+            let (id, state, reason) = (&deleted.id, &deleted.state, force_reason);
+            tracing::warn!(target: "audit", machine, id, state, by, reason, skip_undo, "an instance was deleted by force");
         }
         if purge {
             // Without the id, which may itself be what had to be erased.
-            let by = context.caller.as_ref().map(|caller| &*caller.name);
-            let machine = &deleted.machine;
             let index = deleted.index;
             tracing::warn!(target: "audit", machine, index, by, "an instance was purged");
         }

@@ -200,6 +200,7 @@ impl Service {
             created_ms: _,
             entered_ms: _,
             allow_overdue: _,
+            skip_undo: _,
             streams: _,
             stream: _,
             items,
@@ -257,7 +258,8 @@ impl Service {
             let hint = "use `to` for a target state, or `expect.state` for a precondition";
             return Err(ApiError::invalid_argument("only a creation can have `state`", hint));
         }
-        let request = Propose { event, to, force: None, data, expect, create, context: fields };
+        let request =
+            Propose { event, to, data, expect, create, context: fields, ..Propose::default() };
         propose_command(context, machine, id, request)
     }
 
@@ -310,6 +312,10 @@ fn propose_command(
             "a proposal cannot have `context` without `create`",
             "use `data` for its payload, or set `create` to create the instance if it is missing",
         ));
+    }
+    if request.skip_undo && request.force.is_none() {
+        let hint = r#"send {"to": "Done", "force": "a reason", "skip_undo": true}"#;
+        return Err(ApiError::invalid_argument("`skip_undo` requires `force`", hint));
     }
     let roles = context.roles_for(&machine);
     let command = ProposeCommand::from_request(machine, id, request).ok_or_else(|| {

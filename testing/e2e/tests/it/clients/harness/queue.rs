@@ -21,7 +21,6 @@ version = 1
 initial = "Working"
 context.script = { type = "string", default = "[[]]" }
 context.tenant = { type = "string", default = "acme" }
-context.by = { type = "list", items = "string", default = [] }
 
 [tasks.work]
 output.by = { type = "string", default = "" }
@@ -37,9 +36,7 @@ invoke.onError = [{ guard = "event.error.code == 'declined'", target = "Undoing"
 
 [states]
 Undoing.invoke = { task = "undo", input.script = "'[[]]'", onDone = "Undone" }
-# The tests look at the event in the history, which has only what an expression reads.
-Cancelling.on."invoke.stopped".target = "Cancelled"
-Cancelling.on."invoke.stopped".assign.by = "event.tasks.map(t, t.outcome == 'completed', t.output.by)"
+Cancelling = { compensate = true, onDone = "Cancelled" }
 Done.type = "final"
 Undone.type = "final"
 Cancelled.type = "final"
@@ -195,6 +192,14 @@ impl Queue {
     pub(crate) fn histories(&self) -> BTreeMap<String, Vec<Value>> {
         let histories = self.observer.call("histories", json!({ "machine": self.machine }));
         serde_json::from_value(histories.unwrap()).unwrap()
+    }
+
+    /// The first record with this event in the history of a job.
+    #[track_caller]
+    pub(crate) fn record(&self, id: &str, event: &str) -> Value {
+        let history = &self.histories()[id];
+        let found = history.iter().find(|record| record["event"] == event);
+        found.unwrap_or_else(|| panic!("{id} has no {event}: {history:?}")).clone()
     }
 
     pub(crate) fn get(&self, id: &str) -> Value {

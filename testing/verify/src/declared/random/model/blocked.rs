@@ -22,7 +22,7 @@ pub(super) enum Work {
     /// This and the next have a sequence number.
     Message(u64),
     Report(u64),
-    Stopped(Address),
+    Compensation(Address),
     Deferred(Address),
 }
 

@@ -224,13 +224,14 @@ impl Model {
         counts: &mut BulkCounts,
     ) -> Result<(), RejectionCode> {
         match action {
-            BulkAction::Delete { force: false } | BulkAction::Purge { force: false }
-                if !instance.has_ended() =>
-            {
-                return Err(RejectionCode::Conflict);
+            BulkAction::Delete { force, skip_undo } => {
+                self.check_deletion(instance.key, *force, *skip_undo)?;
+                self.remove(instance.key);
             }
-            BulkAction::Delete { .. } => self.remove(instance.key),
-            BulkAction::Purge { .. } => self.erase(instance.key),
+            BulkAction::Purge { force, skip_undo } => {
+                self.check_deletion(instance.key, *force, *skip_undo)?;
+                self.erase(instance.key);
+            }
             BulkAction::Propose { trigger: Trigger::Event(event), .. } => {
                 self.check_not_timed_out(instance)?;
                 match self.select(instance, event, None)? {

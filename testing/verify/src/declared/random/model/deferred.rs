@@ -78,7 +78,7 @@ impl Model {
                 matches!(self.select(&moved, event, None), Err(RejectionCode::LimitReached))
             })?;
             let trigger = if instance.deferred.names().iter().any(|name| name == event) {
-                Trigger::Force(leaf.clone())
+                Trigger::Force { state: leaf.clone(), skip_undo: true }
             } else {
                 Trigger::Event(event.to_owned())
             };

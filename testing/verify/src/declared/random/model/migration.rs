@@ -22,8 +22,6 @@ use crate::declared::random::observe::JobPosition;
 /// A way in which a migration would repeat or drop work.
 #[derive(Copy, Clone)]
 pub(super) enum Hazard {
-    /// Work is being cancelled or undone.
-    Stopping,
     /// The runs do not correspond to the new invocations.
     Mismatch,
     /// A run that would be cancelled has an item that is running or done.
@@ -32,19 +30,17 @@ pub(super) enum Hazard {
     Reordered,
     /// A timer would be overdue, or may repeat one that has fired.
     Timer,
-    /// The outcomes that a `forEach` reads are forgotten.
-    Outcomes,
+    /// The proof fails for the undo log.
+    UndoUnproven,
+    /// The instance is past a step that had no `undo` when it ran.
+    Unlogged,
     DeferredEvent,
     Message,
 }
 
 impl Hazard {
     fn is_allowed(self, command: &MigrateCommand) -> bool {
-        if matches!(self, Hazard::Mismatch) {
-            command.restart
-        } else {
-            command.force && !matches!(self, Hazard::Stopping)
-        }
+        if matches!(self, Hazard::Mismatch) { command.restart } else { command.force }
     }
 }
 

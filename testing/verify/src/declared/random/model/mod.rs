@@ -12,6 +12,7 @@ mod invocation;
 mod macrostep;
 mod message;
 mod migration;
+pub(in crate::declared::random) mod proof;
 mod purge;
 mod repair;
 mod scheduler;
@@ -34,7 +35,8 @@ use quorate_machine::{
 use self::blocked::{Blocked, Work};
 use self::bulk::Job;
 use self::coverage::{
-    ASSIGNMENT_FAILED, CHILD_MOVED, IMPORTED, LIMIT_REACHED, REVIVED, ROLLED_BACK,
+    ASSIGNMENT_FAILED, CHILD_MOVED, DELETION_REFUSED, FORCE_REFUSED, IMPORT_REFUSED, IMPORTED,
+    LIMIT_REACHED, REVIVED, ROLLED_BACK, UNDO_SKIPPED,
 };
 use self::deferred::Deferred;
 use self::invocation::{Invocations, ParentLink, Report, Run};
@@ -234,6 +236,7 @@ impl Model {
             deferred: it.deferred.names(),
             awaited_by: it.awaited_by(),
             stream: self.stream_summary(it),
+            undo_log: self.logged_runs(it),
         };
         self.instances.values().map(summary).collect()
     }
@@ -282,10 +285,12 @@ impl Model {
             Command::Repair(repair) => self.start_job(&repair.machine, command, reply),
             Command::Abandon { machine, id } => self.abandon(Key::new(machine, id)),
             Command::Transact(steps) => Ok(self.transact(steps)),
-            Command::Delete { machine, id, force, .. } => {
-                self.delete(Key::new(machine, id), *force)
+            Command::Delete { machine, id, force, skip_undo, .. } => {
+                self.delete(Key::new(machine, id), *force, *skip_undo)
             }
-            Command::Purge { machine, id, force, .. } => self.purge(Key::new(machine, id), *force),
+            Command::Purge { machine, id, force, skip_undo, .. } => {
+                self.purge(Key::new(machine, id), *force, *skip_undo)
+            }
             Command::Compact => Ok(self.compact()),
             Command::Task(command) => self.task_command(command, reply),
             Command::Bulk(BulkCommand { machine, .. })
@@ -442,7 +447,8 @@ impl Model {
                 let deadline_ms = earlier.deadline_ms.map(|it| it.max(self.now_ms));
                 *timer = RunningTimer { deadline_ms, ..earlier };
             }
-            Model::mark_outcomes_lost(&mut step.instance);
+            let is_unlogged = !proof::passed_names(&new.chart, &step.instance.leaf).is_empty();
+            self.protect_undo(IMPORT_REFUSED, is_unlogged, import.skip_undo)?;
         }
         self.count(IMPORTED, state.is_some());
         self.commit(step);
@@ -491,11 +497,14 @@ impl Model {
                     }
                 }
             }
-            Trigger::Force(state) if instance.chart.has_state(state) => {
+            Trigger::Force { state, skip_undo } if instance.chart.has_state(state) => {
+                let step = Macrostep::new(&instance, self.now_ms).force(state);
+                let is_proven = step.instance.is_log_proven(&step.entered);
+                self.protect_undo(FORCE_REFUSED, !is_proven, *skip_undo)?;
                 self.count(REVIVED, instance.has_ended());
-                Macrostep::new(&instance, self.now_ms).force(state)
+                step
             }
-            Trigger::Force(_) => return Err(RejectionCode::NoTransition),
+            Trigger::Force { .. } => return Err(RejectionCode::NoTransition),
             Trigger::State(_) => unreachable!("clients send only events, or force"),
         };
         let moved = self.commit(step);
@@ -514,15 +523,36 @@ impl Model {
         })
     }
 
-    fn delete(&mut self, key: Key, force: bool) -> Outcome {
+    fn delete(&mut self, key: Key, force: bool, skip_undo: bool) -> Outcome {
         self.newest(key.machine)?;
         self.fire_timers(key);
+        self.check_deletion(key, force, skip_undo)?;
+        self.remove(key);
+        Ok(text::DELETED.to_owned())
+    }
+
+    fn check_deletion(
+        &mut self,
+        key: Key,
+        force: bool,
+        skip_undo: bool,
+    ) -> Result<(), RejectionCode> {
         let instance = self.instances.get(&key).ok_or(RejectionCode::InstanceNotFound)?;
         if !instance.has_ended() && !force {
             return Err(RejectionCode::Conflict);
         }
-        self.remove(key);
-        Ok(text::DELETED.to_owned())
+        self.protect_undo(DELETION_REFUSED, self.has_log_entry(instance), skip_undo)
+    }
+
+    /// Refuses an operation that `would_skip` an undo, unless its caller accepts that.
+    fn protect_undo(
+        &mut self,
+        counter: &'static str,
+        would_skip: bool,
+        skip_undo: bool,
+    ) -> Result<(), RejectionCode> {
+        self.count(if skip_undo { UNDO_SKIPPED } else { counter }, would_skip);
+        if would_skip && !skip_undo { Err(RejectionCode::Conflict) } else { Ok(()) }
     }
 
     /// Stores the result of a macrostep as the next revision of its instance.
@@ -539,7 +569,7 @@ impl Model {
         let has_migrated = old.as_ref().is_some_and(|old| old.chart.version != new.chart.version);
         let has_moved = step.has_exited || has_migrated;
         if has_moved {
-            self.blocked.remove(&Work::Stopped(new.address()));
+            self.blocked.remove(&Work::Compensation(new.address()));
         }
         self.cancel_blocked_timers(new.address(), |state| {
             step.entered.contains(state) || new.chart.active(&new.leaf).all(|path| path != state)
@@ -552,7 +582,7 @@ impl Model {
         for message in &messages {
             self.send(&new, message);
         }
-        self.update_parent(&mut new, has_migrated);
+        self.update_parent(&mut new, step.has_exited && !has_migrated);
         if old.is_some_and(|old| old.leaf != new.leaf) {
             let is_kept = |it: &RunningTimer| it.state != ROOT && it.start_ms < self.now_ms;
             self.count(CHILD_MOVED, step.has_exited && new.timers.iter().any(is_kept));
@@ -568,7 +598,7 @@ impl Model {
         self.streams.remove(&instance.address());
         self.drop_deferred(&instance);
         self.detach(&mut instance, text::DELETED);
-        self.close_all_runs(&mut instance);
+        self.close_all_runs(&instance);
         self.events.push(Change::new(key, None, instance.revision));
     }
 

@@ -1,7 +1,5 @@
 //! Purges and compactions.
 
-use quorate_machine::RejectionCode;
-
 use super::blocked::Work;
 use super::coverage::{COMPACTED, PURGED, PURGED_AGAIN, TASK_PURGED};
 use super::{Address, Model, Outcome, text};
@@ -38,15 +36,13 @@ impl Model {
         self.purges.get(&address.key).is_some_and(|(changes, _)| address.created <= *changes)
     }
 
-    pub(super) fn purge(&mut self, key: Key, force: bool) -> Outcome {
+    pub(super) fn purge(&mut self, key: Key, force: bool, skip_undo: bool) -> Outcome {
         self.newest(key.machine)?;
         self.fire_timers(key);
-        match self.instances.get(&key) {
-            Some(instance) if !instance.has_ended() && !force => {
-                return Err(RejectionCode::Conflict);
-            }
-            Some(_) => {}
-            None => self.count(PURGED_AGAIN, true),
+        if self.instances.contains_key(&key) {
+            self.check_deletion(key, force, skip_undo)?;
+        } else {
+            self.count(PURGED_AGAIN, true);
         }
         self.erase(key);
         Ok(text::DELETED.to_owned())

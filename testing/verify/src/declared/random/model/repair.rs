@@ -83,7 +83,7 @@ impl Model {
             (Work::Run(number), _) => self.remedy_run(*number, remedy),
             (_, Remedy::Resolve(_) | Remedy::RetryWith { .. })
             | (Work::Timer { name: TIMEOUT, .. }, Remedy::Discard)
-            | (Work::Stopped(_), Remedy::Discard) => {}
+            | (Work::Compensation(_), Remedy::Discard) => {}
             (Work::Message(number), Remedy::Retry { .. }) => self.resend(*number),
             (_, Remedy::Retry { .. }) => {
                 // The model has caught up already, and needs no choice to know what to retry.

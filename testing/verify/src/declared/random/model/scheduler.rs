@@ -151,7 +151,7 @@ impl Model {
             Step::Retry(key, ref own) => {
                 let owner = self.instances.get(&key)?.address();
                 let work = match own {
-                    OwnStep::Stopped => Work::Stopped(owner),
+                    OwnStep::Compensation => Work::Compensation(owner),
                     OwnStep::Deferred => Work::Deferred(owner),
                     OwnStep::Timer { state, name } => self
                         .blocked_timers(owner)
@@ -176,11 +176,12 @@ impl Model {
         let was_waiting = self.is_waiting(work);
         match *work {
             Work::Item(item) => self.continue_item(item),
-            Work::Run(_) if self.is_incident(work) => {}
-            Work::Run(number) => self.advance_run(number),
+            Work::Run(number) => self.advance_run(number, false),
             Work::Message(number) => self.forward(number),
             Work::Report(number) => self.take_report(number),
-            Work::Timer { .. } | Work::Stopped(_) | Work::Deferred(_) => self.retry_own_step(work),
+            Work::Timer { .. } | Work::Compensation(_) | Work::Deferred(_) => {
+                self.retry_own_step(work)
+            }
         }
         self.count(WAIT_ENDED, was_waiting && !self.blocked.contains_key(work));
     }
@@ -190,8 +191,8 @@ impl Model {
         let owner = self.blocked[work].owner;
         if let Some(timer) = self.expired_timers.get(work).cloned() {
             self.take_timer(owner.key, &timer, true);
-        } else if *work == Work::Stopped(owner) {
-            self.deliver_stopped(owner.key);
+        } else if *work == Work::Compensation(owner) {
+            self.compensate(owner.key);
         } else {
             self.instance_mut(owner.key).deferred.due_ms = Some(self.now_ms);
             self.offer_deferred(owner.key);

@@ -15,7 +15,7 @@ use crate::declared::random::Key;
 use crate::declared::random::chart::{RETAIN, Schedule, TIMEOUT, Timer, Transition};
 use crate::declared::random::observe::{Cause, Subject};
 
-/// By how much `retain` is put off while cancelled work still runs.
+/// By how much `retain` is put off while work is being cancelled, or may have to be undone.
 const RETAIN_PAUSE_MS: u64 = 60_000;
 
 /// A timer that has neither fired nor been stopped.
@@ -67,7 +67,7 @@ impl Instance {
             self.scheduled().first().and_then(|it| Some(it.deadline_ms?.max(it.start_ms)));
         timer_ms
             .into_iter()
-            .chain(self.invocations.stopped_due_ms)
+            .chain(self.invocations.compensation_due_ms)
             .chain(self.deferred.due_ms.and(Some(0)))
             .min()
     }
@@ -123,7 +123,7 @@ impl Model {
     }
 
     /// Fires the overdue timers of an instance, as every command does before it looks at one.
-    /// `invoke.stopped` and released events count as timers.
+    /// The steps of a compensation and released events count as timers.
     pub(super) fn fire_timers(&mut self, key: Key) {
         self.passes.remove(&Chore::Timers(key));
         let mut fired = 0;
@@ -134,7 +134,7 @@ impl Model {
             let comes_first =
                 |due_ms: Option<u64>| due_ms.is_some_and(|due_ms| due_ms <= deadline_ms);
             match timer {
-                _ if comes_first(instance.invocations.stopped_due_ms) => self.deliver_stopped(key),
+                _ if comes_first(instance.invocations.compensation_due_ms) => self.compensate(key),
                 _ if comes_first(instance.deferred.due_ms) => self.offer_deferred(key),
                 None => return,
                 Some(timer) if timer.name != RETAIN => {
@@ -142,7 +142,7 @@ impl Model {
                     self.count(SEVERAL_TIMERS, fired == 2);
                     self.fire_timer(key, &timer);
                 }
-                Some(timer) if self.is_stopping(instance.address()) => {
+                Some(timer) if self.has_work_to_settle(instance) => {
                     let deadline_ms = Some(self.now_ms + RETAIN_PAUSE_MS);
                     self.instance_mut(key).set_timer(RunningTimer { deadline_ms, ..timer });
                 }

@@ -13,7 +13,7 @@ DefaultState: TypeAlias = Literal[
     "Past due",
     "Self",
     "Sending",
-    "Stopping",
+    "Undoing",
     "Working",
     "past-due",
 ]
@@ -377,6 +377,53 @@ class DefaultContextInput(quorate.TaskInput):
     type: DefaultContextInputType
 
 
+class DefaultInputInputError(TypedDict):
+    """The value of `input.input.error`."""
+
+    code: str
+    message: str
+
+
+class DefaultInputInputInput(TypedDict):
+    """The value of `input.input.input`."""
+
+    flag: NotRequired[bool]
+    """Ends with a \""""
+    items: list[int]
+
+
+DefaultInputInputOutcome: TypeAlias = Literal[
+    "cancelled",
+    "completed",
+    "failed",
+    "unknown",
+]
+"""The values of `input.input.outcome`."""
+
+DefaultInputInputOutputSize: TypeAlias = Literal[
+    "m",
+    "s",
+]
+"""The values of `input.input.output.size`."""
+
+
+class DefaultInputInputOutput(TypedDict):
+    """The value of `input.input.output`."""
+
+    id: str
+    size: DefaultInputInputOutputSize
+
+
+class DefaultInputInput(quorate.TaskInput):
+    """The input of the task `input`."""
+
+    error: DefaultInputInputError | None = None
+    id: str
+    input: DefaultInputInputInput
+    outcome: DefaultInputInputOutcome
+    output: DefaultInputInputOutput | None = None
+
+
 DefaultContextItemRole: TypeAlias = Literal[
     "agent",
     "user",
@@ -419,6 +466,11 @@ CONTEXT_TASK: Final = quorate.TaskType[DefaultContextInput, object](
 )
 """The task `context`."""
 
+INPUT_TASK: Final = quorate.TaskType[DefaultInputInput, object](
+    "input", DefaultInputInput
+)
+"""The task `input`, which undoes `2nd-try`."""
+
 CLASS_STREAM: Final = quorate.StreamType[int, int](
     "class"
 )
@@ -442,6 +494,7 @@ DEFAULT: Final[
     tasks=(
         TASK2ND_TRY_TASK,
         CONTEXT_TASK,
+        INPUT_TASK,
     ),
 )
 """Ends a comment */ or a docstring \"\"\" early, in C:\\new\\x\\N, \\u{202e} and so on \\ Pass

@@ -38,7 +38,7 @@ pub enum State {
     #[serde(rename = "Self")]
     Self2,
     Sending,
-    Stopping,
+    Undoing,
     Working,
     #[serde(rename = "past-due")]
     PastDue2,
@@ -104,6 +104,19 @@ impl quorate_client::TaskType for ContextTask {
 
     fn name(&self) -> &str {
         "context"
+    }
+}
+
+/// The task `input`, which undoes `2nd-try`.
+#[derive(Clone, Copy, Debug)]
+pub struct InputTask;
+
+impl quorate_client::TaskType for InputTask {
+    type Input = InputInput;
+    type Output = ();
+
+    fn name(&self) -> &str {
+        "input"
     }
 }
 
@@ -710,6 +723,92 @@ impl ContextInput {
             tier,
             time: time.into(),
             type_,
+        }
+    }
+}
+
+/// The value of `input.input.error`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InputInputError {
+    pub code: String,
+    pub message: String,
+}
+
+/// The value of `input.input.input`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InputInputInput {
+    /// Ends with a "
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flag: Option<bool>,
+    pub items: Vec<i64>,
+}
+
+impl InputInputInput {
+    /// Sets the required fields, and leaves out the others.
+    pub fn new(items: Vec<i64>) -> Self {
+        Self {
+            flag: None,
+            items,
+        }
+    }
+}
+
+/// The values of `input.input.outcome`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum InputInputOutcome {
+    #[serde(rename = "cancelled")]
+    Cancelled,
+    #[serde(rename = "completed")]
+    Completed,
+    #[serde(rename = "failed")]
+    Failed,
+    #[serde(rename = "unknown")]
+    Unknown,
+    /// A value of another version.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// The values of `input.input.output.size`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum InputInputOutputSize {
+    #[serde(rename = "m")]
+    M,
+    #[serde(rename = "s")]
+    S,
+    /// A value of another version.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// The value of `input.input.output`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InputInputOutput {
+    pub id: String,
+    pub size: InputInputOutputSize,
+}
+
+/// The input of the task `input`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InputInput {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<InputInputError>,
+    pub id: String,
+    pub input: InputInputInput,
+    pub outcome: InputInputOutcome,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub output: Option<InputInputOutput>,
+}
+
+impl InputInput {
+    /// Sets the required fields, and leaves out the others.
+    pub fn new(id: impl Into<String>, input: InputInputInput, outcome: InputInputOutcome) -> Self {
+        Self {
+            error: None,
+            id: id.into(),
+            input,
+            outcome,
+            output: None,
         }
     }
 }

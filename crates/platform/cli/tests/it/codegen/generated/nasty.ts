@@ -9,7 +9,7 @@ export type DefaultState =
   | "Past due"
   | "Self"
   | "Sending"
-  | "Stopping"
+  | "Undoing"
   | "Working"
   | "past-due";
 
@@ -292,6 +292,40 @@ export type DefaultContextInput = {
   type: DefaultContextInputType;
 };
 
+/** The value of `input.input.error`. */
+export type DefaultInputInputError = {
+  code: string;
+  message: string;
+};
+
+/** The value of `input.input.input`. */
+export type DefaultInputInputInput = {
+  /** Ends with a " */
+  flag?: boolean;
+  items: number[];
+};
+
+/** The values of `input.input.outcome`. */
+export type DefaultInputInputOutcome = "cancelled" | "completed" | "failed" | "unknown";
+
+/** The values of `input.input.output.size`. */
+export type DefaultInputInputOutputSize = "m" | "s";
+
+/** The value of `input.input.output`. */
+export type DefaultInputInputOutput = {
+  id: string;
+  size: DefaultInputInputOutputSize;
+};
+
+/** The input of the task `input`. */
+export type DefaultInputInput = {
+  error?: DefaultInputInputError;
+  id: string;
+  input: DefaultInputInputInput;
+  outcome: DefaultInputInputOutcome;
+  output?: DefaultInputInputOutput;
+};
+
 /** The values of `streams.context[].role`. */
 export type DefaultContextItemRole = "agent" | "user";
 
@@ -335,6 +369,8 @@ export type DefaultTasks = {
   "2nd-try": { input: DefaultTask2ndTryInput; output: DefaultTask2ndTryOutput };
   /** The task `context`. */
   context: { input: DefaultContextInput; output: unknown };
+  /** The task `input`, which undoes `2nd-try`. */
+  input: { input: DefaultInputInput; output: unknown };
 };
 
 /** The streams, each with an item as it is read, and as it is appended. */

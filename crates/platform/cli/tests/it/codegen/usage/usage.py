@@ -10,9 +10,11 @@ from nasty import (
     CONTEXT_STREAM,
     CONTEXT_TASK,
     DEFAULT,
+    INPUT_TASK,
     TASK2ND_TRY_TASK,
     DefaultContextInput,
     DefaultContextTier,
+    DefaultInputInput,
     DefaultTask2ndTryInput,
     DefaultTask2ndTryOutput,
     DefaultWildcardEvent,
@@ -62,15 +64,24 @@ def valid_worker(client: quorate.Client) -> None:
 
     @worker.task(TASK2ND_TRY_TASK)
     def send(task: quorate.Task[DefaultTask2ndTryInput]) -> DefaultTask2ndTryOutput:
-        worker.stop()
         assert assert_type(task.input.items, list[int]) == [7]
         assert assert_type(task.input.flag, bool | None) is None
         return {"id": task.id}
 
+    @worker.task(INPUT_TASK)
+    def undo(task: quorate.Task[DefaultInputInput]) -> None:
+        worker.stop()
+        sent = task.input
+        assert assert_type(sent.input["items"], list[int]) == [7]
+        assert sent.outcome == "completed"
+        assert sent.error is None
+        assert sent.output is not None
+        assert assert_type(sent.output["id"], str) == sent.id
+
     client.propose(DEFAULT, "1", "work")
     worker.run()
     assert assert_type(inputs[0].orders["a"]["lines"][0]["qty"], int) == inputs[0]["from"] == 1
-    assert client.get(DEFAULT, "1")["state"] == "Self"
+    assert client.wait(DEFAULT, "1", states=["Self"], wait=30)["outcome"] == "reached"
 
 
 def invalid_worker(worker: quorate.AsyncWorker) -> None:
@@ -81,6 +92,11 @@ def invalid_worker(worker: quorate.AsyncWorker) -> None:
 
     @worker.task(TASK2ND_TRY_TASK)  # type: ignore
     def no_output(task: quorate.Task[DefaultTask2ndTryInput]) -> None: ...
+
+    @worker.task(INPUT_TASK)
+    def undo(task: quorate.Task[DefaultInputInput]) -> None:
+        task.input.input["itmes"]  # type: ignore
+        task.input.output["id"]  # type: ignore
 
     worker.task(TASK2ND_TRY_TASK, misspelt)
     worker.task(CONTEXT_TASK, misspelt)  # type: ignore
@@ -96,7 +112,7 @@ def valid_streams(client: quorate.Client) -> None:
 
 def invalid(client: quorate.Client) -> None:
     client.append(DEFAULT, "1", CLASS_STREAM, ["1"])  # type: ignore
-    client.propose(DEFAULT, "1", "invoke.stopped")  # type: ignore
+    client.propose(DEFAULT, "1", "send.rejected")  # type: ignore
     client.propose(SUBSCRIPTION, "1", "card.updated", {"token": 1})  # type: ignore
     client.propose(SUBSCRIPTION, "1", "cancle")  # type: ignore
     client.propose(DEFAULT, "1", "invoice.due")  # type: ignore

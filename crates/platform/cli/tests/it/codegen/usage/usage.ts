@@ -43,14 +43,20 @@ await client.propose(subscription, "1", "card.updated", { data: { token: "t" } }
 const worker = client.worker(defaultMachine, { concurrency: 1 });
 worker.task("context", async (task) => console.log(task.input.from + 1));
 worker.task("2nd-try", async (task) => {
-  void worker.stop();
   const items: number[] = task.input.items;
   if (items[0] !== 7 || task.input.flag !== undefined) throw new Error(JSON.stringify(task.input));
   return { id: task.id };
 });
+worker.task("input", async (task) => {
+  void worker.stop();
+  const { id, input, outcome, output } = task.input;
+  const items: number[] = input.items;
+  if (items[0] !== 7 || outcome !== "completed" || output?.id !== id) throw new Error(outcome);
+});
 await client.propose(defaultMachine, "1", "work");
 await worker.run();
-if ((await client.get(defaultMachine, "1")).state !== "Self") throw new Error("a task failed");
+const end = await client.wait(defaultMachine, "1", { states: ["Self"], waitMs: 30_000 });
+if (end.outcome !== "reached") throw new Error("a task failed");
 console.log("done");
 
 export async function invalid(): Promise<void> {
@@ -65,9 +71,13 @@ export async function invalid(): Promise<void> {
   // @ts-expect-error
   worker.task("2nd-try", async () => {});
   // @ts-expect-error
+  worker.task("input", async (task) => console.log(task.input.output.id));
+  // @ts-expect-error
+  worker.task("input", async (task) => console.log(task.input.outcome === "not_started"));
+  // @ts-expect-error
   client.worker(machine1).task("any", async () => {});
   // @ts-expect-error
-  await client.propose(defaultMachine, "1", "invoke.stopped");
+  await client.propose(defaultMachine, "1", "send.rejected");
   // @ts-expect-error
   await client.append(defaultMachine, "1", "class", ["1"]);
   // @ts-expect-error

@@ -10,7 +10,7 @@ use crate::check::read::data::expressions::Environment;
 use crate::check::read::reader::Reader;
 use crate::expr::Data;
 use crate::expr::field::{self, Field};
-use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT, is_wildcard, matches_wildcard};
+use crate::foundation::names::{SEND_REJECTED_EVENT, is_wildcard, matches_wildcard};
 use crate::foundation::quote::quoted;
 use crate::model::chart::{StateId, Tree, with_type};
 use crate::model::message::SEND_REJECTED_FIELDS;
@@ -29,8 +29,6 @@ struct EventFields<'a> {
     payloads: &'a BTreeMap<String, Vec<Field>>,
     /// The fields of `event` in the `onDone` of each invocation, by the invocation's `done_cause`.
     invocations: BTreeMap<&'a str, &'a [Field]>,
-    /// The fields of `invoke.stopped`.
-    stopped: &'a [Field],
 }
 
 impl EventFields<'_> {
@@ -42,8 +40,6 @@ impl EventFields<'_> {
             &*SEND_REJECTED_FIELDS
         } else if event.starts_with("(error ") {
             &*ERROR_FIELDS
-        } else if event == STOPPED_EVENT {
-            self.stopped
         } else {
             self.payloads.get(event).map_or(&[], Vec::as_slice)
         }
@@ -74,7 +70,6 @@ impl Reader<'_, '_> {
         root: &DraftState,
         states: &mut [DraftState],
         sources: &[Source<'_>],
-        stopped_fields: &[Field],
     ) {
         let entry = |id: StateId| find(sources[usize::from(id.0)].members, "entry");
         let reads_event = |id| entry(id).is_some_and(|found| mentions(&found.item, "event"));
@@ -89,8 +84,7 @@ impl Reader<'_, '_> {
                 .flat_map(|state| &state.invocations)
                 .map(|draft| (draft.done_cause.as_str(), draft.invocation.done_fields.as_slice()))
                 .collect();
-            let events =
-                EventFields { payloads: self.payloads, invocations, stopped: stopped_fields };
+            let events = EventFields { payloads: self.payloads, invocations };
             for (id, found) in readers.into_iter().filter_map(|id| Some((id, entry(id)?))) {
                 let causes = &causes[usize::from(id.0)];
                 readable.insert(id, self.common_fields(&events, causes, &found.item));

@@ -10,11 +10,8 @@ use crate::check::read::data::roles;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{TransitionTable, check_keys};
 use crate::expr::Type;
-use crate::expr::field::{Field, MAX_TYPE_PARTS};
 use crate::foundation::limits::MAX_ALTERNATIVES;
-use crate::foundation::names::{
-    SEND_REJECTED_EVENT, STOPPED_EVENT, check_event, is_built_in_event, is_wildcard,
-};
+use crate::foundation::names::{SEND_REJECTED_EVENT, check_event, is_built_in_event, is_wildcard};
 use crate::foundation::quote::quoted;
 use crate::model::chart::{StateId, Transition, with_type};
 use crate::model::message::SEND_REJECTED_FIELDS;
@@ -24,29 +21,24 @@ use crate::syntax::members::{boolean, find, object, one_or_many, string, type_mi
 use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::join;
 
-/// The maximum number of declarations in `event.tasks`. It is the limit for any expression's type.
-const MAX_STOPPED_PARTS: usize = 2 * MAX_TYPE_PARTS;
-
 /// What makes an instance try a transition. That decides which keys the transition can have.
 #[derive(Copy, Clone, PartialEq, Eq)]
 pub(crate) enum Trigger {
     /// An event that a caller proposes.
     Proposal,
-    /// `invoke.stopped` or `send.rejected`, which are handled under `on` too, but have no caller.
+    /// `send.rejected`, which is handled under `on` too, but has no caller.
     BuiltIn,
     /// A timer, the outcome of a task, `always` or `onDone`.
     Internal,
 }
 
 impl Reader<'_, '_> {
-    /// Reads the events under the key `on`, with their transitions. `stopped_fields` are the
-    /// fields of the event `invoke.stopped`.
+    /// Reads the events under the key `on`, with their transitions.
     pub(crate) fn handlers(
         &mut self,
         on: &Member,
         path: &str,
         source: Option<StateId>,
-        stopped_fields: &[Field],
     ) -> Handlers {
         let Some(members) = object(&on.item, path, self.report) else { return Vec::new() };
         let mut handlers = Vec::with_capacity(members.len());
@@ -73,7 +65,6 @@ impl Reader<'_, '_> {
             let shortened = without_final_ignore(member);
             let member = shortened.as_ref().unwrap_or(member);
             let transitions = match member.key.as_str() {
-                STOPPED_EVENT => self.stopped_handler(member, &path, source, stopped_fields),
                 SEND_REJECTED_EVENT => {
                     let env = env.with_event(&*SEND_REJECTED_FIELDS);
                     self.transitions(member, &path, source, env, Trigger::BuiltIn)
@@ -277,28 +268,6 @@ impl Reader<'_, '_> {
             self.report.error(item.span, &path, message, hint);
         }
         states.into_iter().collect()
-    }
-
-    /// Reads the transitions for `invoke.stopped`.
-    fn stopped_handler(
-        &mut self,
-        found: &Member,
-        path: &str,
-        source: Option<StateId>,
-        fields: &[Field],
-    ) -> Vec<DraftTransition> {
-        if !fields.iter().all(|it| it.kind.is_within(usize::MAX, &mut { MAX_STOPPED_PARTS })) {
-            let message = format!(
-                "too many declarations in the outputs of all tasks (limit {MAX_STOPPED_PARTS})"
-            );
-            let hint = "this event can carry any of them; declare only what the machine reads";
-            self.report.error(found.key_span, path, message, Some(hint.to_owned()));
-            return Vec::new();
-        }
-        let hint = "this event has `event.tasks`, a list of \
-                    `{invocation, task, id, index, item, outcome, output}`";
-        let env = Environment::new(self.context).with_event(fields).with_event_hint(hint);
-        self.transitions(found, path, source, env, Trigger::BuiltIn)
     }
 }
 

@@ -1,7 +1,4 @@
 //! Reads `invoke`.
-//!
-//! That takes two passes, because an invocation over outcomes gets the types of its variables from
-//! other invocations. The first pass reads the settings, and the second the expressions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,6 +12,7 @@ use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{InvokeTable, check_keys};
 use crate::expr::field::Field;
 use crate::expr::reads::Reads;
+use crate::expr::{Expression, Type};
 use crate::foundation::names::check_name;
 use crate::model::chart::StateId;
 use crate::model::invocation::{
@@ -28,13 +26,14 @@ use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::{assignment, join};
 
 /// The keys of `invoke` that only make sense together with another one.
-const DEPENDENT_KEYS: [(&str, &str); 6] = [
+const DEPENDENT_KEYS: [(&str, &str); 7] = [
     ("id", "machine"),
     ("output", "machine"),
     ("cancelEvent", "machine"),
     ("abandon", "machine"),
     ("maxConcurrency", "forEach"),
     ("failFast", "forEach"),
+    ("accumulate", "undo"),
 ];
 
 /// One invocation as it was written.
@@ -53,27 +52,19 @@ impl Reader<'_, '_> {
         sources: &[Source<'_>],
         tasks: &[Arc<Task>],
     ) -> Vec<DraftInvocation> {
-        let errors = self.report.error_count();
         let mut entries = self.invoke_entries(top, "", None);
         for (id, source) in self.tree.ids().zip(sources) {
             entries.extend(self.invoke_entries(source.members, &source.key_path, Some(id)));
         }
         let mut drafts = Vec::new();
-        let mut tables = Vec::new();
         for entry in entries {
             let parts = entry.item.value.members().unwrap_or_default();
             if let Some(draft) = self.start_invocation(entry, parts, tasks) {
-                drafts.push(draft);
-                tables.push(parts);
+                drafts.push(self.finish_invocation(draft, parts));
             }
         }
-        let variables = self.variables(&drafts, self.report.error_count() == errors);
         self.check_unique_names(&drafts);
-        let all = drafts.into_iter().zip(tables).zip(variables);
-        all.filter_map(|((draft, parts), variables)| {
-            Some(self.finish_invocation(draft, parts, variables?))
-        })
-        .collect()
+        drafts
     }
 
     /// Splits the `invoke` among the `members` of a state, which is a table or a list of tables.
@@ -156,11 +147,14 @@ impl Reader<'_, '_> {
             None => None,
         };
         let work = self.work(parts, tasks, key_span, &path)?;
+        let undo = find(parts, "undo").and_then(|it| self.undo(it, &work, state, tasks, &path));
         let name = self.invocation_name(parts, &path).unwrap_or(work.name());
         let invocation = Invocation {
             name: name.into(),
             state,
             for_each,
+            undo,
+            accumulate: find(parts, "accumulate").is_some_and(|it| boolean(it, &path, self.report)),
             max_concurrency: self.max_concurrency(parts, &path),
             fail_fast: find(parts, "failFast").is_none_or(|it| boolean(it, &path, self.report)),
             input: None,
@@ -174,7 +168,6 @@ impl Reader<'_, '_> {
             done_fields: Vec::new(),
             done_reads: Reads::default(),
             variable_fields: Vec::new(),
-            variable_reads: Reads::default(),
             done_name: format!("(done {name})").into(),
             error_name: format!("(error {name})").into(),
             work,
@@ -194,16 +187,15 @@ impl Reader<'_, '_> {
         &mut self,
         mut draft: DraftInvocation,
         parts: &[Member],
-        variables: Vec<Field>,
     ) -> DraftInvocation {
         let path = &draft.key_path;
         let invocation = &mut draft.invocation;
+        let variables =
+            invocation.for_each.as_ref().map(|it| self.variables(it)).unwrap_or_default();
         let env = Environment::new(self.context).with_variables(&variables);
         let id = find(parts, "id").filter(|_| invocation.work.child().is_some());
         let id = id.and_then(|id| self.instance_id(id, path, env));
         invocation.input = self.item_input(parts, draft.key_span, path, &invocation.work, env);
-        let input = invocation.input.iter().flatten().map(|(_, value)| value);
-        invocation.variable_reads = Reads::of(input.chain(&id), &variables);
         invocation.variable_fields = variables;
         invocation.done_fields = invocation.declare_done_fields();
         if let Work::Machine(child) = &mut invocation.work {
@@ -226,6 +218,45 @@ impl Reader<'_, '_> {
         draft.on_done = self.outcome(find(parts, "onDone"), path, invocation.state, env);
         draft.on_error = self.on_error(parts, path, invocation.state);
         draft
+    }
+
+    fn for_each(&mut self, found: &Member, path: &str) -> Option<Arc<Expression>> {
+        // A constant count needs no quotes.
+        let mut item = found.item.clone();
+        if let Value::Int(count) = item.value {
+            item.value = Value::String(count.to_string());
+        }
+        let expected = [Type::List(Type::Json.into()), Type::Int];
+        self.expression(&item, &join(path, "forEach"), &expected, Environment::new(self.context))
+    }
+
+    /// Declares `index` and `item`. If `for_each` is a count, the item is the index.
+    fn variables(&self, for_each: &Expression) -> Vec<Field> {
+        let item = for_each.to_field("", self.context).item().cloned();
+        let item = item.unwrap_or_else(|| Field::new("", Type::Int));
+        vec![Field::new("index", Type::Int), Field { name: "item".to_owned(), ..item }]
+    }
+
+    fn undo(
+        &mut self,
+        found: &Member,
+        work: &Work,
+        state: Option<StateId>,
+        tasks: &[Arc<Task>],
+        path: &str,
+    ) -> Option<Arc<Task>> {
+        let (message, hint) = if state.is_none() {
+            (
+                "an invocation at the top level cannot have `undo`",
+                "it runs until the instance ends; move it into a state",
+            )
+        } else if work.child().is_some_and(|child| child.cancel_event.is_none()) {
+            ("an abandoned child cannot be undone", "remove `undo` or `abandon`")
+        } else {
+            return self.named_task(found, tasks, path);
+        };
+        self.report.error(found.key_span, &join(path, "undo"), message, Some(hint.to_owned()));
+        None
     }
 
     fn invocation_name<'m>(&mut self, parts: &'m [Member], path: &str) -> Option<&'m str> {
@@ -330,7 +361,12 @@ impl Reader<'_, '_> {
             self.report.error(span, path, "missing key `task`", Some(hint));
             return None;
         };
-        let path = join(path, "task");
+        self.named_task(found, tasks, path)
+    }
+
+    /// Looks up the task that `task` or `undo` names.
+    fn named_task(&mut self, found: &Member, tasks: &[Arc<Task>], path: &str) -> Option<Arc<Task>> {
+        let path = join(path, &found.key);
         let name = string(&found.item, &path, self.report)?;
         if let Err(error) = check_name(name) {
             let hint = "workers ask for the task by this name, such as \"send_mail\"".to_owned();

@@ -1,7 +1,7 @@
 //! Reads the work that states invoke: tasks and child machines.
 
+mod compensation;
 mod final_result;
-mod for_each;
 mod input;
 mod invoke;
 mod tasks;

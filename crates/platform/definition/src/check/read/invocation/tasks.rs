@@ -30,25 +30,36 @@ use crate::syntax::wording::{assignment, join};
 const SHORT_LEASE_MS: u64 = 1_000;
 
 impl Reader<'_, '_> {
-    /// Returns each task that the `top` level or a state in `sources` invokes, sorted by name.
+    /// Returns each task that the `top` level or a state in `sources` invokes or names as `undo`,
+    /// sorted by name.
     pub(crate) fn read_tasks(&mut self, top: &[Member], sources: &[Source<'_>]) -> Vec<Arc<Task>> {
-        let mut invoked: BTreeSet<_> = invoked_names(top).take(MAX_TASKS).collect();
+        let mut invoked: BTreeSet<_> = task_names(top, "task").take(MAX_TASKS).collect();
+        let mut undoing = BTreeSet::new();
         for source in sources {
-            let was_within_limit = invoked.len() <= MAX_TASKS;
-            invoked.extend(invoked_names(source.members));
-            if was_within_limit && invoked.len() > MAX_TASKS {
+            let was_within_limit = invoked.len() + undoing.len() <= MAX_TASKS;
+            invoked.extend(task_names(source.members, "task"));
+            undoing.extend(task_names(source.members, "undo"));
+            if was_within_limit && invoked.len() + undoing.len() > MAX_TASKS {
                 let message = format!("too many different tasks (limit {MAX_TASKS})");
                 let hint = "let several states invoke one task, with different `input`".to_owned();
                 self.report.error(source.key_span, &source.key_path, message, Some(hint));
             }
         }
+        for source in sources {
+            if let Some(name) = task_names(source.members, "undo").find(|it| invoked.contains(it)) {
+                let message = format!("the undo task {name:?} is also invoked directly");
+                let hint = "the two get different inputs, so give them different names".to_owned();
+                self.report.error(source.key_span, &source.key_path, message, Some(hint));
+            }
+        }
+        undoing.retain(|name| invoked.insert(name));
         let declared = find(top, "tasks").and_then(|it| object(&it.item, "tasks", self.report));
         let mut tasks = Vec::new();
         let mut undeclared = invoked.clone();
         for Member { key: name, key_span, item } in declared.unwrap_or_default() {
             let path = join("tasks", name);
             let settings = object(item, &path, self.report).unwrap_or_default();
-            let task = self.task(name, settings);
+            let task = self.task(name, settings, undoing.contains(name.as_str()));
             if undeclared.remove(name.as_str()) {
                 tasks.push(task);
             } else if named(name, *key_span, &path, self.report) {
@@ -59,15 +70,25 @@ impl Reader<'_, '_> {
                 self.report.error(*key_span, &path, message, Some(hint));
             }
         }
-        tasks.extend(undeclared.into_iter().map(|name| self.task(name, &[])));
+        tasks.extend(undeclared.into_iter().map(|name| self.task(name, &[], false)));
         tasks.sort_by(|a, b| a.name.cmp(&b.name));
         tasks.into_iter().map(Arc::new).collect()
     }
 
-    fn task(&mut self, name: &str, members: &[Member]) -> Task {
+    fn task(&mut self, name: &str, members: &[Member], is_undo: bool) -> Task {
         let settings = Settings { members, path: join("tasks", name) };
         let path = &settings.path;
         check_keys(members, path, &TaskTable::KEYS, self.report);
+        for key in ["input", "output", "key", "priority"].into_iter().filter(|_| is_undo) {
+            let hint = "it gets the input, the output, the key and the priority of the item that it undoes";
+            settings.error(
+                key,
+                &format!("an undo task cannot have `{key}`"),
+                hint.into(),
+                self.report,
+            );
+        }
+        let has_key = is_undo || settings.has("key");
         let priority = self.task_expression(&settings, "priority", &[Type::Int]);
         let key = self.task_expression(&settings, "key", &[Type::String, Type::Int]);
         let report = &mut *self.report;
@@ -79,14 +100,14 @@ impl Reader<'_, '_> {
             lease_ms: settings.duration("lease", 1, report).unwrap_or(DEFAULT_LEASE_MS),
             priority,
             key,
-            concurrency: settings.concurrency(report),
-            rate: settings.rate(report),
+            concurrency: settings.concurrency(has_key, report),
+            rate: settings.rate(has_key, report),
             ordered: find(members, "ordered").is_some_and(|found| boolean(found, path, report)),
             declared_input: settings.fields("input", report),
             output: settings.output(report),
         };
         settings.check_lease(&task, report);
-        settings.check_order(&task, report);
+        settings.check_order(&task, has_key, report);
         task
     }
 
@@ -103,11 +124,11 @@ impl Reader<'_, '_> {
     }
 }
 
-/// Returns the tasks that a state invokes, as far as their names are valid.
-fn invoked_names(members: &[Member]) -> impl Iterator<Item = &str> {
+/// Returns the tasks that the invocations of a state have under `key`, as far as their names are valid.
+fn task_names<'a>(members: &'a [Member], key: &'a str) -> impl Iterator<Item = &'a str> {
     let invocations = find(members, "invoke").map_or(&[][..], |it| one_or_many(&it.item));
-    invocations.iter().filter_map(|invoke| {
-        let Value::String(name) = &find(invoke.value.members()?, "task")?.item.value else {
+    invocations.iter().filter_map(move |invoke| {
+        let Value::String(name) = &find(invoke.value.members()?, key)?.item.value else {
             return None;
         };
         check_name(name).is_ok().then_some(name.as_str())
@@ -208,13 +229,19 @@ impl<'a> Settings<'a> {
     }
 
     /// Returns the table of `concurrency` or `rate`, after the checks that they have in common.
-    fn limits(&self, key: &str, keys: &Keys, report: &mut Report) -> Option<Settings<'a>> {
+    fn limits(
+        &self,
+        key: &str,
+        keys: &Keys,
+        has_key: bool,
+        report: &mut Report,
+    ) -> Option<Settings<'a>> {
         let limits = self.table(key, keys, report)?;
         if !limits.has("max") && !limits.has("perKey") {
             let hint = format!("add a limit such as {}", assignment(report, "max", "10"));
             self.error(key, &format!("`{key}` requires `max` or `perKey`"), hint, report);
         }
-        if !self.has("key") {
+        if !has_key {
             let example = assignment(report, "key", "\"ctx.tenant\"");
             let hint = format!("give the task a key, as in {example}, or use `max`");
             limits.error("perKey", "`perKey` requires a `key`", hint, report);
@@ -222,15 +249,15 @@ impl<'a> Settings<'a> {
         Some(limits)
     }
 
-    fn concurrency(&self, report: &mut Report) -> Option<Concurrency> {
-        let limits = self.limits("concurrency", &ConcurrencyTable::KEYS, report)?;
+    fn concurrency(&self, has_key: bool, report: &mut Report) -> Option<Concurrency> {
+        let limits = self.limits("concurrency", &ConcurrencyTable::KEYS, has_key, report)?;
         let max = limits.count("max", report);
         let per_key = limits.count("perKey", report);
         Some(Concurrency { max, per_key })
     }
 
-    fn rate(&self, report: &mut Report) -> Option<Rate> {
-        let limits = self.limits("rate", &RateTable::KEYS, report)?;
+    fn rate(&self, has_key: bool, report: &mut Report) -> Option<Rate> {
+        let limits = self.limits("rate", &RateTable::KEYS, has_key, report)?;
         if !limits.has("per") {
             let hint = format!("add the period, as in {}", assignment(report, "per", "\"1s\""));
             self.error("rate", "`rate` requires `per`", hint, report);
@@ -253,9 +280,8 @@ impl<'a> Settings<'a> {
     }
 
     /// Warns of settings that `ordered` overrules.
-    fn check_order(&self, task: &Task, report: &mut Report) {
+    fn check_order(&self, task: &Task, has_key: bool, report: &mut Report) {
         let Some(found) = find(self.members, "ordered").filter(|_| task.ordered) else { return };
-        let has_key = self.has("key");
         let at_once = task.concurrency.and_then(|it| if has_key { it.per_key } else { it.max });
         let message = if at_once.is_some_and(|count| count > 1) {
             "ordered tasks of one key run one at a time, whatever `concurrency` allows"

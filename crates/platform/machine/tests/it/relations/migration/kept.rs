@@ -136,33 +136,3 @@ fn namesakes_in_nested_states_are_told_apart_by_their_paths() {
     machines.revise(&format!("{outer}migrate = {{ from = 1, states = {{ 'A.B' = 'A' }} }}"));
     assert_eq!(machines.hazard(plain()), mismatch("a", Mismatch::Removed));
 }
-
-#[test]
-fn the_outcomes_of_a_closed_run_follow_a_rename() {
-    let chart = |name| {
-        format!(
-            "states.A.invoke = {{ task = 't', name = '{name}', forEach = '2', input.n = 'item', onDone = 'B' }}
-            states.B.on.undo = 'C'
-            states.C.invoke.task = 'undo'
-            states.C.invoke.input.n = 'item'
-            states.C.invoke.forEach = {{ invocation = '{name}', outcomes = ['completed'] }}\n"
-        )
-    };
-    let mut machines = start(&chart("a"));
-    machines.work_off("m/t");
-    machines.migrate_to(&(chart("b") + "migrate = { from = 1, invocations.a = 'b' }"));
-    machines.propose("m/p undo");
-    assert_eq!(inputs(&machines.poll("m/undo")), json!([{ "n": 0 }, { "n": 1 }]));
-}
-
-#[test]
-fn a_renamed_state_does_not_get_invoke_stopped_again() {
-    let state = |name| format!("states.{name}.on.'invoke.stopped'.assign.x = 'ctx.x + 1'\n");
-    let chart = |name| {
-        invoke("task = 't'") + &state(name) + &format!("states.A.on = {{ go = '{name}' }}\n")
-    };
-    let mut machines = start(&chart("B"));
-    machines.propose("m/p go");
-    machines.migrate_to(&(chart("C") + "migrate = { from = 1, states.B = 'C' }"));
-    assert_eq!(machines.field("m/p", "x"), 1);
-}

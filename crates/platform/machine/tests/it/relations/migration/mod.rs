@@ -8,6 +8,7 @@ mod kept;
 mod refusals;
 mod repairs;
 mod selection;
+mod undo_log;
 
 use quorate_api::migration::{MigrationCounts, MigrationOverride};
 use quorate_api::task::LeasedTask;
@@ -114,7 +115,7 @@ impl Machines {
 
     /// Expects that `hazard` refuses `m/p`, and that only its own flag overrides that.
     fn overrides(&mut self, hazard: &Hazard) -> String {
-        let is_restart = hazard.allowed_by() == Some(MigrationOverride::Restart);
+        let is_restart = hazard.allowed_by() == MigrationOverride::Restart;
         let flag = |restart| MigrateCommand { restart, force: !restart, ..plain() };
         assert_eq!(self.hazard(plain()), *hazard);
         assert_eq!(self.hazard(flag(!is_restart)), *hazard);

@@ -118,27 +118,6 @@ fn an_instance_between_two_reordered_invocations_is_refused() {
 }
 
 #[test]
-fn outcomes_that_an_undo_step_needs_must_stay_readable() {
-    let chart = |name, input| {
-        format!(
-            "states.A.invoke = {{ task = 't', name = '{name}', forEach = '2', input.n = 'item', onDone = 'B' }}
-            states.B.on.undo = 'C'
-            states.C.invoke.task = 'undo'
-            states.C.invoke.input.n = '{input}'
-            states.C.invoke.forEach = {{ invocation = '{name}', outcomes = ['completed'] }}\n"
-        )
-    };
-    for next in [chart("b", "item"), chart("a", "outcome.output.square") + OUTPUT] {
-        let mut machines = start(&chart("a", "item"));
-        machines.work_off("m/t");
-        machines.revise(&next);
-        machines.overrides(&Hazard::Outcomes { invocation: "a".into() });
-        machines.propose("m/p undo");
-        assert!(machines.incidents("m").starts_with("p task undo: "));
-    }
-}
-
-#[test]
 fn deferred_events_must_still_fit() {
     let chart = |kind, handler| {
         format!(
@@ -210,18 +189,6 @@ fn a_finished_run_cannot_gain_a_target() {
     machines.work_off("m/t");
     machines.revise("states.A.invoke = [{ task = 't', onDone = 'Done' }, { task = 'u' }]");
     assert_eq!(machines.hazard(plain()), mismatch("t", Mismatch::Finished));
-}
-
-#[test]
-fn no_flag_migrates_a_run_that_is_stopping() {
-    let chart = invoke("task = 't', forEach = '2', input.n = 'item', onError = 'Done'");
-    let mut machines = start(&chart);
-    let tasks = machines.poll("m/t");
-    machines.fail("m", &tasks[0], "bad");
-    machines.revise(&chart);
-    assert_eq!(machines.hazard(forced_restart()), Hazard::Stopping);
-    machines.finish(&tasks[1..]);
-    machines.accepts(plain());
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod batches;
 mod bulk;
+mod compensation;
 mod definitions;
 mod instances;
 mod nested;

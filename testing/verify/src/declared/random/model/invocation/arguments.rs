@@ -4,6 +4,7 @@ use super::ItemId;
 use crate::declared::random::data::{Context, Field, INHERITED};
 use crate::declared::random::model::Model;
 use crate::declared::random::model::task::Arguments;
+use crate::declared::random::observe::Input;
 
 impl Model {
     pub(super) fn child_context(&self, run: u64) -> Context {
@@ -17,8 +18,7 @@ impl Model {
     /// `None` if the input cannot be evaluated.
     pub(super) fn input(&self, id: ItemId) -> Option<u64> {
         let run = &self.runs[&id.run];
-        let value = run.values.as_ref()?[id.index as usize];
-        Some(run.context[run.origin.invoke().input]? + 1 + value)
+        Some(run.context[run.origin.invoke().input]? + 1 + u64::from(id.index))
     }
 
     pub(super) fn arguments(&self, id: ItemId) -> Arguments {
@@ -30,7 +30,7 @@ impl Model {
             version: run.origin.chart.version,
             key: settings.key.map(|field| field.as_key(run.context[field])).unwrap_or_default(),
             priority: input.and(priority).unwrap_or(0),
-            input,
+            input: input.map(Input::Value),
         }
     }
 }

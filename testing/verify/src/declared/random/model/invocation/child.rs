@@ -26,6 +26,7 @@ pub(in crate::declared::random::model) struct ParentLink {
     /// The number of the child's ancestors.
     pub(super) depth: u8,
     status: Status,
+    has_accepted_cancel: bool,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -54,14 +55,15 @@ impl Instance {
     }
 
     fn ending(&self) -> Option<Ending> {
-        self.has_ended().then(|| match self.chart.states[&self.leaf].result {
-            Some(FinalResult::Error(code)) if self.invocations.has_left_effects => {
-                Ending::failure(Effect::Unknown, code)
-            }
+        let mut ending = match self.chart.states[&self.leaf].result {
             Some(FinalResult::Error(code)) => Ending::failure(Effect::Failed, code),
             Some(FinalResult::Output(field)) => Ending::completion(self.context[field]),
             None => Ending::completion(None),
-        })
+        };
+        if self.parent.is_some_and(|link| link.has_accepted_cancel) {
+            ending.effect = Effect::Cancelled;
+        }
+        self.has_ended().then_some(ending)
     }
 }
 
@@ -88,7 +90,13 @@ impl Model {
         let input = self.input(item).ok_or(error_code::INPUT_INVALID)?;
         let key = Key { machine: run.origin.invoke().work.name(), id: child_id(input) };
         let status = if run.is_abandoning() { Status::Abandoned } else { Status::Awaited };
-        let link = ParentLink { parent: run.parent.key, item, depth: run.depth + 1, status };
+        let link = ParentLink {
+            parent: run.parent.key,
+            item,
+            depth: run.depth + 1,
+            status,
+            has_accepted_cancel: false,
+        };
         let context = self.child_context(item.run).text();
         self.create(key, Some(&context), Origin::Parent(link)).map_err(|code| {
             if code == RejectionCode::PayloadInvalid {
@@ -105,11 +113,11 @@ impl Model {
     pub(in crate::declared::random::model) fn update_parent(
         &mut self,
         child: &mut Instance,
-        has_migrated: bool,
+        has_transitioned: bool,
     ) {
         match (child.parent.map(|link| link.status), child.ending()) {
             (None | Some(Status::Abandoned), _) | (Some(Status::Awaited), None) => {}
-            (Some(Status::Reported), Some(_)) if has_migrated => {}
+            (Some(Status::Reported), Some(_)) if !has_transitioned => {}
             (Some(Status::Reported), None) => self.report_to_parent(child, Status::Awaited, None),
             (Some(_), ending) => self.report_to_parent(child, Status::Reported, ending),
         }
@@ -199,16 +207,11 @@ impl Model {
         }
         self.reports.remove(&number);
         self.blocked.remove(&Work::Report(number));
-        let is_unknown = awaits_items
-            && self.instance_at(child).is_none_or(|it| it.invocations.has_left_effects);
         self.fire_timers(parent);
         if self.open_item(item).is_none() {
             return;
         }
-        if let Some(mut ending) = ending {
-            if is_unknown && ending.effect == Effect::Failed {
-                ending.effect = Effect::Unknown;
-            }
+        if let Some(ending) = ending {
             self.count(CHILD_REPORTED, ending.result.is_ok());
             self.settle_item(item, ending);
             self.conclude(item.run);
@@ -240,7 +243,11 @@ impl Model {
                 .check_not_timed_out(child)
                 .and_then(|()| self.select(child, CANCEL, None))
             {
-                Ok(Selected::Take(step)) => {
+                Ok(Selected::Take(mut step)) => {
+                    step.instance
+                        .parent
+                        .iter_mut()
+                        .for_each(|link| link.has_accepted_cancel = true);
                     self.count(CHILD_CANCELLED, true);
                     self.commit(*step);
                 }

@@ -1,15 +1,32 @@
 //! What follows when an item ends, fails or is cancelled. Tasks and children have the same rules.
 
 use quorate_api::task::error_code;
+use quorate_machine::task::Output;
 
-use super::{ChosenError, Ending, ItemId};
-use crate::declared::random::data::Effect;
+use super::{Ending, ItemId};
+use crate::declared::random::data::{Effect, parse_payload};
 use crate::declared::random::model::Model;
 use crate::declared::random::model::blocked::Work;
-use crate::declared::random::model::coverage::{FAILED_AGAIN, FAILURE_WAS_OUTCOME, OUTPUT_INVALID};
+use crate::declared::random::model::coverage::{
+    FAILED_AGAIN, FAILURE_WAS_OUTCOME, ITEM_NEVER_STARTED, OUTPUT_INVALID, UNDO_INCIDENT,
+};
 use crate::declared::random::observe::{Cause, Subject};
 
 impl Model {
+    /// Returns the one field that all generated outputs declare, or `None` if `output` is invalid.
+    /// An undo task may return anything.
+    pub(in crate::declared::random::model) fn accept_output(
+        &self,
+        id: ItemId,
+        output: &Output,
+    ) -> Option<u64> {
+        if self.runs[&id.run].undo.is_some() {
+            return Some(0);
+        }
+        let Output::Json(text) = output else { return None };
+        parse_payload(text)
+    }
+
     /// Returns false if the item becomes an incident instead of ending.
     pub(in crate::declared::random::model) fn settle_item(
         &mut self,
@@ -22,18 +39,19 @@ impl Model {
             self.end_item(id, effect, result.ok());
             return true;
         };
-        if code == error_code::INPUT_INVALID || code == error_code::OUTPUT_INVALID {
+        if run.undo.is_some() {
+            self.count(UNDO_INCIDENT, true);
+            self.raise_on_item(id, effect, code);
+        } else if code == error_code::INPUT_INVALID || code == error_code::OUTPUT_INVALID {
             self.item_mut(id).has_kept_output = code == error_code::OUTPUT_INVALID;
             self.count(OUTPUT_INVALID, effect == Effect::Completed);
             self.raise_on_item(id, effect, code);
         } else if run.current.invoke().fail_fast {
-            match self.choose_on_error(id.run, code) {
-                Ok(transition) => {
+            match self.match_on_error(id.run, code) {
+                Ok(()) => {
                     self.end_item(id, effect, None);
-                    self.run_mut(id.run).error =
-                        Some(ChosenError { code: code.clone(), guard: transition.guard });
+                    self.run_mut(id.run).error = Some(code.clone());
                     self.cancel_run(id.run);
-                    self.cancel_neighbors(id.run, &transition);
                 }
                 Err(code) => self.raise_on_item(id, effect, code),
             }
@@ -55,6 +73,9 @@ impl Model {
         item.output = output;
         item.has_ended = true;
         if let Some(task) = item.task {
+            if effect == Effect::NotStarted && self.tasks.has_had_lease(task.number) {
+                self.item_mut(id).effect = Effect::Unknown;
+            }
             self.tasks.remove(task.number);
         }
         self.progress += 1;
@@ -77,7 +98,7 @@ impl Model {
         let item = &run.items[id.index as usize];
         let target =
             item.task.map(|task| task.to_string()).or(item.child.map(|key| key.to_string()));
-        self.block(Work::Item(id), run.parent, Subject { target, ..run.subject() }, cause);
+        self.block(Work::Item(id), run.parent, Subject { target, ..run.item_subject() }, cause);
     }
 
     /// A run that waits tries again after each change to one of its items.
@@ -91,7 +112,9 @@ impl Model {
 
     /// The first task is cancelled at once, and the other items when the registry gets to them.
     pub(super) fn cancel_run(&mut self, number: u64) {
+        let had_unstarted_items = self.has_unstarted_items(number);
         self.run_mut(number).is_cancelled = true;
+        self.count(ITEM_NEVER_STARTED, had_unstarted_items && !self.has_unstarted_items(number));
         self.blocked.remove(&Work::Run(number));
         let first = ItemId { run: number, index: 0 };
         if self.open_item(first).is_some_and(|item| item.task.is_some()) {

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use quorate_api::migration::MigrationCounts;
 
 use super::open::{is_kept, keeps_name};
-use super::{Declaration, EarlierRun, Invocations, Item, Run};
+use super::{Declaration, Run};
 use crate::declared::random::chart::{Chart, Invoke, ROOT, is_within, lineage};
 use crate::declared::random::data::Effect;
 use crate::declared::random::model::blocked::Work;
 use crate::declared::random::model::coverage::{RUN_MIGRATED, RUN_RENAMED};
 use crate::declared::random::model::macrostep::{Macrostep, kept_state};
 use crate::declared::random::model::migration::Hazard;
-use crate::declared::random::model::{Instance, Model};
+use crate::declared::random::model::{Instance, Model, proof};
 
 /// The states that an instance may have entered so far, to judge by its chart without the guards.
 fn past_states(Instance { chart, leaf, .. }: &Instance) -> BTreeSet<&str> {
@@ -71,7 +71,7 @@ impl Model {
     }
 
     /// What the newest version calls an invocation of `old`. `None` if another has taken its name.
-    fn new_name(&self, old: &Chart, name: &'static str) -> Option<&'static str> {
+    pub(super) fn new_name(&self, old: &Chart, name: &'static str) -> Option<&'static str> {
         self.later_versions(old).try_fold(name, |name, it| it.migration.translate_name(name))
     }
 
@@ -82,13 +82,6 @@ impl Model {
     ) -> String {
         self.later_versions(old).fold(path.to_owned(), |path, it| it.migration.translate(&path))
     }
-
-    /// The invocations whose outcomes `new` reads, and `old` has not kept.
-    fn missing_outcomes(&self, old: &Chart, new: &Chart) -> Vec<&'static str> {
-        let kept = old.invocations().filter(|it| is_kept(old, it));
-        let kept: Vec<_> = kept.filter_map(|it| self.new_name(old, it.name)).collect();
-        new.outcomes_read().filter(|name| !kept.contains(name)).collect()
-    }
 }
 
 /// # Before a migration
@@ -98,8 +91,7 @@ impl Model {
         let (kept, _) = self.match_runs(&step.instance, &step.entered);
         let numbers = step.instance.invocations.successors.keys();
         let left = numbers.filter(|number| kept.iter().all(|(it, _)| it != *number));
-        left.map(|number| &self.runs[number])
-            .any(|run| !run.has_ended && run.items.iter().any(|item| self.has_begun(item)))
+        left.map(|number| &self.runs[number]).any(|run| !run.is_finished && self.has_begun(run))
     }
 
     /// Notes which invocations continue the runs of `new`, which has just received its chart and its
@@ -111,19 +103,12 @@ impl Model {
         restart: bool,
     ) -> Vec<Hazard> {
         let mut hazards = Vec::new();
-        let Invocations { open, stopped, awaits_stopped, .. } = &old.invocations;
-        if self.is_stopping(old.address()) || *awaits_stopped || !stopped.is_empty() {
-            hazards.push(Hazard::Stopping);
-        }
+        let open = &old.invocations.open;
         let mut unmatched = new.declarations();
         for declaration in old.declarations() {
             let number =
                 *open.iter().find(|it| self.runs[it].current == declaration).expect("it is open");
             let run = &self.runs[&number];
-            let is_cancelling = run.is_cancelled && !self.is_incident(&Work::Run(number));
-            if !run.has_ended && (is_cancelling || run.source != EarlierRun::None) {
-                hazards.push(Hazard::Stopping);
-            }
             let name = self.new_name(&old.chart, run.name);
             let position = unmatched.iter().position(|it| Some(it.invoke().name) == name);
             let successor =
@@ -133,9 +118,7 @@ impl Model {
                 || self.open_items(number).any(|(_, item)| item.has_failed);
             match successor.filter(|_| !(restart && has_incident)) {
                 Some(successor) => drop(new.invocations.successors.insert(number, successor)),
-                None if run.items.iter().any(|item| self.has_begun(item)) => {
-                    hazards.push(Hazard::Started)
-                }
+                None if self.has_begun(run) => hazards.push(Hazard::Started),
                 None => {}
             }
         }
@@ -146,32 +129,42 @@ impl Model {
             before[0] != before[1] && after == Some(before.map(|it| !it))
         });
         hazards.extend((is_reordered && !new.has_ended()).then_some(Hazard::Reordered));
-        let forgets_outcomes = old.chart.outcomes_read().any(|name| {
-            old.invocations.latest.get(name).is_some_and(Option::is_some)
-                && self.new_name(&old.chart, name).is_none_or(|name| !keeps_name(&new.chart, name))
-        });
-        if forgets_outcomes
-            && !new.has_ended()
-            && !self.missing_outcomes(&old.chart, &new.chart).is_empty()
-        {
-            hazards.push(Hazard::Outcomes);
+        for stack in &mut new.invocations.undo_log {
+            stack.name = stack.name.and_then(|name| self.new_name(&old.chart, name));
         }
+        hazards.extend((!new.is_log_proven(&BTreeSet::new())).then_some(Hazard::UndoUnproven));
+        let logged: Vec<_> = proof::logged_names(&old.chart, &old.leaf)
+            .into_iter()
+            .filter_map(|name| self.new_name(&old.chart, name))
+            .collect();
+        let is_unlogged =
+            proof::passed_names(&new.chart, &new.leaf).iter().any(|name| !logged.contains(name));
+        hazards.extend(is_unlogged.then_some(Hazard::Unlogged));
         hazards
     }
 
-    /// Whether an item is running, or may have been completed.
-    fn has_begun(&self, item: &Item) -> bool {
-        let has_task =
-            item.task.filter(|_| !item.has_ended).map(|task| self.tasks.has_begun(task.number));
-        matches!(item.effect, Effect::Completed | Effect::Unknown)
-            || has_task.unwrap_or(!item.has_ended && !item.has_failed)
+    /// Whether a run has an item that is running, or may have had an effect. With `undo`, a failed
+    /// item counts too.
+    fn has_begun(&self, run: &Run) -> bool {
+        let may_be_done = |effect| {
+            effect > Effect::Failed || (effect == Effect::Failed && run.origin.invoke().has_undo)
+        };
+        run.items.iter().any(|item| match item.task.filter(|_| !item.has_ended) {
+            Some(task) => {
+                self.tasks.is_leased(task.number) || may_be_done(self.tasks.effect(task.number))
+            }
+            None => may_be_done(item.effect) || (!item.has_ended && !item.has_failed),
+        })
     }
 }
 
 /// Whether the `onDone` and `onError` of `new` can take over a run.
 fn can_continue(run: &Run, new: &Declaration) -> bool {
     let (earlier, later) = (run.current.invoke(), new.invoke());
-    if !run.has_ended {
+    if earlier.has_undo != later.has_undo {
+        return false;
+    }
+    if !run.is_finished {
         return earlier.for_each.is_some() == later.for_each.is_some()
             && earlier.fail_fast == later.fail_fast;
     }
@@ -212,8 +205,8 @@ impl Model {
         if !run.is_running() {
             return 0;
         }
-        let values = run.values.clone().or_else(|| self.values_of(number).ok()).unwrap_or_default();
-        (values.len() - run.items.iter().filter(|item| item.has_ended).count()) as u64
+        let total = run.total.or_else(|| self.count_items(number).ok()).unwrap_or(0);
+        (total - run.items.iter().filter(|item| item.has_ended).count()) as u64
     }
 
     pub(super) fn migrate_runs(
@@ -230,12 +223,12 @@ impl Model {
             .collect();
         latest.retain(|name, _| keeps_name(&new.chart, name));
         // A run that the migration has cancelled keeps its name, unless it is the latest of that name.
-        for (name, number) in latest.iter().filter_map(|(name, run)| Some((*name, (*run)?))) {
-            self.run_mut(number).name = name;
+        for (name, number) in &*latest {
+            self.run_mut(*number).name = name;
         }
         for (number, declaration) in kept {
-            if is_kept(&new.chart, declaration.invoke()) {
-                latest.entry(declaration.invoke().name).or_insert(Some(number));
+            if is_kept(declaration.invoke()) {
+                latest.entry(declaration.invoke().name).or_insert(number);
             }
             self.run_mut(number).name = declaration.invoke().name;
             self.count(RUN_MIGRATED, true);
@@ -244,9 +237,6 @@ impl Model {
                 self.runs[&number].current.invoke().name != self.runs[&number].name,
             );
             self.run_mut(number).current = declaration;
-        }
-        for name in self.missing_outcomes(&old.chart, &new.chart) {
-            latest.entry(name).or_insert(None);
         }
     }
 }

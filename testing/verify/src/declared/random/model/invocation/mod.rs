@@ -9,7 +9,7 @@ mod migration;
 mod open;
 mod remedy;
 mod start;
-mod stopped;
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,11 +18,13 @@ use quorate_api::incident::WorkKind;
 use quorate_api::task::{TaskId, error_code};
 
 pub(super) use self::child::{ParentLink, Report};
+use self::undo::Stack;
 use super::blocked::Work;
+use super::task::Arguments;
 use super::{Address, Instance, Model};
 use crate::declared::random::Key;
 use crate::declared::random::chart::{Chart, Invoke, Invoked};
-use crate::declared::random::data::{Context, Effect, Guard};
+use crate::declared::random::data::{Context, Effect};
 use crate::declared::random::observe::{Cause, Subject};
 
 /// What an instance knows of its runs, which are given by their numbers.
@@ -32,14 +34,11 @@ pub(super) struct Invocations {
     open: Vec<u64>,
     /// During a migration, the invocations of the new version that continue them.
     successors: BTreeMap<u64, Declaration>,
-    /// The latest of each name. `None` if there may have been one whose outcomes are lost.
-    latest: BTreeMap<&'static str, Option<u64>>,
-    /// Those that the next `invoke.stopped` reports.
-    stopped: Vec<u64>,
-    awaits_stopped: bool,
-    /// Whether it has ended without a chance to undo a run that needed it.
-    has_left_effects: bool,
-    pub(super) stopped_due_ms: Option<u64>,
+    /// The latest of each name, among those with `forEach` or children.
+    latest: BTreeMap<&'static str, u64>,
+    undo_log: Vec<Stack>,
+    /// Since when the next step of its `compensate` state is due.
+    pub(super) compensation_due_ms: Option<u64>,
 }
 
 /// An invocation in one version of a machine.
@@ -61,31 +60,32 @@ pub(super) struct Run {
     /// The declaration and the context with which it was opened. Its items come from these.
     origin: Declaration,
     context: Context,
-    /// What [`Invocations::latest`] had for the invocation whose outcomes it reads.
-    source: EarlierRun,
-    /// For each item, what its input adds. `None` until `forEach` has been evaluated.
-    values: Option<Vec<u64>>,
+    /// Set if its items are the undo tasks of another run, whose declarations and context it
+    /// shares.
+    undo: Option<Undo>,
+    /// The number of items. `None` until `forEach` has been evaluated.
+    total: Option<usize>,
     /// Those that have started.
     items: Vec<Item>,
     is_cancelled: bool,
     /// Whether the parent has left the state.
     is_closed: bool,
+    /// Whether the parent has taken its `onDone` or `onError`.
+    is_finished: bool,
+    /// Whether its items have ended, and it has no transition left to take.
     has_ended: bool,
-    error: Option<ChosenError>,
+    /// The code of the failure that `onError` has matched.
+    error: Option<String>,
 }
 
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-enum EarlierRun {
-    None,
-    Lost,
-    Number(u64),
-}
-
-/// The code of a failure, and the guard of the `onError` that was chosen for it.
 #[derive(Clone, Debug)]
-struct ChosenError {
-    code: String,
-    guard: Option<Guard>,
+struct Undo {
+    /// The number of the run that it undoes.
+    source: u64,
+    /// The `compensate` state that has opened the run.
+    state: String,
+    /// The arguments of its tasks.
+    entries: Vec<Arguments>,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -146,37 +146,23 @@ impl PartialEq for Declaration {
     }
 }
 
-impl Invocations {
-    /// The runs whose outcomes the instance may still read.
-    fn readable(&self) -> BTreeSet<u64> {
-        self.open
-            .iter()
-            .chain(&self.stopped)
-            .chain(self.latest.values().flatten())
-            .copied()
-            .collect()
-    }
-}
-
 impl Run {
     fn is_running(&self) -> bool {
         !self.is_cancelled && !self.has_ended
     }
 
     fn has_unstarted_items(&self) -> bool {
-        self.values.as_ref().is_none_or(|values| self.items.len() < values.len())
+        (!self.is_cancelled || self.is_abandoning()) && self.total != Some(self.items.len())
     }
 
     fn is_complete(&self) -> bool {
         !self.has_unstarted_items() && self.items.iter().all(|item| item.has_ended)
     }
 
-    fn needs_undo(&self) -> bool {
-        self.is_cancelled
-            && self
-                .items
-                .iter()
-                .any(|item| matches!(item.effect, Effect::Completed | Effect::Unknown))
+    /// Whether the parent must now take its `onDone` or `onError`.
+    fn owes_transition(&self) -> bool {
+        let is_open = self.undo.is_none() && !self.is_closed && !self.is_finished;
+        is_open && (self.error.is_some() || self.is_complete())
     }
 
     /// Whether it was cancelled, but must still create all its children.
@@ -184,13 +170,9 @@ impl Run {
         self.is_cancelled && self.error.is_none() && self.origin.invoke().abandon
     }
 
-    fn subject(&self) -> Subject {
-        let kind = match self.origin.invoke().work {
-            _ if self.is_complete() => WorkKind::Transition,
-            Invoked::Task(_) => WorkKind::Task,
-            Invoked::Machine(_) => WorkKind::Child,
-        };
-        Subject::new(kind, self.name)
+    fn item_subject(&self) -> Subject {
+        let is_task = self.undo.is_some() || matches!(self.origin.invoke().work, Invoked::Task(_));
+        Subject::new(if is_task { WorkKind::Task } else { WorkKind::Child }, self.name)
     }
 }
 
@@ -215,7 +197,12 @@ impl Model {
 
     fn block_run(&mut self, number: u64, cause: Cause) {
         let run = &self.runs[&number];
-        self.block(Work::Run(number), run.parent, run.subject(), cause);
+        let subject = if run.owes_transition() {
+            Subject::new(WorkKind::Transition, run.name)
+        } else {
+            run.item_subject()
+        };
+        self.block(Work::Run(number), run.parent, subject, cause);
     }
 
     pub(super) fn has_unstarted_items(&self, number: u64) -> bool {
@@ -226,14 +213,16 @@ impl Model {
         self.runs[&item.run].is_cancelled
     }
 
-    /// Whether work of states that the instance has left is still going on.
+    /// Whether an instance has cancelled work that has not ended. A run whose `onError` is blocked
+    /// does not count yet.
     pub(super) fn is_stopping(&self, parent: Address) -> bool {
-        self.runs.values().any(|run| run.parent == parent && run.is_closed && !run.has_ended)
+        let mut own = self.runs.values().filter(|run| run.parent == parent);
+        own.any(|run| run.is_cancelled && !run.has_ended && !run.owes_transition())
     }
 
     pub(super) fn runs_with_children(&self, parent: &Instance, machine: &'static str) -> Vec<u64> {
         let Invocations { open, latest, .. } = &parent.invocations;
-        let all = open.iter().chain(latest.values().flatten()).copied();
+        let all = open.iter().chain(latest.values()).copied();
         all.filter(|number| self.runs[number].origin.invoke().work == Invoked::Machine(machine))
             .collect()
     }
@@ -243,26 +232,25 @@ impl Model {
         let ready = live.filter(|(number, run)| {
             let has_lagging_item =
                 run.is_cancelled && self.open_items(**number).any(|(_, item)| !item.is_cancelled);
-            has_lagging_item || run.is_complete() || self.may_start_item(**number)
+            has_lagging_item
+                || run.owes_transition()
+                || run.is_complete()
+                || self.may_start_item(**number)
         });
         ready.map(|(number, run)| (run.parent.key.machine, Work::Run(*number)))
     }
 
-    /// The runs whose outcomes something may still read.
-    fn readable_runs(&self) -> BTreeSet<u64> {
-        let mut numbers: BTreeSet<u64> =
-            self.instances.values().flat_map(|it| it.invocations.readable()).collect();
-        for run in self.runs.values().filter(|run| !run.has_ended) {
-            if let EarlierRun::Number(number) = run.source {
-                numbers.insert(number);
-            }
-        }
-        numbers
-    }
-
-    /// This only keeps the scans of the model short.
+    /// Removes the runs that nothing refers to. This only keeps the scans of the model short.
     pub(super) fn forget_old_runs(&mut self) {
-        let readable = self.readable_runs();
-        self.runs.retain(|number, run| !run.has_ended || readable.contains(number));
+        let mut known = BTreeSet::<u64>::new();
+        for Invocations { open, latest, undo_log, .. } in
+            self.instances.values().map(|it| &it.invocations)
+        {
+            known.extend(open.iter().chain(latest.values()));
+            known.extend(undo_log.iter().flat_map(|stack| &stack.runs));
+        }
+        let open = self.runs.values().filter(|run| !run.has_ended);
+        known.extend(open.filter_map(|run| Some(run.undo.as_ref()?.source)));
+        self.runs.retain(|number, run| !run.has_ended || known.contains(number));
     }
 }

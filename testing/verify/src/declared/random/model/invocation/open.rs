@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Declaration, EarlierRun, Invocations, Run};
-use crate::declared::random::chart::{Chart, Invoke, Invoked, ROOT};
+use super::{Declaration, Invocations, Run};
+use crate::declared::random::chart::{Chart, Invoke, Invoked};
 use crate::declared::random::model::blocked::Work;
+use crate::declared::random::model::coverage::UNDO_CANCELLED;
 use crate::declared::random::model::{Instance, Model};
 
 impl Instance {
@@ -27,24 +28,15 @@ impl Instance {
 }
 
 /// Whether the latest run of an invocation outlives its state.
-pub(super) fn is_kept(chart: &Chart, invoke: &Invoke) -> bool {
-    invoke.for_each.is_some()
-        || matches!(invoke.work, Invoked::Machine(_))
-        || chart.outcomes_read().any(|name| name == invoke.name)
+pub(super) fn is_kept(invoke: &Invoke) -> bool {
+    invoke.for_each.is_some() || matches!(invoke.work, Invoked::Machine(_))
 }
 
 pub(super) fn keeps_name(chart: &Chart, name: &str) -> bool {
-    chart.invocations().any(|invoke| invoke.name == name && is_kept(chart, invoke))
+    chart.invocations().any(|invoke| invoke.name == name && is_kept(invoke))
 }
 
 impl Model {
-    /// An instance that is imported past its initial state may have run invocations elsewhere.
-    pub(in crate::declared::random::model) fn mark_outcomes_lost(new: &mut Instance) {
-        if new.leaf != new.chart.initial_leaf(ROOT) {
-            new.invocations.latest.extend(new.chart.outcomes_read().map(|name| (name, None)));
-        }
-    }
-
     /// Returns the runs that go on after a macrostep that has `entered` these states, and the
     /// invocations that need a new run.
     pub(super) fn match_runs(
@@ -67,12 +59,13 @@ impl Model {
         (kept, unmatched)
     }
 
-    /// Whether an instance, which may be migrating, is in a leaf whose invocations have all ended.
+    /// Whether an instance, which may be migrating, is in a leaf whose invocations have all
+    /// finished.
     pub(in crate::declared::random::model) fn is_leaf_done(&self, instance: &Instance) -> bool {
         let (kept, _) = self.match_runs(instance, &BTreeSet::new());
         let ended = kept
             .iter()
-            .filter(|(number, it)| it.state == instance.leaf && self.runs[number].has_ended)
+            .filter(|(number, it)| it.state == instance.leaf && self.runs[number].is_finished)
             .count();
         ended > 0 && ended == instance.chart.states[&instance.leaf].invoke.len()
     }
@@ -88,14 +81,8 @@ impl Model {
         let open = kept.iter().map(|(number, _)| *number).collect();
         let mut closed = std::mem::replace(&mut new.invocations.open, open);
         closed.retain(|number| !new.invocations.open.contains(number));
-        if closed.iter().any(|number| !self.runs[number].has_ended)
-            || self.begins_to_await_stopped(old, new, entered)
-        {
-            new.invocations.awaits_stopped = true;
-            new.invocations.stopped.extend(&closed);
-        }
         for number in closed {
-            self.close_run(new, number);
+            self.close_run(number);
         }
         match old {
             Some(old) if old.chart.version != new.chart.version => {
@@ -103,81 +90,75 @@ impl Model {
             }
             Some(_) | None => {}
         }
-        let has_opened = !unmatched.is_empty();
+        if entered.iter().any(|path| new.chart.states[path].commit) {
+            self.commit_log(new);
+        }
         for declaration in unmatched {
             self.open_run(new, declaration);
         }
-        if has_opened {
-            self.cancel_new_neighbors(new);
-        }
-        self.plan_stopped(new);
+        self.plan_compensation(new);
     }
 
-    /// A chosen `onError` also cancels the runs that are opened later. `parent` is not stored yet.
-    fn cancel_new_neighbors(&mut self, parent: &Instance) {
-        self.instances.insert(parent.key, parent.clone());
-        for &number in &parent.invocations.open {
-            if let Some(on_error) = self.chosen_on_error(number) {
-                self.cancel_neighbors(number, &on_error);
-            }
-        }
-        self.instances.remove(&parent.key);
-    }
-
-    pub(in crate::declared::random::model) fn close_all_runs(&mut self, instance: &mut Instance) {
-        self.blocked.remove(&Work::Stopped(instance.address()));
-        for number in instance.invocations.open.clone() {
-            self.close_run(instance, number);
+    pub(in crate::declared::random::model) fn close_all_runs(&mut self, instance: &Instance) {
+        self.blocked.remove(&Work::Compensation(instance.address()));
+        let undo_run = self.undo_run(instance.address());
+        self.count(UNDO_CANCELLED, undo_run.is_some());
+        for number in instance.invocations.open.iter().chain(&undo_run) {
+            self.close_run(*number);
         }
     }
 
-    fn close_run(&mut self, parent: &mut Instance, number: u64) {
+    fn close_run(&mut self, number: u64) {
         self.run_mut(number).is_closed = true;
         if self.runs[&number].has_ended {
             return;
         }
         self.cancel_run(number);
         if self.runs[&number].is_complete() {
-            parent.invocations.has_left_effects |=
-                self.runs[&number].needs_undo() && parent.has_ended();
             self.end_run(number);
         }
     }
 
     fn open_run(&mut self, parent: &mut Instance, declaration: Declaration) {
-        let invoke = declaration.invoke();
-        let Some(number) = self.run_numbers.pop_front() else {
-            return self.require(
-                false,
-                "entering a state opens its invocations",
-                (parent.key, invoke.name),
-            );
-        };
-        let source = match invoke.reads().and_then(|name| parent.invocations.latest.get(name)) {
-            None => EarlierRun::None,
-            Some(None) => EarlierRun::Lost,
-            Some(Some(number)) => EarlierRun::Number(*number),
-        };
+        let invoke = declaration.invoke().clone();
+        let Some(number) = self.add_run(Run::new(parent, declaration)) else { return };
         parent.invocations.open.push(number);
-        if is_kept(&parent.chart, invoke) {
-            parent.invocations.latest.insert(invoke.name, Some(number));
+        if is_kept(&invoke) {
+            parent.invocations.latest.insert(invoke.name, number);
         }
-        let run = Run {
+        if invoke.has_undo {
+            self.log_run(parent, invoke.name, number);
+        }
+        self.start_first_task(number);
+    }
+
+    /// Stores a run under the next number that the registry has chosen.
+    pub(super) fn add_run(&mut self, run: Run) -> Option<u64> {
+        let number = self.run_numbers.pop_front();
+        let evidence = (run.parent.key, run.name);
+        self.require(number.is_some(), "a state opens its invocations", evidence);
+        self.runs.insert(number?, run);
+        number
+    }
+}
+
+impl Run {
+    pub(super) fn new(parent: &Instance, declaration: Declaration) -> Run {
+        Run {
             parent: parent.address(),
             depth: parent.parent.map_or(0, |link| link.depth),
-            name: invoke.name,
+            name: declaration.invoke().name,
             current: declaration.clone(),
             origin: declaration,
             context: parent.context,
-            source,
-            values: None,
+            undo: None,
+            total: None,
             items: Vec::new(),
             is_cancelled: false,
             is_closed: false,
+            is_finished: false,
             has_ended: false,
             error: None,
-        };
-        self.runs.insert(number, run);
-        self.start_first_task(number);
+        }
     }
 }

@@ -3,11 +3,10 @@
 use quorate_api::task::error_code;
 use quorate_machine::Remedy;
 
-use super::{EarlierRun, ItemId};
+use super::ItemId;
 use crate::declared::random::data::Effect;
 use crate::declared::random::model::Model;
 use crate::declared::random::model::blocked::Work;
-use crate::declared::random::model::task::value_of;
 
 impl Model {
     pub(in crate::declared::random::model) fn remedy_item(&mut self, id: ItemId, remedy: &Remedy) {
@@ -17,11 +16,12 @@ impl Model {
             || (run.is_abandoning() && item.child.is_none() && !self.is_purged(run.parent));
         match (remedy, item.task) {
             _ if !is_wanted => self.cancel_item(id),
+            (Remedy::Discard, _) if run.undo.is_some() => {}
             // Without this item, the parent would wait for ever.
             (Remedy::Discard, _) if run.current.invoke().fail_fast && !run.is_cancelled => {}
             (Remedy::Discard, _) => self.cancel_item(id),
             (Remedy::Resolve(output), _) => {
-                if let Some(value) = value_of(output) {
+                if let Some(value) = self.accept_output(id, output) {
                     self.end_item(id, Effect::Completed, Some(value));
                 }
             }
@@ -32,7 +32,7 @@ impl Model {
                 }
             }
             (Remedy::Retry { .. }, Some(task)) => {
-                if self.input(id).is_none() {
+                if run.undo.is_none() && self.input(id).is_none() {
                     return self.raise_on_item(id, item.effect, error_code::INPUT_INVALID);
                 }
                 self.retry_task(task.number);
@@ -55,21 +55,26 @@ impl Model {
     }
 
     pub(in crate::declared::random::model) fn remedy_run(&mut self, number: u64, remedy: &Remedy) {
-        let run = self.run_mut(number);
         match remedy {
             Remedy::Retry { .. } => {}
-            Remedy::Resolve(output) => match (&mut run.items[..], value_of(output)) {
-                ([item], Some(value)) if item.output.is_some() => item.output = Some(value),
-                _ => return,
-            },
+            Remedy::Resolve(output) => {
+                let value = self.accept_output(ItemId { run: number, index: 0 }, output);
+                let run = self.run_mut(number);
+                match &mut run.items[..] {
+                    [item] if item.output.is_some() && value.is_some() && run.total == Some(1) => {
+                        item.output = value
+                    }
+                    _ => return,
+                }
+            }
             Remedy::Discard
-                if run.values.is_none() && (run.is_closed || run.source != EarlierRun::None) =>
+                if self.runs[&number].total.is_none() && self.runs[&number].is_closed =>
             {
-                run.values = Some(Vec::new())
+                self.run_mut(number).total = Some(0)
             }
             Remedy::Discard | Remedy::RetryWith { .. } => return,
         }
-        self.advance_run(number);
+        self.advance_run(number, true);
     }
 
     /// Gives up the incident of a purged instance.

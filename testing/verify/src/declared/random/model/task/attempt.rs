@@ -6,10 +6,9 @@ use quorate_machine::RejectionCode;
 use quorate_machine::task::{Action, Output, Renewal, Report};
 
 use super::{Effect, LeaseTerms, Phase, Task};
-use crate::declared::random::data::parse_payload;
 use crate::declared::random::model::coverage::{
-    ATTEMPT_TIMED_OUT, LATE_OUTCOME, LEASE_EXPIRED, LEASE_RENEWED, LEASE_SAVED, STALE_LEASE,
-    TASK_COMPLETED, TASK_IN_TRANSACTION, TASK_RETRIED,
+    ATTEMPT_INTERRUPTED, ATTEMPT_TIMED_OUT, LATE_OUTCOME, LEASE_EXPIRED, LEASE_RENEWED,
+    LEASE_SAVED, STALE_LEASE, TASK_COMPLETED, TASK_IN_TRANSACTION, TASK_RETRIED,
 };
 use crate::declared::random::model::invocation::Ending;
 use crate::declared::random::model::{Address, Model, Outcome, text};
@@ -28,12 +27,6 @@ impl Failure<'_> {
     fn new(code: &str) -> Failure<'_> {
         Failure { code, is_permanent: false, delay_ms: None, may_have_killed_worker: false }
     }
-}
-
-/// The one field that all generated tasks declare as their output. `None` if it is invalid.
-pub(in crate::declared::random::model) fn value_of(output: &Output) -> Option<u64> {
-    let Output::Json(text) = output else { return None };
-    parse_payload(text)
 }
 
 impl Model {
@@ -121,27 +114,36 @@ impl Model {
                 report.action,
                 Action::Fail { permanent: false, .. } | Action::Release { .. }
             );
+        let is_interrupted = matches!(
+            &report.action,
+            Action::Fail { error, .. } if error.code == error_code::OUTCOME_UNKNOWN
+        );
+        self.count(ATTEMPT_INTERRUPTED, is_interrupted);
         task.effect = task.effect.max(match report.action {
-            _ if is_timeout => Effect::Unknown,
+            _ if is_timeout || is_interrupted => Effect::Unknown,
             Action::Complete(_) => Effect::Completed,
             Action::Fail { .. } => Effect::Failed,
             Action::Release { .. } => Effect::NotStarted,
         });
+        let output = match &report.action {
+            Action::Complete(output) => self.accept_output(task.item, output),
+            Action::Fail { .. } | Action::Release { .. } => None,
+        };
         if task.is_cancelled {
             self.count(LATE_OUTCOME, true);
-            self.confirm_cancellation(&task);
+            self.confirm_cancellation(&task, output);
             return ReportStatus::Cancelled;
         }
         let end = match &report.action {
             _ if is_timeout => AttemptEnd::TimedOut,
-            Action::Complete(output) if value_of(output).is_some() => AttemptEnd::Completed,
+            Action::Complete(_) if output.is_some() => AttemptEnd::Completed,
             Action::Complete(_) | Action::Fail { .. } => AttemptEnd::Failed,
             Action::Release { .. } => AttemptEnd::Released,
         };
         self.end_attempt(task.instance, task.id.number, end);
         match &report.action {
-            Action::Complete(output) => {
-                let has_ended = self.finish(task, Ending::completion(value_of(output)));
+            Action::Complete(_) => {
+                let has_ended = self.finish(task, Ending::completion(output));
                 self.count(TASK_COMPLETED, has_ended);
                 if has_ended { ReportStatus::Completed } else { ReportStatus::Failed }
             }
@@ -173,7 +175,7 @@ impl Model {
         self.newest(machine)?;
         let task = self.held_task(machine, lease).filter(|task| !task.is_cancelled);
         let task = task.ok_or(RejectionCode::LeaseLost)?;
-        let output = value_of(output).ok_or(RejectionCode::PayloadInvalid)?;
+        let output = self.accept_output(task.item, output).ok_or(RejectionCode::PayloadInvalid)?;
         self.end_attempt(task.instance, task.id.number, AttemptEnd::Completed);
         self.end_item(task.item, Effect::Completed, Some(output));
         if let Some(code) = self.conclude(task.item.run) {
@@ -194,8 +196,8 @@ impl Model {
         has_ended
     }
 
-    fn confirm_cancellation(&mut self, task: &Task) {
-        self.end_item(task.item, task.effect, None);
+    fn confirm_cancellation(&mut self, task: &Task, output: Option<u64>) {
+        self.end_item(task.item, task.effect, output);
         self.conclude(task.item.run);
     }
 
@@ -234,7 +236,7 @@ impl Model {
         let Some(terms) = task.terms() else { return self.schedule(task, 0) };
         task.effect = task.effect.max(Effect::Unknown);
         if task.is_cancelled {
-            return self.confirm_cancellation(&task);
+            return self.confirm_cancellation(&task, None);
         }
         let is_timeout = terms.expires_ms >= terms.timeout_at_ms;
         self.count(if is_timeout { ATTEMPT_TIMED_OUT } else { LEASE_EXPIRED }, true);

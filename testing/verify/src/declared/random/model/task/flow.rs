@@ -93,7 +93,7 @@ fn is_full(keys: &[&str], key: &str, max: Option<u32>, per_key: Option<u32>) -> 
 /// # Settings
 impl Model {
     pub(in crate::declared::random::model) fn define_queues(&mut self, chart: &Chart) {
-        for (&task, &settings) in chart.invoked_tasks() {
+        for (&task, &settings) in chart.used_tasks() {
             let name = QueueName { machine: chart.machine, task };
             self.tasks.queues.entry(name).or_insert(Queue {
                 settings,
@@ -313,6 +313,7 @@ impl Model {
         }
         let TaskSettings { lease_ms, timeout_ms, .. } = queue.settings;
         task.attempt += 1;
+        task.has_had_lease = true;
         task.worker.clone_from(&request.worker);
         task.phase = Phase::Leased(LeaseTerms {
             lease,

@@ -13,14 +13,13 @@ use quorate_api::task::{Lease, ReportStatus, TaskId, TaskStatus};
 use quorate_machine::task::{LeaseRequest, Operation, Report, RetryStep, TaskCommand, TaskReply};
 use quorate_machine::{RejectionCode, Reply};
 
-pub(super) use self::attempt::value_of;
 use self::flow::Queue;
 use super::coverage::{REPORT_UNPROCESSED, RETRIED_NOW};
 use super::invocation::ItemId;
 use super::{Address, Model, Outcome, text};
 use crate::declared::random::Key;
 use crate::declared::random::data::Effect;
-use crate::declared::random::observe::TaskSummary;
+use crate::declared::random::observe::{Input, TaskSummary};
 
 const NOTHING_STARVES: &str = "no task is starved";
 
@@ -55,8 +54,9 @@ pub(super) struct Task {
     key: String,
     priority: u64,
     /// `None` if it could not be evaluated.
-    input: Option<u64>,
+    input: Option<Input>,
     attempt: u32,
+    has_had_lease: bool,
     phase: Phase,
     is_cancelled: bool,
     is_suspect: bool,
@@ -89,12 +89,13 @@ struct LeaseTerms {
 }
 
 /// What the expressions of a task have yielded.
+#[derive(Clone, Debug)]
 pub(super) struct Arguments {
     pub(super) version: u64,
     pub(super) key: String,
     pub(super) priority: u64,
     /// `None` if it could not be evaluated.
-    pub(super) input: Option<u64>,
+    pub(super) input: Option<Input>,
 }
 
 impl Task {
@@ -140,12 +141,17 @@ impl Tasks {
         self.open.insert(task.id.number, task);
     }
 
-    /// Whether a task is running.
-    /// Whether a task is running, or an earlier attempt may have completed it.
-    pub(super) fn has_begun(&self, number: u64) -> bool {
-        let task = &self.open[&number];
-        task.status() == TaskStatus::Running
-            || matches!(task.effect, Effect::Completed | Effect::Unknown)
+    pub(super) fn is_leased(&self, number: u64) -> bool {
+        self.open[&number].terms().is_some()
+    }
+
+    /// The most that the ended attempts of a task may have done.
+    pub(super) fn effect(&self, number: u64) -> Effect {
+        self.open[&number].effect
+    }
+
+    pub(super) fn has_had_lease(&self, number: u64) -> bool {
+        self.open[&number].has_had_lease
     }
 
     pub(super) fn remove(&mut self, number: u64) {
@@ -188,7 +194,7 @@ impl Model {
             attempt: task.attempt,
             lease: task.terms().map(|terms| terms.lease),
             due_ms: task.due_ms(),
-            input: task.terms().and(task.input),
+            input: task.terms().and(task.input.clone()),
             error: task.error.clone(),
             progress: task.progress.clone(),
         };
@@ -332,6 +338,7 @@ impl Model {
             priority,
             input,
             attempt: 0,
+            has_had_lease: false,
             phase: self.tasks.ready(),
             is_cancelled: false,
             is_suspect: false,

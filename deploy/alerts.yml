@@ -233,8 +233,8 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A machine has had waiting work for half an hour."
-          cause: "Its work waits for the quota, a state at its `limit`, a suspended machine, or a task or child that does not end."
-          action: "Run `quorate incident list MACHINE --waiting` to see the reasons. If a backlog behind a `limit` is normal for this machine, exclude it from the rule."
+          cause: "Its work waits for the quota, a suspended machine, or a task or child that does not end."
+          action: "Run `quorate incident list MACHINE --waiting` to see the reasons."
 
       - alert: QuorateTasksUnpolled
         expr: "max by (job, machine, task) (quorate_tasks{status=\"ready\"}) > 0 and max by (job, machine, task) (quorate_task_workers) == 0 and max by (job, machine, task) (quorate_tasks{status=\"running\"}) == 0 unless max by (job, machine, task) (quorate_task_queue_paused) == 1 unless on (job) max by (job) (quorate_cluster_paused) == 1"

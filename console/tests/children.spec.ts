@@ -39,16 +39,9 @@ test("a parent shows its children, and an operator abandons one", async ({ page,
   await expect(page.getByText("Caused by its parent")).toBeVisible();
   await client.propose("batch-part", "1", "jam");
   await client.propose("batch", "b", "stop");
-  await page.getByRole("link", { name: "Overview" }).click();
-  await page
-    .getByRole("listitem")
-    .filter({ hasText: "waiting" })
-    .getByRole("link", { name: "batch", exact: true })
-    .click();
-  await page.getByRole("row", { name: "cancel rejected" }).getByRole("link").first().click();
-  await expect(
-    page.getByRole("region", { name: "Invocations" }).getByText("cancel rejected"),
-  ).toBeVisible();
+  await client.wait("batch-part", "0");
+  await page.goto(cluster.url(routes.instance("batch", "b")));
+  await expect(page.getByRole("button", { name: "Abandon" })).toHaveCount(1);
   await expectAccessible(page);
   await page.getByRole("button", { name: "Abandon" }).click();
   await expect(page.getByTestId("state")).toHaveText("Done");

@@ -102,20 +102,20 @@ test("a message waits with its reason, and one that is an incident can be discar
   cluster,
 }) => {
   const { client } = cluster;
-  await define(cluster, "guest", {
-    Outside: { on: { enter: "Inside" } },
-    Inside: { limit: { max: 1 }, on: { leave: "Done" } },
-  });
+  await define(cluster, "guest", { Outside: { on: { enter: "Done", cancel: "Done" } } });
   const send = { machine: "guest", id: "id", event: "enter" };
-  await define(cluster, "ticket", { Valid: { on: { scan: { target: "Done", send } } } });
-  await client.propose("guest", "early", "enter", { create: true });
-  await client.create("guest", { id: "late" });
-  for (const id of ["late", "missing"])
-    await client.propose("ticket", id, "scan", { create: true });
+  // The message of a group waits for its second guest, who starts only when the first has ended.
+  const forEach = "['early', 'late']";
+  await define(cluster, "ticket", {
+    Valid: { on: { scan: { target: "Done", send }, group: { target: "Group", send } } },
+    Group: { invoke: { machine: "guest", forEach, id: "item", maxConcurrency: 1, onDone: "Done" } },
+  });
+  await client.propose("ticket", "late", "group", { create: true });
+  await client.propose("ticket", "missing", "scan", { create: true });
 
   await page.goto(cluster.url(routes.incidents("ticket")));
   const waiting = page.getByRole("region", { name: "Waiting work" });
-  await expect(waiting).toContainText(/message enter.*guest\/late.*limit/);
+  await expect(waiting).toContainText(/message enter.*guest\/late.*invocation/);
   const incident = page.getByRole("row", { name: "guest/missing" });
   await expect(incident.getByRole("button")).toHaveText(["Retry…", "Discard…"]);
   await expectAccessible(page);
@@ -131,7 +131,7 @@ test("a message waits with its reason, and one that is an incident can be discar
   await expect(page.getByRole("heading", { name: "0 incidents" })).toBeVisible();
 
   await waiting.getByRole("link", { name: "late", exact: true }).click();
-  await expect(waiting.getByRole("article")).toContainText("limit");
-  await client.propose("guest", "early", "leave");
+  await expect(waiting.getByRole("article")).toContainText("invocation");
+  await client.propose("guest", "early", "enter");
   await expect(waiting).toHaveCount(0);
 });

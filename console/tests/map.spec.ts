@@ -185,6 +185,24 @@ test("a nested machine shows its guards and timers", async ({ page, cluster }) =
   await expectAccessible(page);
 });
 
+test("the step out of a queue counts on its `always` arrow", async ({ page, cluster }) => {
+  const machine = "turnstile";
+  const { client } = cluster;
+  const states = {
+    Queued: { always: "Running" },
+    Running: { limit: { max: 1 }, on: { finish: "Done" } },
+    Done: { type: "final" },
+  };
+  await client.apply(machine, { format: 1, machine, version: 1, initial: "Queued", states });
+  for (const id of ["a", "b"]) await client.create(machine, { id });
+  await client.propose(machine, "a", "finish");
+  await client.wait(machine, "b", { states: ["Running"] });
+
+  await page.goto(cluster.url(routes.machine(machine)));
+  await expect(shape(page, "Queued>Running")).toHaveAccessibleName(/count: 2/);
+  await expect(page.locator(".map-arrow.undeclared")).toHaveCount(0);
+});
+
 test("instances of an older version can be seen and found", async ({ page, cluster }) => {
   const machine = await orders(cluster, "a", "b");
   await cluster.client.propose(machine, "a", "pay", { data: { cents: 500 } });

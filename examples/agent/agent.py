@@ -24,6 +24,8 @@ async def serve(model: Model) -> None:
             text = ""
             refund_cents = 0
             async for part in model(messages):
+                if task.cancelled:
+                    raise quorate.TaskError("cancelled")
                 if isinstance(part, Refund):
                     refund_cents = part.cents
                 else:

@@ -44,7 +44,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("postgres", &["api", "client", "tls", "transport"]),
     ("sim", &["raft", "wal", "replica", "store"]),
     ("swarm", &["api", "definition", "machine", "raft", "replica", "sim"]),
-    ("verify", &["api", "machine", "raft", "replica", "sim", "store", "swarm", "wal"]),
+    ("verify", &["raft", "sim", "store", "swarm", "wal"]),
     ("bench", &["api", "client", "e2e", "quorate", "tls"]),
     ("e2e", &["api", "client"]),
     (

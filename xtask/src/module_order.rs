@@ -1,7 +1,8 @@
 //! Checks that each child of a layered module uses only the children above it in the table in that
 //! module's documentation.
 //!
-//! The check reads paths as text, so it does not see where a method is defined.
+//! The check reads paths as text, and a method call has no path. So a feature of `machine` may also
+//! not add methods to a type of another feature.
 
 use std::fs;
 use std::path::Path;
@@ -12,8 +13,9 @@ use anyhow::Result;
 const LAYERED: [(&str, &[&str]); 3] = [
     ("crates/platform/definition/src", &[]),
     ("crates/platform/definition/src", &["check"]),
-    ("crates/platform/machine/src", &[]),
+    (MACHINE, &[]),
 ];
+const MACHINE: &str = "crates/platform/machine/src";
 
 /// Returns a message for each violation.
 pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
@@ -42,8 +44,13 @@ fn check_children(root: &Path, sources: &str, parent: &[&str]) -> Result<Vec<Str
         }
         let file = path.strip_prefix(&crate_dir)?.to_string_lossy().replace('\\', "/");
         if path != table_path && !file.ends_with("/tests.rs") {
-            for problem in violations(&layers, parent, &file, &fs::read_to_string(&path)?) {
+            let source = fs::read_to_string(&path)?;
+            for problem in violations(&layers, parent, &file, &source) {
                 problems.push(format!("{sources}/{file}: {problem} in {table_name}"));
+            }
+            for name in foreign_impls(&file, &source).filter(|_| sources == MACHINE) {
+                problems
+                    .push(format!("{sources}/{file}: write functions, not methods of `{name}`"));
             }
         }
     }
@@ -59,7 +66,7 @@ fn layers(source: &str) -> Vec<Vec<&str>> {
 /// Checks one `file` below the module `parent`. Both are relative to the crate root.
 fn violations(layers: &[Vec<&str>], parent: &[&str], file: &str, source: &str) -> Vec<String> {
     let layer_of = |name: &str| layers.iter().position(|layer| layer.contains(&name));
-    let module: Vec<_> = file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+    let module = module_of(file);
     let child = module[parent.len()];
     let Some(own) = layer_of(child) else {
         return vec![format!("add the module `{child}` to the table")];
@@ -80,6 +87,31 @@ fn violations(layers: &[Vec<&str>], parent: &[&str], file: &str, source: &str) -
         .collect()
 }
 
+/// Splits the path of a file below the crate root into the names of its modules.
+fn module_of(file: &str) -> Vec<&str> {
+    file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect()
+}
+
+/// Returns the types of other top-level modules for which `file` has an inherent `impl` block.
+fn foreign_impls<'a>(file: &'a str, source: &'a str) -> impl Iterator<Item = &'a str> {
+    let module = module_of(file);
+    let headers = source.lines().filter(|line| line.starts_with("impl") && !line.contains(" for "));
+    let types =
+        headers.filter_map(|line| line.strip_suffix(" {")?.rsplit(' ').next()?.split('<').next());
+    types.filter(move |name| {
+        let path = imports_from(source, name).and_then(|path| resolve(&module, path));
+        path.is_some_and(|path| path[0] != module[0])
+    })
+}
+
+/// Returns the start of the path with which `source` imports `name`.
+fn imports_from<'a>(source: &'a str, name: &str) -> Option<&'a str> {
+    let mut imports = source.split("\nuse ").skip(1).filter_map(|rest| rest.split(';').next());
+    let import =
+        imports.find(|it| it.split(|c: char| !c.is_alphanumeric()).any(|it| it == name))?;
+    import.split('{').next()
+}
+
 /// Resolves a `path` that is written in `module` to its segments below the crate root. Returns
 /// `None` unless the path starts with `crate::` or `super::`.
 fn resolve<'a>(module: &[&'a str], path: &'a str) -> Option<Vec<&'a str>> {
@@ -95,7 +127,7 @@ fn resolve<'a>(module: &[&'a str], path: &'a str) -> Option<Vec<&'a str>> {
 mod tests {
     use std::fs;
 
-    use super::{check_children, layers, violations};
+    use super::{check_children, foreign_impls, layers, violations};
 
     #[test]
     fn a_module_may_use_only_those_above_it() {
@@ -122,6 +154,14 @@ mod tests {
         assert_eq!(count("low/a.rs", "use super::super::top::A;"), 1);
         assert_eq!(count("low/mod.rs", "use super::top::A;"), 1);
         assert_eq!(count("top.rs", "pub(super) use super::low::A;"), 0);
+    }
+
+    #[test]
+    fn a_module_may_not_add_methods_to_a_type_of_another() {
+        let count = |source| foreign_impls("top/a.rs", source).count();
+        assert_eq!(count("\nuse crate::low::{A, B};\nimpl<'a> B<'a> {"), 1);
+        assert_eq!(count("\nuse crate::low::B;\nimpl Clone for B {"), 0);
+        assert_eq!(count("\nuse super::record::B;\nimpl B {"), 0);
     }
 
     #[test]

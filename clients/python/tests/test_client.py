@@ -457,16 +457,15 @@ def test_ctrl_c_interrupts_a_call_and_leaves_the_client_usable(server: Server, q
         assert (read_line(child), child.wait()) == ("a", 0)
 
 
-@pytest.mark.parametrize("code", ["instance_busy", "machine_suspended"])
-def test_a_transaction_that_completes_a_task_waits_for_its_instance(code: str) -> None:
-    body = {"outcome": "rejected", "step": 0, "code": code, "detail": ""}
+def test_a_transaction_that_completes_a_task_waits_for_its_instance() -> None:
+    body = {"outcome": "rejected", "step": 0, "code": "machine_suspended", "detail": ""}
     step: quorate.types.Mutation = {"machine": "m", "complete": {"lease": "l"}}
-    with fake_node(409, body) as (address, requests), Client(address) as client:
-        with pytest.raises(quorate.RejectedError):
-            client.transact([step], key="mine")
-        with ThreadPoolExecutor(1) as threads:
-            call = threads.submit(client.transact, [step])
-            wait_until(lambda: len(requests) >= 3)
-            body["code"] = "lease_lost"
-            assert isinstance(call.exception(), quorate.LeaseLostError)
-    assert len({request.headers["Idempotency-Key"] for request in requests}) == len(requests)
+    with (
+        fake_node(409, body) as (address, requests),
+        Client(address) as client,
+        ThreadPoolExecutor(1) as threads,
+    ):
+        call = threads.submit(client.transact, [step], key="mine")
+        wait_until(lambda: len(requests) >= 2)
+        body["code"] = "lease_lost"
+        assert isinstance(call.exception(), quorate.LeaseLostError)

@@ -107,6 +107,6 @@ def test_the_worker_on_the_front_page_starts_the_compensation(
     other_step = 'worker.task("book_flight", lambda task: None)\nworker.run()'
     script.write_text(blocks["python"].replace("worker.run()", other_step))
     with python(script) as worker:
-        result = client.wait("trip", "42", states=["CancellingHotel"], wait=120)
+        result = client.wait("trip", "42", states=["Undoing"], wait=120)
         worker.terminate()
     assert result["outcome"] == "reached"

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-import threading
+import queue
 from typing import Any
 
 import pytest
@@ -56,7 +56,7 @@ def test_a_reader_resumes_within_a_page_and_learns_the_end(client: Client, machi
         ]
     )
     ends = [follower.end for _ in follower]
-    assert ends == [None, {"reason": "final", "state": "Failed"}]
+    assert ends == [None, {"state": "Failed"}]
 
 
 def test_bad_input_and_lost_records_are_errors(client: Client, machine: str) -> None:
@@ -99,7 +99,7 @@ def test_appends_are_stored_once_in_order_and_before_the_outcome(
         if request.response == "batch":
             keys.append(decode(call.prepare(request).body)["key"])
             if len(keys) == 1:
-                raise error_of({"outcome": "rejected", "code": "quota_exceeded", "index": 1})
+                raise error_of({"outcome": "rejected", "code": "machine_suspended"})
             if len(keys) == 2:
                 send(self, request, call)
                 raise no_response("the response is lost", "unknown")
@@ -116,64 +116,57 @@ def test_appends_are_stored_once_in_order_and_before_the_outcome(
     worker.task(work)
     with running(worker):
         assert whole_log(client, machine) == [0, 1, 2, "completed"]
-    assert keys[0] != keys[1] == keys[2]
+    assert keys[0] == keys[1] == keys[2]
 
 
 @pytest.mark.parametrize("wrong", ["not a number", b"not JSON"])
-def test_a_refused_append_fails_the_later_ones_and_the_attempt(
+def test_a_failed_append_marks_the_records_and_the_task_completes(
     client: Client, machine: str, wrong: object
 ) -> None:
     def work(task: quorate.Task) -> None:
-        for item in (1, wrong, 2):
-            with contextlib.suppress(quorate.RejectedError, TypeError):
-                task.append("log", [item])
-        with contextlib.suppress(quorate.RejectedError, TypeError):
-            client.transact([{"machine": machine, "complete": {"lease": task.lease}}])
+        task.append("log", [1])
+        with pytest.raises((quorate.RejectedError, TypeError)):
+            task.append("log", [wrong])
+        task.append("log", [2])
 
     worker = client.worker(machine)
     worker.task(work)
     with running(worker):
-        assert whole_log(client, machine) == [1, "failed"]
-    assert "append_failed" in str(list(client.history(machine, "1")))
+        assert whole_log(client, machine) == [1, 2, "incomplete"]
 
 
-def test_a_cancelled_attempt_cannot_append_but_keeps_its_output(
+def test_a_transaction_completes_a_task_after_a_failed_append(client: Client, machine: str) -> None:
+    def work(task: quorate.Task) -> None:
+        task.append("log", [1])
+        with contextlib.suppress(quorate.RejectedError):
+            task.append("log", ["wrong"])
+        client.transact([{"machine": machine, "complete": {"lease": task.lease}}])
+
+    worker = client.worker(machine)
+    worker.task(work)
+    with running(worker):
+        assert whole_log(client, machine) == [1, "incomplete"]
+
+
+def test_an_append_of_a_cancelled_handler_is_dropped_and_its_output_is_kept(
     client: Client, machine: str
 ) -> None:
-    refused = threading.Event()
+    seen: queue.SimpleQueue[object] = queue.SimpleQueue()
 
     def work(task: quorate.Task) -> dict[str, str]:
         task.append("log", [1])
         client.propose(machine, "1", "cancel")
-        with pytest.raises(quorate.LeaseLostError):
-            task.append("log", [2])
-        refused.set()
+        seen.put((task.append("log", [2]), task.cancelled))
         return {"text": "charge-7"}
 
     errors: list[BaseException] = []
     worker = client.worker(machine, on_error=lambda error, _: errors.append(error))
     worker.task(work)
     with running(worker):
-        assert refused.wait(TIMEOUT)
+        assert seen.get(timeout=TIMEOUT) == (None, True)
     assert whole_log(client, machine) == [1, "cancelled"]
     assert errors == []
     assert "charge-7" in str(list(client.history(machine, "1")))
-
-
-def test_an_attempt_whose_append_came_after_the_timeout_does_not_complete(client: Client) -> None:
-    definition = JOBS.replace("NAME", "late").replace('timeout = "10m"', 'timeout = "1s"')
-    client.apply("late", definition + STREAMS)
-
-    def work(task: quorate.Task) -> None:
-        with contextlib.suppress(quorate.LeaseLostError):
-            while True:
-                task.append("log", [1])
-                task.cancellation.wait(TIMEOUT)
-
-    worker = client.worker("late")
-    worker.task(work)
-    with running(worker):
-        assert client.create_and_wait("late", states=["Failed"])["outcome"] == "reached"
 
 
 def test_an_outage_does_not_keep_a_worker_from_stopping(
@@ -191,4 +184,4 @@ def test_an_outage_does_not_keep_a_worker_from_stopping(
     worker = client.worker(machine, stop_timeout=0)
     worker.task("work", lambda task: task.append("log", [1]))
     worker.run()
-    assert "outcome_unknown" in str(list(client.history(machine, "1")))
+    assert client.get(machine, "1")["state"] == "Done"

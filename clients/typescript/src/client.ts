@@ -15,7 +15,7 @@ import {
 import { Tasks } from "./operations/tasks.js";
 import { type Watch, watch } from "./operations/watch.js";
 import { Reads } from "./sharing/reads.js";
-import { Waits } from "./sharing/waits.js";
+import { type Goal, Waits } from "./sharing/waits.js";
 import { encodeAppend, Writes } from "./sharing/writes.js";
 import { Api, checkName, keyed, path, split } from "./transport/api.js";
 import { Endpoints } from "./transport/endpoints.js";
@@ -60,7 +60,7 @@ import { openAppends } from "./worker/appends.js";
 import { Dispatcher } from "./worker/dispatcher.js";
 import { Worker, type WorkerOptions } from "./worker/worker.js";
 
-/** A transaction that completes a task is sent again after these rejections, and this pause. */
+/** A transaction that completes a task is sent again after these errors, and this pause. */
 const COMPLETION_RETRY_CODES = ["instance_busy", "machine_suspended"];
 const COMPLETION_PAUSE_MS = 500;
 
@@ -159,7 +159,7 @@ export interface ListOptions<T extends MachineTypes = MachineTypes> extends Read
 
 /** The options of `wait`. */
 export interface WaitOptions<T extends MachineTypes = MachineTypes> extends CallOptions {
-  /** Defaults to all final states. */
+  /** Defaults to all final states without `error`. */
   states?: readonly StateName<T>[] | undefined;
   /** How long to wait, in milliseconds. There is no limit by default. */
   waitMs?: number | undefined;
@@ -366,9 +366,9 @@ export class Client {
   }
 
   /**
-   * Proposes an event, and waits as `wait` does, from the state to which the event has led. Returns
-   * the outcome of the wait, with that of the proposal as `write`. Another call with the same `key`
-   * waits from the same change.
+   * Proposes an event, and waits as `wait` does, from the state to which the event has led. That is
+   * later if the event is deferred. Earlier incidents are ignored. Returns the outcome of the wait,
+   * with that of the proposal as `write`. Another call with the same `key` waits from the same change.
    *
    * Throws as `propose` does. An error of the wait has `applied: "yes"`, and `write`.
    */
@@ -458,10 +458,10 @@ export class Client {
 
   /**
    * Applies all steps or none, and returns their outcomes. If one is rejected, `rejection.step` of
-   * the error is its index. If it completes a task and has no `key`, it waits for as long as a
+   * the error is its index. If it completes a task, it waits for as long as a
    * machine is suspended or an instance is busy. The timeout then applies to each try.
    *
-   * A completion first waits for the appends of its attempt, and throws the error of one that fails.
+   * A completion first waits for the appends of its attempt.
    */
   async transact<const M extends readonly MachineRef[]>(
     steps: { readonly [K in keyof M]: Step<M[K]> } & KeepLiterals,
@@ -470,18 +470,21 @@ export class Client {
     const given = Array.from(steps) as AnyStep[];
     const body = { steps: given.map((step) => toMutation(step, isRepeatable(options))) };
     type Response = { steps: Accepted<Schemas["Outcome"]>[] };
-    for (const { complete } of body.steps) {
+    for (const step of body.steps) {
+      const { complete } = step;
       const appends = complete && openAppends.get(complete.lease);
-      if (appends) await appends.last;
+      if (!appends) continue;
+      await appends.last;
+      if (appends.failure) step.complete = { ...complete, append_failed: true };
     }
-    // An error would fail an attempt whose work is done. A caller's key keeps its rejection.
-    const mayWait = !isRepeatable(options) && given.some((step) => step.complete != null);
+    // An error would fail an attempt whose work is done.
+    const mayWait = given.some((step) => step.complete != null);
     for (;;) {
       try {
         return (await this.#api.write<Response>("POST", "/v1/transactions", options, body)).steps;
       } catch (error) {
-        const passes = error instanceof QuorateError && COMPLETION_RETRY_CODES.includes(error.code);
-        if (!mayWait || !passes) throw error;
+        const isRefused = error instanceof QuorateError && error.applied === "no";
+        if (!(mayWait && isRefused && COMPLETION_RETRY_CODES.includes(error.code))) throw error;
       }
       await sleep(COMPLETION_PAUSE_MS, options.signal);
     }
@@ -687,15 +690,25 @@ export class Client {
   }
 
   /**
-   * Waits until an instance is in one of some states, and returns its context at that moment. The
-   * wait ends early, with the outcome `incident`, if the instance or a descendant has an incident.
-   * It goes on across node failures, and throws if no node has served it for the timeout.
+   * Waits until an instance is in one of some states, and returns its context at that moment, with
+   * the `output` or the `error` of a final state. The wait ends early, with the outcome `incident`,
+   * if the instance or a descendant has an incident. It goes on across node failures, and throws if
+   * no node has served it for the timeout.
    */
   async wait<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
     id: string,
     options: NoInfer<WaitOptions<T>> = {},
   ): Promise<WaitOutcome<T>> {
+    return (await this.#wait(machine, id, options)) as WaitOutcome<T>;
+  }
+
+  async #wait(
+    machine: MachineRef,
+    id: string,
+    options: WaitOptions,
+    ofWrite?: Pick<Goal, "incidents_from" | "deferred">,
+  ) {
     const { call, fields } = split(options);
     const { states, waitMs = Number.POSITIVE_INFINITY, from, ignore_incidents, ...rest } = fields;
     refuseUnknown(rest);
@@ -706,8 +719,9 @@ export class Client {
       ignore_incidents,
       from,
       waitMs: checkDuration("waitMs", waitMs),
+      ...ofWrite,
     };
-    return (await this.#waits().wait(goal, this.#api.transport.caller(call))) as WaitOutcome<T>;
+    return this.#waits().wait(goal, this.#api.transport.caller(call));
   }
 
   /**
@@ -797,8 +811,19 @@ export class Client {
     id: string,
     options: WaitOptions,
   ) {
+    const until = performance.now() + (options.waitMs ?? Number.POSITIVE_INFINITY);
+    const since = (from: string) => {
+      return { ...options, from, waitMs: Math.max(until - performance.now(), 0) };
+    };
     try {
-      return { ...(await this.wait(machine, id, { ...options, from: write.etag })), write };
+      let start: Schemas["Processed"] = write;
+      if (write.outcome === "deferred") {
+        const turn = await this.#wait(machine, id, since(write.etag), { deferred: write.sequence });
+        if (turn.outcome !== "reached" || !turn.processed) return { ...turn, write };
+        start = turn.processed;
+      }
+      const { etag, index } = start;
+      return { ...(await this.#wait(machine, id, since(etag), { incidents_from: index })), write };
     } catch (error) {
       const isOwn = error instanceof QuorateError && error !== options.signal?.reason;
       throw isOwn ? Object.assign(error, { applied: "yes", write }) : error;

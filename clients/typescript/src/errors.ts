@@ -130,6 +130,7 @@ export function isFailure(result: LineResult): result is Failure {
 
 const TRANSIENT: ReadonlySet<string> = new Set([
   "disk_full",
+  "instance_busy",
   "internal",
   "no_leader",
   "no_response",
@@ -143,6 +144,11 @@ const TRANSIENT: ReadonlySet<string> = new Set([
 /** Whether another node, or a later attempt, may succeed. */
 export function isTransient(error: { code: string; applied: string }): boolean {
   return error.applied !== "yes" && TRANSIENT.has(error.code);
+}
+
+/** Whether the other nodes would give the same error, because they forward to the same leader. */
+export function needsBackoff({ code }: { code: string }): boolean {
+  return code === "overloaded" || code === "instance_busy";
 }
 
 /** Whether a line of a batch has an error that another attempt may not have. */

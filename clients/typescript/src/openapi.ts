@@ -1862,8 +1862,17 @@ export interface components {
             context: {
                 [key: string]: unknown;
             };
+            error?: components["schemas"]["TaskError"] | null;
             /** @description Whether the state is final. */
             final: boolean;
+            /**
+             * @description The `output` of the final state, if it declares one. It is also absent if it reads `created`
+             *     or `streams`, and the instance has been deleted.
+             */
+            output?: {
+                [key: string]: unknown;
+            } | null;
+            processed?: components["schemas"]["Processed"] | null;
             /**
              * Format: int64
              * @description The instance's revision at that time.
@@ -1899,7 +1908,7 @@ export interface components {
          * @description How an attempt has ended. Only with `completed` are its items all that it meant to append.
          * @enum {string}
          */
-        AttemptEnd: "completed" | "failed" | "timed_out" | "lease_expired" | "released" | "cancelled";
+        AttemptEnd: "completed" | "incomplete" | "failed" | "timed_out" | "lease_expired" | "released" | "cancelled";
         /**
          * @description How an attempt ended.
          * @enum {string}
@@ -2094,6 +2103,11 @@ export interface components {
              * @description The instance's revision, unchanged.
              */
             revision: number;
+            /**
+             * Format: int64
+             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             */
+            sequence: number;
             /** @description The instance's state, unchanged. */
             state: string;
             /**
@@ -2635,6 +2649,8 @@ export interface components {
         };
         /** @description The completion of a task, as a step of a transaction. */
         CompleteTask: {
+            /** @description Whether an append of this attempt has failed, as in a report. The clients set it. */
+            append_failed?: boolean;
             /** @description The lease of the attempt. If it has ended, the transaction is rejected as `lease_lost`. */
             lease: components["schemas"]["Lease"];
             /** @description What the handler returned, as in a report. */
@@ -2768,6 +2784,11 @@ export interface components {
              * @description The instance's revision, unchanged.
              */
             revision: number;
+            /**
+             * Format: int64
+             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             */
+            sequence: number;
             /** @description The instance's state, unchanged. */
             state: string;
             /**
@@ -3127,7 +3148,8 @@ export interface components {
             to: string;
             /**
              * @description `count` by trigger: an event or the wildcard that matched it, `(create)`, `(force)`,
-             *     `(timeout)` or `(after NAME)`. Triggers after the first 16 are summed up as `(other)`.
+             *     `(timeout)`, `(after NAME)` or `(always)`. Triggers after the first 16 are summed up as
+             *     `(other)`.
              */
             triggers: {
                 [key: string]: number;
@@ -3215,8 +3237,14 @@ export interface components {
              */
             deferred_ms?: number | null;
             /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
+            /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
              *     for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
+             *     `(always)` if the instance has received a slot for which it was queued.
              */
             event: string;
             /** @description The state before the transition. */
@@ -3290,6 +3318,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -3359,6 +3392,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -3426,6 +3464,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The instance's state before the deletion. */
             from?: string;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3500,6 +3543,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The state before the transition. */
             from: string;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3575,6 +3623,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -3651,6 +3704,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -3722,6 +3780,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The proposed event. For a timer, `(timeout)` or `(after NAME)`. */
             event?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3795,6 +3858,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The state before the transition. */
             from: string;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -4034,6 +4102,7 @@ export interface components {
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
              *     for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
+             *     `(always)` if the instance has received a slot for which it was queued.
              */
             event: string;
             /** @description The state before the transition. */
@@ -4226,8 +4295,14 @@ export interface components {
              */
             deferred_ms?: number | null;
             /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
+            /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
              *     for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
+             *     `(always)` if the instance has received a slot for which it was queued.
              */
             event: string;
             /** @description The state before the transition. */
@@ -4297,6 +4372,11 @@ export interface components {
             deferred_ms?: number | null;
             /**
              * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
+            /**
+             * Format: int64
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
@@ -4360,6 +4440,11 @@ export interface components {
             deferred_ms?: number | null;
             /**
              * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
+            /**
+             * Format: int64
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
@@ -4419,6 +4504,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The instance's state before the deletion. */
             from?: string;
             /**
@@ -4487,6 +4577,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The state before the transition. */
             from: string;
             /**
@@ -4556,6 +4651,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /**
              * Format: int64
              * @description The id of the incident.
@@ -4628,6 +4728,11 @@ export interface components {
             deferred_ms?: number | null;
             /**
              * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
+            /**
+             * Format: int64
              * @description The index of the Raft log entry that produced this history record.
              */
             index: number;
@@ -4691,6 +4796,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The proposed event. For a timer, `(timeout)` or `(after NAME)`. */
             event?: string | null;
             /**
@@ -4758,6 +4868,11 @@ export interface components {
              * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
              */
             deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, the `sequence` in the outcome of its proposal.
+             */
+            deferred_sequence?: number | null;
             /** @description The state before the transition. */
             from: string;
             /**
@@ -5093,6 +5208,12 @@ export interface components {
         /** @description What one caller waits for. */
         InstanceWait: {
             /**
+             * Format: int64
+             * @description Waits for the transition of the deferred event with this `sequence` instead of for `states`,
+             *     and ignores incidents. `from` is at first the `etag` of its proposal.
+             */
+            deferred?: number | null;
+            /**
              * @description Makes earlier changes count too: those after a position in the feed, those since a UTC time,
              *     or the change with this etag and those after it.
              */
@@ -5101,9 +5222,14 @@ export interface components {
             id: string;
             /** @description Whether to keep waiting although the instance or a descendant has an incident. */
             ignore_incidents?: boolean;
+            /**
+             * Format: int64
+             * @description Ignores the incidents that were raised before this log index, such as the `index` of a write.
+             */
+            incidents_from?: number | null;
             /** @description The machine name. */
             machine: string;
-            /** @description At most 64 states. By default, any final state. */
+            /** @description At most 64 states. By default, any final state that has no `error`. */
             states?: string[];
             trace?: components["schemas"]["TraceContext"] | null;
         };
@@ -5191,7 +5317,7 @@ export interface components {
          * @description What has become of an item of an invocation.
          * @enum {string}
          */
-        ItemStatus: "running" | "cancelling" | "cancel_rejected" | "completed" | "failed" | "not_started" | "unknown" | "cancelled" | "incident";
+        ItemStatus: "running" | "cancelling" | "completed" | "failed" | "not_started" | "unknown" | "cancelled" | "incident";
         /** @description The response to `POST /v1/cluster/transfer`. */
         LeadershipTransferred: {
             /** @description The current leader. */
@@ -5387,6 +5513,11 @@ export interface components {
              * @description The instance's revision, unchanged.
              */
             revision: number;
+            /**
+             * Format: int64
+             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             */
+            sequence: number;
             /** @description The instance's state, unchanged. */
             state: string;
             /**
@@ -5613,6 +5744,11 @@ export interface components {
              * @description The instance's revision, unchanged.
              */
             revision: number;
+            /**
+             * Format: int64
+             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             */
+            sequence: number;
             /** @description The instance's state, unchanged. */
             state: string;
             /**
@@ -6505,6 +6641,11 @@ export interface components {
              * @description The instance's revision, unchanged.
              */
             revision: number;
+            /**
+             * Format: int64
+             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             */
+            sequence: number;
             /** @description The instance's state, unchanged. */
             state: string;
             /**
@@ -6707,7 +6848,17 @@ export interface components {
          * @description The error codes. Codes added by a newer server deserialize as `Other`.
          * @enum {string}
          */
-        ProblemCode: "invalid_argument" | "unauthenticated" | "forbidden" | "unknown_route" | "method_not_allowed" | "machine_not_found" | "instance_not_found" | "task_not_found" | "job_not_found" | "stream_not_found" | "version_conflict" | "idempotency_conflict" | "limit_reached" | "quota_exceeded" | "refused" | "compacted" | "request_timeout" | "too_large" | "unknown_host" | "unsupported_media_type" | "invalid_definition" | "overloaded" | "disk_full" | "removed" | "not_supported" | "no_leader" | "stopping" | "not_ready" | "timed_out" | "request_id_expired" | "session_unknown" | "internal" | "other";
+        ProblemCode: "invalid_argument" | "unauthenticated" | "forbidden" | "unknown_route" | "method_not_allowed" | "machine_not_found" | "instance_not_found" | "task_not_found" | "job_not_found" | "stream_not_found" | "version_conflict" | "idempotency_conflict" | "limit_reached" | "quota_exceeded" | "refused" | "compacted" | "request_timeout" | "too_large" | "unknown_host" | "unsupported_media_type" | "invalid_definition" | "overloaded" | "instance_busy" | "disk_full" | "removed" | "not_supported" | "no_leader" | "stopping" | "not_ready" | "timed_out" | "request_id_expired" | "session_unknown" | "internal" | "other";
+        /** @description The transition of a deferred event. The wait for its result starts here, as after a write. */
+        Processed: {
+            /** @description The value for `from`. */
+            etag: components["schemas"]["Etag"];
+            /**
+             * Format: int64
+             * @description The log index, which is the value for `incidents_from`.
+             */
+            index: number;
+        };
         /**
          * @description The proof of a signed proposal in a history: all data needed to verify the signature, even after
          *     the key was revoked.
@@ -6868,6 +7019,11 @@ export interface components {
              * @description The instance's revision, unchanged.
              */
             revision: number;
+            /**
+             * Format: int64
+             * @description Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+             */
+            sequence: number;
             /** @description The instance's state, unchanged. */
             state: string;
             /**
@@ -7102,8 +7258,9 @@ export interface components {
             version?: number | null;
         };
         /**
-         * @description A rejected proposal or creation. `index`, `term` and `state` are absent if the server rejected
-         *     the command before it reached the log.
+         * @description A rejected proposal or creation. `index` and `term` are absent if the rejection is not stored
+         *     under the idempotency key, because it is transient or the command has not reached the log. It then
+         *     says nothing about other attempts with that key.
          */
         Rejection: {
             /** @description The events that lead out of the instance's current state. */
@@ -7238,6 +7395,8 @@ export interface components {
              * @enum {string}
              */
             action: "complete";
+            /** @description Whether an append of this attempt has failed. Its records then end as `incomplete`. */
+            append_failed?: boolean;
             /** @description The lease of the attempt. */
             lease: components["schemas"]["Lease"];
             /**
@@ -7253,6 +7412,8 @@ export interface components {
              * @enum {string}
              */
             action: "fail";
+            /** @description As for a completion. It matters only with the code `output_invalid`. */
+            append_failed?: boolean;
             /**
              * Format: int64
              * @description The milliseconds until the next attempt, instead of the delay of the retry policy.
@@ -7666,23 +7827,13 @@ export interface components {
             task_id: components["schemas"]["TaskId"];
         };
         StreamCursor: string;
-        /** @description Why a stream gets no further records. */
+        /** @description The final state that has ended a stream. The deletion of its instance is an error instead. */
         StreamEnd: {
-            /** @description The `error` code of that state, if it is a final state that declares one. */
+            /** @description The `error` code of that state, if it declares one. */
             error?: string | null;
-            /** @description What has ended the stream. */
-            reason: components["schemas"]["StreamEndReason"];
-            /**
-             * @description The state of the instance. Which final state it is tells success from failure or
-             *     cancellation.
-             */
+            /** @description The final state of the instance. */
             state: string;
         };
-        /**
-         * @description What has ended a stream. The deletion of its instance is an error instead.
-         * @enum {string}
-         */
-        StreamEndReason: "final" | "removed";
         /** @description Which records a stream has. */
         StreamExtent: {
             /**
@@ -8414,6 +8565,7 @@ export interface components {
             context: {
                 [key: string]: unknown;
             };
+            error?: components["schemas"]["TaskError"] | null;
             /** @description Whether the state is final. */
             final: boolean;
             /**
@@ -8421,6 +8573,14 @@ export interface components {
              * @enum {string}
              */
             outcome: "ended";
+            /**
+             * @description The `output` of the final state, if it declares one. It is also absent if it reads `created`
+             *     or `streams`, and the instance has been deleted.
+             */
+            output?: {
+                [key: string]: unknown;
+            } | null;
+            processed?: components["schemas"]["Processed"] | null;
             /**
              * Format: int64
              * @description The instance's revision at that time.
@@ -8449,6 +8609,7 @@ export interface components {
             context: {
                 [key: string]: unknown;
             };
+            error?: components["schemas"]["TaskError"] | null;
             /** @description Whether the state is final. */
             final: boolean;
             /**
@@ -8456,6 +8617,14 @@ export interface components {
              * @enum {string}
              */
             outcome: "reached";
+            /**
+             * @description The `output` of the final state, if it declares one. It is also absent if it reads `created`
+             *     or `streams`, and the instance has been deleted.
+             */
+            output?: {
+                [key: string]: unknown;
+            } | null;
+            processed?: components["schemas"]["Processed"] | null;
             /**
              * Format: int64
              * @description The instance's revision at that time.
@@ -8478,7 +8647,7 @@ export interface components {
          * @description A cause that passes by itself.
          * @enum {string}
          */
-        WaitReason: "quota" | "limit" | "suspended" | "busy" | "invocation" | "cancel_rejected";
+        WaitReason: "quota" | "limit" | "suspended" | "busy" | "invocation";
         /**
          * @description One line of the response to `POST /v1/waits`. With an `index`, it is the last line about that wait.
          *     Without one, it is about all waits that have no such line yet.
@@ -11207,7 +11376,7 @@ export interface operations {
     wait: {
         parameters: {
             query?: {
-                /** @description The states to wait for, separated by commas. Defaults to any final state. */
+                /** @description The states to wait for, separated by commas. Defaults to any final state without `error`. */
                 state?: string;
                 /** @description How long to wait, such as `5m`. Defaults to 30 seconds. */
                 wait?: string;
@@ -11218,6 +11387,10 @@ export interface operations {
                 from?: string;
                 /** @description Keep waiting although the instance or one of its descendants has an incident. */
                 ignore_incidents?: boolean;
+                /** @description Ignore the incidents that were raised before this log index, such as the `index` of a write. */
+                incidents_from?: number;
+                /** @description Wait for the transition of the deferred event with this `sequence`, instead of for a state. */
+                deferred?: number;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
             };

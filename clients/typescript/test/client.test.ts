@@ -296,14 +296,18 @@ test("a connection that closes after an early response does not end the process"
 });
 
 test("a transaction that completes a task waits for its instance", async () => {
-  const codes = ["machine_suspended", "instance_busy", "lease_lost"];
-  const { client, requests } = spy(async () => {
+  const codes = ["instance_busy", "machine_suspended", "lease_lost"];
+  const { client } = spy(async () => {
+    if (codes[0] === "instance_busy") {
+      // This pause exceeds the timeout, so the call has to start again.
+      const problem = { code: codes.shift(), detail: "", applied: "no" };
+      return Response.json(problem, { status: 429, headers: { "retry-after": "3600" } });
+    }
     const rejection = { outcome: "rejected", step: 0, code: codes.shift(), detail: "" };
     return Response.json(rejection, { status: 409 });
   });
-  const completion = client.transact([{ machine: "m", complete: { lease: "l" } }]);
+  const completion = client.transact([{ machine: "m", complete: { lease: "l" } }], { key: "k" });
   await assert.rejects(completion, LeaseLostError);
-  assert.equal(new Set(requests.map(({ headers }) => headers.get("idempotency-key"))).size, 3);
 });
 
 test("an empty id is refused in a shared request, not replaced", async () => {

@@ -1,13 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import {
-  Client,
-  type ClientOptions,
-  CompactedError,
-  type Handler,
-  LeaseLostError,
-  NotFoundError,
-} from "quorate";
+import { Client, type ClientOptions, CompactedError, type Handler, NotFoundError } from "quorate";
 import { collect, sharedServer } from "./support.js";
 
 const { client, endpoints } = await sharedServer();
@@ -76,7 +69,7 @@ test("a reader resumes within a page, and learns the end", async () => {
   ]);
   const ends = [];
   for await (const _ of follower) ends.push(follower.end);
-  assert.deepEqual(ends, [undefined, { reason: "final", state: "Failed" }]);
+  assert.deepEqual(ends, [undefined, { state: "Failed" }]);
 });
 
 test("bad input, lost records and an abort are errors", async () => {
@@ -108,7 +101,7 @@ test("appends are stored once, in order, and before the outcome", async () => {
     if (!url.includes("/streams/")) return fetch(url, init);
     const number = keys.push(new Headers(init.headers).get("idempotency-key"));
     if (number === 1) {
-      const rejection = { outcome: "rejected", code: "quota_exceeded", detail: "", index: 1 };
+      const rejection = { outcome: "rejected", code: "machine_suspended", detail: "" };
       return Response.json(rejection, { status: 409 });
     }
     if (number === 3) {
@@ -131,38 +124,36 @@ test("appends are stored once, in order, and before the outcome", async () => {
   };
   const { log, errors } = await run(handler, { fetch: failThrice });
   assert.deepEqual(log, [0, 1, 2, "completed"]);
-  assert.notEqual(keys[0], keys[1]);
+  assert.equal(keys[0], keys[1]);
   assert.match(errors.join(), /overloaded/);
 });
 
-test("a refused append fails the later ones and the attempt", async () => {
-  const { log, errors } = await run(async (task) => {
+test("a failed append marks the records, and the task completes", async () => {
+  const { log, errors } = await run((task) => {
     for (const item of [1, "wrong", 2]) void task.append("log", [item]);
-    const step = { machine: task.machine, complete: { lease: task.lease } };
-    await client.transact([step]).catch(() => {});
   });
-  assert.deepEqual(log, [1, "failed"]);
+  assert.deepEqual(log, [1, 2, "incomplete"]);
   assert.match(errors.join(), /payload_invalid/);
 });
 
-test("an item that is not JSON fails the attempt, even if the handler catches the error", async () => {
-  const { machine, log } = await run(async (task) => {
-    await task.append("log", [1]);
+test("a transaction completes a task after an item that is not JSON", async () => {
+  const { log } = await run(async (task) => {
+    void task.append("log", [1]);
     assert.throws(() => task.append("log", [new Map()]), TypeError);
+    await client.transact([{ machine: task.machine, complete: { lease: task.lease } }]);
   });
-  assert.deepEqual(log, [1, "failed"]);
-  assert.match(JSON.stringify(await collect(client.history(machine, "1"))), /append_failed/);
+  assert.deepEqual(log, [1, "incomplete"]);
 });
 
-test("a cancelled attempt cannot append, but keeps its output", async () => {
-  let refusal: unknown;
+test("an append of a cancelled handler is dropped, and its output is kept", async () => {
+  let seen: unknown;
   const { machine, log, errors } = await run(async (task) => {
     await task.append("log", [1]);
     await client.propose(task.machine, "1", "cancel");
-    refusal = await task.append("log", [2]).catch((error) => error);
+    seen = [await task.append("log", [2]), task.cancelled];
     return { text: "charge-7" };
   });
-  assert(refusal instanceof LeaseLostError);
+  assert.deepEqual(seen, [undefined, true]);
   assert.deepEqual(log, [1, "cancelled"]);
   assert.deepEqual(errors, []);
   assert.match(JSON.stringify(await collect(client.history(machine, "1"))), /charge-7/);

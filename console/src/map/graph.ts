@@ -195,8 +195,9 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
 
 /** Whether a trigger, as the statistics name it (docs/reference/statistics.md), can fire a transition. */
 function isCause({ kind, key }: Transition, trigger?: string): boolean {
-  if (kind === "always" || kind === "done") return false;
+  if (kind === "done") return false;
   if (trigger === undefined || trigger === "(other)") return true;
+  if (kind === "always") return trigger === "(always)";
   if (kind === "timer") return trigger === `(after ${key})` || trigger === `(${key})`;
   if (kind === "task") return trigger === key;
   return !trigger.startsWith("(") && matchesEvent(key, trigger);

@@ -141,7 +141,11 @@ fn job(criterion: &mut Criterion) {
         let Reply::Task(TaskReply::Polled { leases, .. }) = bench.apply(&encode(&poll)) else {
             panic!("the poll was rejected");
         };
-        reports.push(Report { lease: leases[0], action: Action::Complete(Output::None) });
+        reports.push(Report {
+            lease: leases[0],
+            action: Action::Complete(Output::None),
+            append_failed: false,
+        });
     };
     criterion.bench_function("apply/job", |bencher| bencher.iter(&mut run));
 }

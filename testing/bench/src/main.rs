@@ -87,6 +87,10 @@ enum Benchmark {
     Clients(clients::ClientsArgs),
     /// Jobs per second through a queue, compared with PostgreSQL (needs it)
     Queue(queue::throughput::QueueArgs),
+    /// Jobs, and sagas with and without `undo`, compared with another build
+    Sagas(queue::sagas::SagasArgs),
+    /// The time of one tenant's jobs, with and without another tenant's queue for a limit
+    Tenants(queue::tenants::TenantsArgs),
     /// The write gap after the leader gets SIGKILL, compared with etcd (needs `etcd`)
     Failover(failover::FailoverArgs),
     /// The baseline of this host: replication with fsync, but without consensus
@@ -178,6 +182,12 @@ fn main() -> Result<()> {
         Benchmark::Clients(args) => in_temp_dir(&args.dir, |dir| clients::measure(&args, dir)),
         Benchmark::Queue(args) => {
             in_temp_dir(&args.cluster.dir, |dir| queue::throughput::measure(&args, dir))
+        }
+        Benchmark::Sagas(args) => {
+            in_temp_dir(&args.queue.cluster.dir, |dir| queue::sagas::measure(&args, dir))
+        }
+        Benchmark::Tenants(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| queue::tenants::measure(&args, dir))
         }
         Benchmark::Failover(args) => in_temp_dir(&args.dir, |dir| failover::measure(&args, dir)),
         Benchmark::Node(args) => node::run(args),

@@ -21,6 +21,7 @@ use crate::clock;
 use crate::definitions::MACHINES;
 use crate::dry_run::Applied;
 use crate::ledger::Ledger;
+use crate::model::Comparison;
 use crate::run::{Cost, Measure};
 use crate::setup::Setup;
 use crate::twin::{EarlyPauses, Twin, check_as_transaction};
@@ -35,7 +36,7 @@ const MAX_ENTRIES_UNTIL_REST: usize = 200_000;
 /// Far more than it takes to delete the instances of a machine one at a time.
 const MAX_BULK_DELETIONS: usize = 5_000;
 
-/// Machines that are still busy after this many timer entries, or transitions, are taken to be in a loop.
+/// Machines that are still busy after this many wake entries, or transitions, are taken to be in a loop.
 const MAX_ENTRIES_TO_SETTLE: usize = 60;
 const MAX_TRANSITIONS_TO_SETTLE: u64 = 100;
 
@@ -49,8 +50,9 @@ pub(crate) struct Checked {
     pub(crate) registry: Registry,
     /// The entry that was applied last.
     pub(crate) last: Context,
+    pub(crate) model: Option<Comparison>,
     pub(crate) ledger: Option<Ledger>,
-    /// What the registry has spent on the last command or timer entry.
+    /// What the registry has spent on the last command or wake entry.
     pub(crate) last_cost: Cost,
     pub(crate) pauses: EarlyPauses,
     measure: Option<Measure>,
@@ -100,6 +102,7 @@ impl Checked {
             registry,
             pauses,
             last,
+            model: None,
             ledger: None,
             last_cost: Cost::default(),
             measure: None,
@@ -109,13 +112,25 @@ impl Checked {
         }
     }
 
-    /// Creates a registry with the ledger and the twin that `setup` asks for.
+    /// Creates a registry with the model, the ledger and the twin that `setup` asks for.
     pub(crate) fn for_setup(setup: &Setup, measure: Option<Measure>) -> Checked {
+        let mut checked = Checked::new(&setup.limits);
+        let compare =
+            || Comparison::new(setup.catalog.clone(), setup.limits.clone(), &mut checked.registry);
         Checked {
             measure,
+            model: setup.has_model.then(compare),
             ledger: setup.has_ledger.then(Ledger::default),
             twin: setup.twin.map(|variant| Twin::new(variant, setup).into()),
-            ..Checked::new(&setup.limits)
+            ..checked
+        }
+    }
+
+    /// Replaces the registry by one that has only what is in the store.
+    fn reopen(&mut self) {
+        (self.registry, self.pauses) = open(&self.store, &self.limits);
+        if let Some(model) = &mut self.model {
+            model.continue_with(&mut self.registry);
         }
     }
 
@@ -134,10 +149,8 @@ impl Checked {
         // A clone makes the next write slow, so only some proposals are repeated as transactions.
         let is_repeated =
             matches!(command, Command::Propose(_)) && entry.timestamp_ms.is_multiple_of(8);
-        let has_dry_run =
-            self.ledger.is_some() && (matches!(command, Command::Define(_)) || starts_job(command));
         let before = (is_repeated
-            || has_dry_run
+            || (self.ledger.is_some() && has_dry_run(command))
             || matches!(command, Command::Transact(_) | Command::Clock(_)))
         .then(|| self.registry.clone());
         if let Some(ledger) = &mut self.ledger {
@@ -146,6 +159,9 @@ impl Checked {
 
         let transitions = self.registry.activity().transitions;
         let reply = self.measured(|registry| apply(registry, &entry, decode(&encode(command))));
+        if let Some(model) = &mut self.model {
+            model.follow(&self.registry, &entry, Some((command, &reply)))?;
+        }
         if self.registry.is_paused() {
             self.check_stands_still(transitions, &reply)?;
         }
@@ -153,30 +169,15 @@ impl Checked {
         assert_eq!(decode::<Reply>(&encode(&reply)), reply, "a reply survives its encoding");
         let elapsed_ms = entry.timestamp_ms.saturating_sub(self.last.timestamp_ms);
         self.last = entry;
-        match (command, &reply, before) {
-            (Command::Transact(steps), Reply::Transacted(outcome), Some(before)) => {
-                match outcome.failed {
-                    Some(_) => self.check_rolled_back(steps, before)?,
-                    None => self.check_committed(steps, outcome)?,
-                }
-            }
-            (_, reply, Some(before)) if has_dry_run => {
-                let applied =
-                    Applied { before, after: &self.registry, entry: &self.last, command, reply };
-                applied.check(self.ledger.as_mut().expect("only such a run has kept the state"))?;
-            }
-            (Command::Clock(command), _, Some(before)) => {
-                clock::check(&before, &self.registry, *command, elapsed_ms)?;
-            }
-            (_, _, Some(before)) => {
-                check_as_transaction(before, &self.registry, &self.last, command, &reply)?
-            }
-            (_, _, None) => {}
+        if let Some(before) = before {
+            self.compare_with(before, command, &reply, elapsed_ms)?;
         }
         if let Command::SetBackupLocation { hash } = command {
             assert_eq!(self.registry.backup_location(), Some(*hash));
         }
-        if has_created(&reply) && self.registry.storage_usage().watermark_reached {
+        let has_allowance = matches!(command, Command::Append(it) if it.lease.is_some());
+        if has_created(&reply) && !has_allowance && self.registry.storage_usage().watermark_reached
+        {
             return Err(Violation::safety(
                 "nothing is created above the watermark",
                 format!("{reply:?}"),
@@ -196,6 +197,28 @@ impl Checked {
         Ok(reply)
     }
 
+    /// Checks a command against the state that the registry had `elapsed_ms` before it.
+    fn compare_with(
+        &mut self,
+        before: Registry,
+        command: &Command,
+        reply: &Reply,
+        elapsed_ms: u64,
+    ) -> Result<(), Violation> {
+        let (after, entry) = (&self.registry, &self.last);
+        match (command, reply, &mut self.ledger) {
+            (Command::Transact(steps), Reply::Transacted(outcome), _) => match outcome.failed {
+                Some(_) => self.check_rolled_back(steps, before),
+                None => self.check_committed(steps, outcome),
+            },
+            (Command::Clock(command), ..) => clock::check(&before, after, *command, elapsed_ms),
+            (_, _, Some(ledger)) if has_dry_run(command) => {
+                Applied { before, after, entry, command, reply }.check(ledger)
+            }
+            _ => check_as_transaction(before, after, entry, command, reply),
+        }
+    }
+
     pub(crate) fn wake(&mut self, entry: Context) -> Result<(), Violation> {
         if let Some(ledger) = &mut self.ledger {
             ledger.before_wake(&self.registry)?;
@@ -203,6 +226,9 @@ impl Checked {
         self.measured(|registry| registry.wake(&entry));
         assert_eq!(self.registry.interrupted_work(), None, "all work that begins also ends");
         self.last = entry;
+        if let Some(model) = &mut self.model {
+            model.follow(&self.registry, &self.last, None)?;
+        }
         if let Some(ledger) = &mut self.ledger {
             ledger.after_wake(&self.registry, &self.last)?;
         }
@@ -232,7 +258,7 @@ impl Checked {
         }
     }
 
-    /// Applies timer entries until no work can go on, and checks the reasons for that.
+    /// Applies wake entries until no work can go on, and checks the reasons for that.
     pub(crate) fn settle(&mut self, mut now_ms: u64) -> Result<(), Violation> {
         let max_transitions = self.registry.activity().transitions + MAX_TRANSITIONS_TO_SETTLE;
         for _ in 0..MAX_ENTRIES_TO_SETTLE {
@@ -354,6 +380,9 @@ impl Checked {
         if let Some(problem) = self.registry.audit().into_iter().next() {
             return Err(Violation::safety(RECOUNT, problem));
         }
+        if let Some(model) = &self.model {
+            model.audit(&self.registry)?;
+        }
         if let Some(ledger) = &mut self.ledger {
             ledger.check_all(&self.registry)?;
         }
@@ -390,7 +419,7 @@ impl Checked {
         let observe = |registry: &Registry| (registry.wake_at_ms(), snapshot(registry));
         let before = observe(&self.registry);
         self.checkpoint();
-        (self.registry, self.pauses) = open(&self.store, &self.limits);
+        self.reopen();
         if observe(&self.registry) == before {
             return Ok(());
         }
@@ -404,7 +433,7 @@ impl Checked {
     pub(crate) fn restore(&mut self) {
         let bytes = snapshot(&self.registry);
         self.store = MemoryStore::new();
-        (self.registry, self.pauses) = open(&self.store, &self.limits);
+        self.reopen();
         self.registry.restore(&mut &bytes[..]).expect("a registry restores its own snapshot");
         assert!(snapshot(&self.registry) == bytes, "a restore changes nothing");
         self.last.epoch += 1;
@@ -426,7 +455,7 @@ impl Checked {
         self.twin = None;
         self.resume_everything()?;
         for machine in MACHINES {
-            // Only the first step of each job is taken, because timer entries would let machines breed.
+            // Only the first step of each job is taken, because wake entries would let machines breed.
             let mut attempts = 0..MAX_BULK_DELETIONS;
             while self.registry.count(machine).is_ok_and(|count| count.total > 0) {
                 if attempts.next().is_none() {
@@ -540,6 +569,10 @@ pub(crate) fn starts_job(command: &Command) -> bool {
         command,
         Command::Bulk(_) | Command::Migrate(_) | Command::Repair(_) | Command::RetryTasks { .. }
     )
+}
+
+fn has_dry_run(command: &Command) -> bool {
+    matches!(command, Command::Define(_)) || starts_job(command)
 }
 
 fn has_created(reply: &Reply) -> bool {

@@ -14,6 +14,7 @@ use strum::VariantArray;
 use crate::commands::{Kind, Subject};
 use crate::edits::Edit;
 use crate::ledger::{Case, Counter, Ledger};
+use crate::model::{self, Comparison};
 
 /// How often each edit must be accepted, and each case of a deployment be met.
 const MIN_OCCURRENCES: u64 = 10;
@@ -48,7 +49,7 @@ enum Situation {
     WaitingForQuota,
     WaitingForLimit,
     WaitingForInvocation,
-    CancelRejected,
+    CancelDeferred,
     ParentWaiting,
     ParentGone,
     JobQueued,
@@ -110,7 +111,12 @@ impl Situation {
             Situation::WaitingForQuota => waits_for(WaitReason::Quota),
             Situation::WaitingForLimit => waits_for(WaitReason::Limit),
             Situation::WaitingForInvocation => waits_for(WaitReason::Invocation),
-            Situation::CancelRejected => waits_for(WaitReason::CancelRejected),
+            Situation::CancelDeferred => parent.is_some_and(|parent| {
+                let actor = Some(format!("{}/{}", parent.machine, parent.id));
+                instance(&|it| {
+                    it.deferred.iter().any(|it| it.event == "cancel" && it.actor == actor)
+                })
+            }),
             Situation::ParentWaiting => parent.is_some_and(|it| it.waiting),
             Situation::ParentGone => {
                 parent.is_some_and(|it| it.waiting && view.instance(&it.machine, &it.id).is_err())
@@ -140,6 +146,8 @@ pub struct Coverage {
     accepted_kinds: BTreeSet<Kind>,
     checked: BTreeMap<Counter, u64>,
     cases: BTreeMap<Case, u64>,
+    /// The counters of the model that were hit.
+    modelled: BTreeSet<&'static str>,
     /// The edits that `apply` has accepted without a break or a warning.
     edits: BTreeMap<Edit, u64>,
 }
@@ -182,6 +190,15 @@ impl Coverage {
         }
     }
 
+    pub(crate) fn count_model(&mut self, model: &Comparison) {
+        self.modelled.extend(model.counters().keys());
+    }
+
+    /// Returns the counters of the model that no run has hit.
+    pub fn model_gaps(&self) -> Vec<&'static str> {
+        model::coverage::COUNTERS.iter().copied().filter(|it| !self.modelled.contains(it)).collect()
+    }
+
     /// Describes how often the ledger has checked each kind of work.
     pub fn describe_ledger(&self) -> String {
         format!("{:?}", self.checked)
@@ -193,10 +210,11 @@ impl Coverage {
     }
 
     /// Describes each pair that was never hit, each kind of command that was never accepted, each kind of
-    /// work that the ledger has never checked, and each rare edit or case of a deployment.
+    /// work that the ledger or the model has never checked, and each rare edit or case of a deployment.
     pub fn gaps(&self) -> Vec<String> {
         let unchecked = Counter::VARIANTS.iter().filter(|it| !self.checked.contains_key(it));
         let mut gaps: Vec<_> = unchecked.map(|it| format!("the ledger never saw {it:?}")).collect();
+        gaps.extend(self.model_gaps().into_iter().map(|it| format!("no run has hit {it:?}")));
         gaps.extend(describe_rare(&self.edits).chain(describe_rare(&self.cases)));
         for kind in Kind::VARIANTS {
             let missed =

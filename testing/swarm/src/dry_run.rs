@@ -12,7 +12,7 @@ use crate::definitions::MACHINES;
 use crate::ledger::{Case, Ledger};
 use crate::twin::instances;
 
-pub(crate) const EXACT: &str = "a dry run equals what then happens";
+const EXACT: &str = "a dry run equals what then happens";
 const NO_TRACE: &str = "a refusal changes nothing";
 
 /// A command that has been applied, with the states around it.

@@ -13,7 +13,8 @@
 //! | [`commands`] | draws commands that suit the present state |
 //! | [`coverage`] | counts each kind of command against each situation of its instance |
 //! | `checked` | a registry that checks the invariants as it applies entries |
-//! | `ledger` | accounts for each piece of accepted work, from the outside |
+//! | `model` | predicts each reply and each change, in the runs whose features it knows |
+//! | `ledger` | checks what users want, whatever the rules are: no work is lost, repeated or stuck |
 //! | `clock` | checks the commands of the test clock |
 //! | `dry_run` | compares deployments and bulk jobs with their dry runs |
 //! | `twin` | a second registry, which differs in a way that must not change any result |
@@ -43,6 +44,7 @@ pub mod definitions;
 mod dry_run;
 mod edits;
 mod ledger;
+mod model;
 pub mod run;
 pub mod setup;
 pub mod shrink;

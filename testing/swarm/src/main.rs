@@ -8,11 +8,8 @@ use std::time::Instant;
 use clap::Parser;
 use quorate_swarm::coverage::Coverage;
 use quorate_swarm::run::{Cost, Runner};
-use quorate_swarm::setup::{Scale, Setup};
+use quorate_swarm::setup::{Scope, Setup};
 use quorate_swarm::shrink;
-
-/// Every seed that is a multiple of this has large definitions and data. Such a run is slow.
-const LARGE_SEED_INTERVAL: u64 = 100;
 
 /// Test declared machines with random definitions and commands
 #[derive(Parser)]
@@ -26,6 +23,12 @@ struct Args {
     /// Use large definitions and data for all seeds, not only for every hundredth
     #[arg(long)]
     large: bool,
+    /// Keep all seeds within what the reference model knows, not only the even ones
+    #[arg(long, conflicts_with_all = ["large", "edits"])]
+    modelled: bool,
+    /// Check only the properties, and leave out the comparison with the reference model
+    #[arg(long)]
+    no_model: bool,
     /// Run only the seeds that edit their definitions, which is every fourth
     #[arg(long, conflicts_with = "large")]
     edits: bool,
@@ -35,6 +38,21 @@ struct Args {
     /// Fail unless each kind of command has met each situation, and has been accepted
     #[arg(long)]
     require_coverage: bool,
+}
+
+impl Args {
+    fn setup(&self, seed: u64) -> Setup {
+        let scope = if self.large {
+            Scope::Large
+        } else if self.modelled {
+            Scope::Modelled
+        } else {
+            Scope::of(seed)
+        };
+        let mut setup = Setup::draw(seed, scope);
+        setup.has_model &= !self.no_model;
+        setup
+    }
 }
 
 fn measure(work: &mut dyn FnMut()) -> Cost {
@@ -54,9 +72,7 @@ fn main() -> ExitCode {
             seed += 1;
             continue;
         }
-        let is_large = args.large || seed.is_multiple_of(LARGE_SEED_INTERVAL);
-        let result = runner.run(seed, if is_large { Scale::Large } else { Scale::Small });
-        if let Err(failure) = result {
+        if let Err(failure) = runner.run(seed, args.setup(seed)) {
             has_failed = true;
             println!("seed {seed} failed after {:.1?}: {}", started.elapsed(), failure.signature());
             println!("    at {}", failure.last_step());

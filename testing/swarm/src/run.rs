@@ -15,15 +15,15 @@ use crate::commands::{Clients, Intent, PRINCIPALS, Subject};
 use crate::coverage::Coverage;
 use crate::definitions::MACHINES;
 use crate::pick;
-use crate::setup::{Scale, Setup};
+use crate::setup::{Scope, Setup};
 
 /// The log time at which a run starts, in milliseconds since the Unix epoch.
 const START_MS: u64 = 1_800_000_000_000;
 
-/// The most that one command or timer entry may cost.
+/// The most that one command or wake entry may cost.
 const MAX_COST: Cost = Cost { peak_bytes: 64 << 20, allocated_bytes: 512 << 20 };
 
-/// What one command or timer entry has cost. Allocations stand for the work, because unlike time
+/// What one command or wake entry has cost. Allocations stand for the work, because unlike time
 /// they do not depend on the host, and unlike the registry's own meter they cannot be forgotten.
 #[derive(Copy, Clone, Default, Debug)]
 pub struct Cost {
@@ -41,7 +41,7 @@ pub(crate) enum Action {
     Command(Intent),
     /// A command that shares the entry of the previous one, if that has room.
     GroupedCommand(Intent),
-    /// A timer entry, if the registry has asked for one.
+    /// A wake entry, if the registry has asked for one.
     Wake,
     Checkpoint,
     Restart,
@@ -49,7 +49,7 @@ pub(crate) enum Action {
     /// What a node does when an operator names an entry whose background work panics.
     Suspend(&'static str),
     Audit,
-    /// Timer entries until the registry is at rest.
+    /// Wake entries until the registry is at rest.
     Settle,
     /// Lifts the quota and all suspensions, and settles.
     Recover,
@@ -93,7 +93,7 @@ const NO_PANIC: &str = "the registry does not panic";
 pub struct Runner {
     /// What the runs have covered.
     pub coverage: Coverage,
-    /// The highest costs of any command or timer entry.
+    /// The highest costs of any command or wake entry.
     pub max_cost: Cost,
     measure: Measure,
     /// If set, it gets a description of each step.
@@ -121,7 +121,7 @@ impl Run<'_> {
 
     fn has_run_away(&self) -> bool {
         let registry = &self.checked.registry;
-        let max_bytes = if self.setup.scale == Scale::Small { 1 << 20 } else { 200 << 20 };
+        let max_bytes = if self.setup.scope == Scope::Large { 200 << 20 } else { 1 << 20 };
         self.checked.has_run_away() || registry.storage_usage().used_bytes > max_bytes
     }
 }
@@ -137,24 +137,23 @@ impl Runner {
         }
     }
 
-    /// Draws and runs the steps of `seed`.
+    /// Draws the steps of `seed`, and runs them on its `setup`.
     ///
     /// # Errors
     ///
     /// Fails at the first step that panics or breaks a rule.
-    pub fn run(&mut self, seed: u64, scale: Scale) -> Result<(), Box<Failure>> {
-        let setup = Setup::draw(seed, scale);
+    pub fn run(&mut self, seed: u64, setup: Setup) -> Result<(), Box<Failure>> {
         let rng = &mut Rng::stream(seed, "steps");
         let len = pick(
             rng,
-            match (scale, setup.team) {
-                (Scale::Small, None) => &[1_000, 4_000],
-                // Each edit compiles definitions, which takes longer than many commands.
-                (Scale::Small, Some(_)) => &[500, 1_000],
-                (Scale::Large, _) => &[200, 400],
+            match (setup.scope, setup.team) {
+                (Scope::Small, None) => &[1_000, 4_000],
+                // Edits and comparisons with the model take longer than many commands.
+                (Scope::Small, Some(_)) | (Scope::Modelled, _) => &[500, 1_000],
+                (Scope::Large, _) => &[200, 400],
             },
         );
-        // If timer entries are rare, they are late, and commands meet unfinished background work.
+        // If wake entries are rare, they are late, and commands meet unfinished background work.
         let wakes_per_mille = pick(rng, &[50, 200, 400]);
         let mean_pause_ms = pick(rng, &[3, 20, 100]);
 
@@ -174,7 +173,7 @@ impl Runner {
                 } else {
                     draw_action(&mut run, rng)
                 };
-                if matches!(action, Action::Restore) {
+                if matches!(action, Action::Restore) && !setup.is_modelled() {
                     time_ms -= pick(rng, &[0, 1_000, 3_600_000]);
                 }
                 take(&mut run, Step { time_ms, action })?;
@@ -183,10 +182,11 @@ impl Runner {
                     break;
                 }
             }
-            if !run.has_run_away() && scale == Scale::Small {
-                take(&mut run, Step { time_ms, action: Action::Recover })?;
-            }
             take(&mut run, Step { time_ms, action: Action::Audit })?;
+            if !run.has_run_away() && setup.scope != Scope::Large {
+                take(&mut run, Step { time_ms, action: Action::Recover })?;
+                take(&mut run, Step { time_ms, action: Action::Audit })?;
+            }
             take(&mut run, Step { time_ms, action: Action::DeleteEverything })
         });
         result.map_err(|violation| Box::new(Failure { violation, setup, steps }))
@@ -231,18 +231,31 @@ impl Runner {
             Action::Restart => checked.restart()?,
             Action::Restore => {
                 checked.restore();
-                checked.pause_at(step.time_ms)?;
+                if !run.setup.is_modelled() {
+                    checked.pause_at(step.time_ms)?;
+                }
             }
             Action::Suspend(work) => checked.suspend(work),
             Action::Audit => checked.audit()?,
             Action::Settle => checked.settle(time_ms)?,
-            Action::Recover => checked.recover()?,
+            Action::Recover => {
+                self.end_model(checked);
+                checked.recover()?;
+            }
             Action::DeleteEverything => {
+                self.end_model(checked);
                 checked.ledger.iter().for_each(|ledger| self.coverage.count_ledger(ledger));
                 checked.delete_everything()?;
             }
         }
         Ok(())
+    }
+
+    /// Ends the comparison with the model, which does not know the commands that wind a run down.
+    fn end_model(&mut self, checked: &mut Checked) {
+        if let Some(model) = checked.model.take() {
+            self.coverage.count_model(&model);
+        }
     }
 
     fn send(
@@ -272,7 +285,7 @@ impl Runner {
         Ok(())
     }
 
-    /// Checks what one command or timer entry has cost.
+    /// Checks what one command or wake entry has cost.
     fn check_cost(&mut self, cost: Cost) -> Result<(), Violation> {
         self.max_cost.peak_bytes = self.max_cost.peak_bytes.max(cost.peak_bytes);
         self.max_cost.allocated_bytes = self.max_cost.allocated_bytes.max(cost.allocated_bytes);
@@ -292,14 +305,17 @@ impl Runner {
 }
 
 fn draw_action(run: &mut Run<'_>, rng: &mut Rng) -> Action {
+    let is_modelled = run.setup.is_modelled();
     match rng.below(4_000) {
         0 => Action::Restore,
         1..3 => Action::Restart,
         3..20 => Action::Audit,
         20..60 => Action::Checkpoint,
+        // The model knows no suspensions. Its runs begin more epochs instead, as elections do.
+        60..72 if is_modelled => Action::Restore,
         60..70 => Action::Suspend(pick(rng, &MACHINES)),
         70..72 => Action::Suspend(HOUSEKEEPING),
-        72..112 if run.setup.scale == Scale::Small => Action::Settle,
+        72..112 if run.setup.scope != Scope::Large => Action::Settle,
         _ => {
             let intent = run.clients.next_intent(run.setup, &run.checked.registry, rng);
             if rng.chance(200) { Action::GroupedCommand(intent) } else { Action::Command(intent) }

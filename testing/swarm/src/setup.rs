@@ -1,6 +1,7 @@
 //! What a seed chooses before its run starts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use quorate_machine::Limits;
 use quorate_sim::rng::Rng;
@@ -9,55 +10,88 @@ use strum::VariantArray;
 use crate::commands::Kind;
 use crate::definitions::{self, MACHINES, Version};
 use crate::edits::{self, Team};
+use crate::model::Catalog;
 use crate::pick;
 use crate::twin::Variant;
 
-/// A part of the definition language that a seed switches on or off.
+/// A part of the definition language, or of the commands, that a seed switches on or off.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
 pub(crate) enum Feature {
     Annotations,
-    Assignments,
     Children,
     Compensation,
     Deferral,
     EventlessTransitions,
-    /// Expressions that fail for some values.
     FailingExpressions,
     FanOuts,
     FlowControl,
-    Guards,
     HistoryLimit,
     Indexes,
+    Invocations,
+    /// Machines may loop and breed without end.
+    Loops,
     Messages,
+    MigrationRoutes,
     Nesting,
-    /// A machine may invoke, or send messages to, itself and the machines that reach it.
-    Recursion,
+    /// Arguments of commands that are malformed, extreme or rarely used.
+    OddRequests,
     Retention,
     Roles,
+    ShortNotations,
     StateLimits,
     Streams,
+    StreamSettings,
     StructuredFields,
-    Tasks,
     Timers,
+    /// The rarer forms of keys, such as a child without an `id`.
+    Variants,
 }
+
+/// The features that the reference model does not know.
+const UNMODELLED: [Feature; 8] = [
+    Feature::FailingExpressions,
+    Feature::Loops,
+    Feature::MigrationRoutes,
+    Feature::OddRequests,
+    Feature::Roles,
+    Feature::StreamSettings,
+    Feature::StructuredFields,
+    Feature::Variants,
+];
 
 /// The features of which a run can have much more than usual. With an even mix, few commands cause work,
 /// and two pieces of work hardly ever meet.
-const FOCUSES: [&[Feature]; 5] = [
+const FOCUSES: [&[Feature]; 6] = [
     &[Feature::Messages, Feature::Deferral, Feature::StateLimits],
-    &[Feature::Tasks, Feature::FanOuts, Feature::Streams],
-    &[Feature::Children, Feature::FanOuts, Feature::Messages],
-    &[Feature::Compensation, Feature::Tasks],
-    &[Feature::Compensation, Feature::Children, Feature::Tasks],
+    &[Feature::StateLimits, Feature::Invocations, Feature::Timers],
+    &[Feature::Invocations, Feature::FanOuts, Feature::Streams],
+    &[Feature::Invocations, Feature::Children, Feature::FanOuts, Feature::Messages],
+    &[Feature::Compensation, Feature::Invocations],
+    &[Feature::Compensation, Feature::Children, Feature::Invocations],
 ];
 
-/// The size of the definitions and the data of a run.
+/// What a run may draw.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum Scale {
-    /// A few states, and a few bytes of data. Most faults need no more.
+pub enum Scope {
+    /// Only the features and the commands that the reference model knows.
+    Modelled,
+    /// All of them, with a few states and a few bytes of data. Most faults need no more.
     Small,
     /// Nesting, lists and contexts approach their limits, to test the bounds on one log entry.
     Large,
+}
+
+impl Scope {
+    /// The scope in which `quorate-swarm` runs `seed` by default. A large run is slow.
+    pub fn of(seed: u64) -> Scope {
+        if seed % 100 == 1 && seed > 1 {
+            Scope::Large
+        } else if seed.is_multiple_of(2) {
+            Scope::Modelled
+        } else {
+            Scope::Small
+        }
+    }
 }
 
 /// The machines, the limits and the mix of commands of one run.
@@ -65,14 +99,20 @@ pub enum Scale {
 pub struct Setup {
     /// The versions that each machine can get, oldest first.
     pub machines: BTreeMap<&'static str, Vec<Version>>,
-    pub(crate) scale: Scale,
+    /// Whether the run is compared with the reference model. Switching this off changes no command.
+    pub has_model: bool,
+    pub(crate) catalog: Catalog,
+    pub(crate) scope: Scope,
+    features: BTreeSet<Feature>,
+    /// The features of which it has much more than usual.
+    pub(crate) focus: &'static [Feature],
     pub(crate) limits: Limits,
     /// Each kind of command, repeated according to its weight.
     pub(crate) mix: Vec<Kind>,
     /// Whether the run accounts for all work. It then needs a journal and the whole feed.
     pub(crate) has_ledger: bool,
-    /// Whether the run has a focus. Its clients then look for work to do.
-    pub(crate) is_focused: bool,
+    /// Whether its clients look for work to do.
+    pub(crate) seeks_work: bool,
     /// Whether the run begins by starting a test clock. It then has no ledger, because the journal
     /// needs a time that moves.
     pub(crate) has_test_clock: bool,
@@ -89,73 +129,98 @@ impl Setup {
     }
 
     /// Draws the setup of `seed`.
-    pub fn draw(seed: u64, scale: Scale) -> Setup {
+    pub fn draw(seed: u64, scope: Scope) -> Setup {
         let rng = &mut Rng::stream(seed, "setup");
-        // Costs multiply where features meet, so a large run has most of them.
-        let per_mille = if scale == Scale::Large { 850 } else { pick(rng, &[400, 600, 850]) };
-        let mut features: BTreeSet<Feature> =
-            Feature::VARIANTS.iter().copied().filter(|_| rng.chance(per_mille)).collect();
-        let team = (scale == Scale::Small && Setup::has_team(seed))
+        let is_modelled = scope == Scope::Modelled;
+        let team = (scope == Scope::Small && Setup::has_team(seed))
             .then(|| pick(rng, &[Team::Careful, Team::Careful, Team::Reckless]));
-        let has_ledger = scale == Scale::Small && (team.is_some() || rng.chance(750));
-        let has_test_clock = scale == Scale::Small && !has_ledger && rng.chance(400);
-        let is_focused = (has_ledger || has_test_clock) && (team.is_some() || rng.chance(600));
-        let focus = if is_focused { pick(rng, &FOCUSES) } else { &[] };
-        features.extend(focus);
-        if team.is_some() {
-            features.extend([Feature::Tasks, Feature::FanOuts, Feature::Assignments]);
-            // Drawn machines lack the roles that they require of each other.
-            features.remove(&Feature::Roles);
-        }
-        // Only a twin with the same definitions can follow their edits.
-        // The others also assume that time passes by itself.
-        let variants =
-            if team.is_some() || has_test_clock { &[Variant::Restart] } else { Variant::VARIANTS };
-        let twin = (scale == Scale::Small && rng.chance(250)).then(|| pick(rng, variants));
-        let machines = MACHINES
-            .map(|name| (name, definitions::draw(name, &features, focus, scale, has_ledger, rng)));
-        let limits = if scale == Scale::Small { draw_limits(rng) } else { Limits::default() };
+        // A run without a ledger has a short feed, overlapping jobs, and nested timers of one name.
+        let has_ledger = match scope {
+            Scope::Modelled => rng.chance(500),
+            Scope::Small => team.is_some() || rng.chance(750),
+            Scope::Large => false,
+        };
+        let has_test_clock = scope == Scope::Small && !has_ledger && rng.chance(400);
+        let has_focus = scope != Scope::Large && (team.is_some() || rng.chance(600));
+        let focus = if has_focus { pick(rng, &FOCUSES) } else { &[] };
+        // Only a twin with the same definitions can follow their edits. The others also assume that
+        // time passes by itself, and would keep the model from seeing any migration.
+        let is_plain = team.is_none() && !has_test_clock && !is_modelled;
+        let variants = if is_plain { Variant::VARIANTS } else { &[Variant::Restart] };
         let mut setup = Setup {
-            machines: machines.into(),
-            scale,
-            limits,
-            mix: draw_mix(rng, is_focused),
-            is_focused,
+            machines: BTreeMap::new(),
+            has_model: is_modelled,
+            catalog: Catalog::new(),
+            scope,
+            features: draw_features(scope, focus, team, rng),
+            focus,
+            limits: draw_limits(scope, rng),
+            mix: Vec::new(),
+            seeks_work: has_focus || is_modelled,
             has_ledger,
             has_test_clock,
-            twin,
+            twin: (scope != Scope::Large && rng.chance(250)).then(|| pick(rng, variants)),
             team,
         };
-        if team.is_some() {
-            setup
-                .machines
-                .values_mut()
-                .for_each(|versions| *versions = vec![edits::prepare(&versions[0])]);
-            setup.mix.extend([Kind::Define, Kind::Define, Kind::Migrate, Kind::Retry].repeat(10));
-            setup.mix.extend([Kind::ReportComplete, Kind::ReportFail].repeat(30));
-        }
-        // An item enters the undo log only if a worker leases it before the next event cancels it.
-        if focus.contains(&Feature::Compensation) {
-            setup.mix.extend([Kind::Poll, Kind::ReportComplete].repeat(setup.mix.len() / 4));
-        }
-        if features.contains(&Feature::Streams) {
-            setup.mix.extend([Kind::Append, Kind::AppendWithLease].repeat(setup.mix.len() / 16));
-        }
-        if has_test_clock {
-            setup.mix.extend([Kind::StepClock].repeat(setup.mix.len() / 8));
-        }
-        if let Some(variant) = twin {
+        setup.draw_machines(rng);
+        setup.mix = draw_mix(&setup, rng);
+        if let Some(variant) = setup.twin {
             variant.restrict(&mut setup);
         }
         setup
     }
+
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    pub(crate) fn is_modelled(&self) -> bool {
+        self.scope == Scope::Modelled
+    }
+
+    fn draw_machines(&mut self, rng: &mut Rng) {
+        let lens = match (self.team, self.scope) {
+            (Some(_), _) => [1, 1],
+            (None, Scope::Modelled) => [8, 3],
+            (None, Scope::Small | Scope::Large) => [3, 3],
+        };
+        for (machine, len) in MACHINES.into_iter().zip(lens) {
+            for (chart, version) in definitions::draw(self, machine, len, rng) {
+                self.catalog.insert(version.define.definitions[0].hash, Arc::new(chart));
+                let version = if self.team.is_some() { edits::prepare(&version) } else { version };
+                self.machines.entry(machine).or_default().push(version);
+            }
+        }
+    }
 }
 
-fn draw_mix(rng: &mut Rng, is_focused: bool) -> Vec<Kind> {
+fn draw_features(
+    scope: Scope,
+    focus: &[Feature],
+    team: Option<Team>,
+    rng: &mut Rng,
+) -> BTreeSet<Feature> {
+    // Costs multiply where features meet, so a large run has most of them.
+    let per_mille = if scope == Scope::Large { 850 } else { pick(rng, &[500, 700, 900]) };
+    let mut features: BTreeSet<Feature> =
+        Feature::VARIANTS.iter().copied().filter(|_| rng.chance(per_mille)).collect();
+    features.extend(focus);
+    if scope == Scope::Modelled {
+        features.retain(|it| !UNMODELLED.contains(it));
+    }
+    if team.is_some() {
+        features.extend([Feature::Invocations, Feature::FanOuts]);
+        // Drawn machines lack the roles that they require of each other.
+        features.remove(&Feature::Roles);
+    }
+    features
+}
+
+fn draw_mix(setup: &Setup, rng: &mut Rng) -> Vec<Kind> {
     // Without these, nothing would happen.
     let mut mix =
         [vec![Kind::Create; 4], vec![Kind::ProposeEvent; 30], vec![Kind::Poll; 10]].concat();
-    if is_focused {
+    if setup.seeks_work {
         mix.extend([Kind::ReportComplete, Kind::ReportFail, Kind::Retry].repeat(3));
         mix.extend([Kind::Rerun, Kind::Resolve, Kind::Discard]);
         mix = mix.repeat(3);
@@ -166,16 +231,42 @@ fn draw_mix(rng: &mut Rng, is_focused: bool) -> Vec<Kind> {
             mix.extend(vec![*kind; kind.weight() * pick(rng, &[1, 1, 3])]);
         }
     }
+    if setup.is_modelled() {
+        mix.retain(|kind| kind.is_modelled());
+        mix.extend(
+            [Kind::Define, Kind::Migrate, Kind::Migrate, Kind::Force].repeat(mix.len() / 50),
+        );
+    }
+    if setup.team.is_some() {
+        mix.extend([Kind::Define, Kind::Define, Kind::Migrate, Kind::Retry].repeat(10));
+        mix.extend([Kind::ReportComplete, Kind::ReportFail].repeat(30));
+    }
+    // An item enters the undo log only if a worker leases it before the next event cancels it.
+    if setup.focus.contains(&Feature::Compensation) {
+        mix.extend([Kind::Poll, Kind::ReportComplete].repeat(mix.len() / 4));
+    }
+    if setup.has(Feature::Streams) {
+        mix.extend([Kind::Append, Kind::AppendWithLease].repeat(mix.len() / 16));
+    }
+    if setup.has_test_clock {
+        mix.extend([Kind::StepClock].repeat(mix.len() / 8));
+    }
     mix
 }
 
 /// Tiny budgets split background work over many entries, so that commands land in the middle of it.
 ///
 /// Every field is named, so a new limit does not compile until it is drawn here.
-fn draw_limits(rng: &mut Rng) -> Limits {
+fn draw_limits(scope: Scope, rng: &mut Rng) -> Limits {
     let usual = Limits::default();
-    let mut draw = |tiny: usize, usual: usize| pick(rng, &[1, tiny, usual]);
-    Limits {
+    if scope == Scope::Large {
+        return usual;
+    }
+    // The model can demand progress only of an entry with the usual budgets.
+    let len = if scope == Scope::Modelled { 6 } else { 3 };
+    let mut draw =
+        |tiny: usize, usual: usize| pick(rng, &[1, tiny, usual, usual, usual, usual][..len]);
+    let limits = Limits {
         max_definitions: usual.max_definitions,
         max_definitions_bytes: usual.max_definitions_bytes,
         max_principals: draw(2, usual.max_principals),
@@ -183,8 +274,8 @@ fn draw_limits(rng: &mut Rng) -> Limits {
         max_rejection_bytes_per_instance: draw(300, 10_000) as u64,
         event_block_bytes: draw(500, usual.event_block_bytes),
         max_whole_context_bytes: draw(60, usual.max_whole_context_bytes),
-        max_instances_per_build_step: draw(2, usual.max_instances_per_build_step),
-        max_units_per_group: draw(300, usual.max_units_per_group),
+        max_instances_per_build_step: draw(2, 3),
+        max_units_per_group: draw(200, usual.max_units_per_group),
         max_edges_per_machine: draw(8, usual.max_edges_per_machine),
         max_edges: draw(16, usual.max_edges),
         max_instances_per_timer_step: draw(3, usual.max_instances_per_timer_step),
@@ -198,9 +289,20 @@ fn draw_limits(rng: &mut Rng) -> Limits {
         max_items_per_step: draw(3, usual.max_items_per_step),
         max_retries_per_step: draw(3, usual.max_retries_per_step),
         retry_pause_ms: draw(5, 100) as u64,
-        max_deferred_events: draw(3, usual.max_deferred_events),
+        max_deferred_events: draw(2, 4),
         max_evictions: draw(3, usual.max_evictions),
         sweep_budget: draw(1_000, usual.sweep_budget),
         skip_pointer_interval: draw(4, 32) as u64,
+    };
+    if scope == Scope::Small {
+        return limits;
+    }
+    // The model has no costs, so it cannot tell where a catch-up would stop.
+    Limits {
+        catch_up_budget: usual.catch_up_budget,
+        retry_pause_ms: usual.retry_pause_ms,
+        background_budget: draw(1_000, usual.background_budget),
+        max_timer_lag_ms: Some(1_000),
+        ..limits
     }
 }

@@ -5,14 +5,15 @@
 use quorate_machine::Limits;
 use serde_json::Value;
 
-use crate::commands::Kind;
 use crate::definitions::{MACHINES, Version};
-use crate::run::{Action, Failure, Measure, Runner, Step};
+use crate::run::{Failure, Measure, Runner, Step};
 use crate::setup::Setup;
 
 /// Shrinks a failure, and returns its limits, definitions, commands and replies as text.
 pub fn explain(failure: Failure, measure: Measure) -> String {
     let mut shrinker = Shrinker { runner: Runner::new(measure), failure };
+    // The model knows only the drawn charts, so their keys can be removed only without it.
+    shrinker.try_setup(|setup| setup.has_model = false);
     // Simpler definitions can make further steps unnecessary, and the other way round.
     loop {
         let len = shrinker.failure.steps.len();
@@ -71,7 +72,7 @@ impl Shrinker {
         let versions = self.failure.setup.machines[machine].clone();
         let needed =
             (1..versions.len()).find(|len| self.try_versions(machine, versions[..*len].to_vec()));
-        if self.is_defined(machine) {
+        if !self.failure.setup.has_model {
             (0..needed.unwrap_or(versions.len()))
                 .for_each(|version| self.remove_keys(machine, version, ""));
         }
@@ -111,15 +112,6 @@ impl Shrinker {
         }
     }
 
-    fn is_defined(&self, machine: &str) -> bool {
-        // A team defines all its machines at once.
-        self.failure.setup.team.is_some()
-            || self.failure.steps.iter().any(|step| {
-                matches!(&step.action, Action::Command(intent) | Action::GroupedCommand(intent)
-                if intent.kind == Kind::Define && intent.machine == machine)
-            })
-    }
-
     fn describe(mut self) -> String {
         let Failure { violation, setup, steps } = self.failure.clone();
         let mut lines = Vec::new();
@@ -127,7 +119,7 @@ impl Shrinker {
         if setup.limits != Limits::default() {
             lines.push(format!("{:?}", setup.limits));
         }
-        for (_, versions) in setup.machines.iter().filter(|(name, _)| self.is_defined(name)) {
+        for versions in setup.machines.values() {
             lines.extend(versions.iter().map(|version| version.source.to_string()));
         }
         self.runner.transcript = Some(lines);

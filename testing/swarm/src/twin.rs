@@ -1,6 +1,7 @@
 //! Equal results: a second registry gets the same entries as the first, with one difference that must
 //! not matter. This is metamorphic testing, and needs no model of what the results should be.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Arc, mpsc};
 
@@ -8,8 +9,8 @@ use quorate_api::incident::WorkKind;
 use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
 use quorate_machine::{
-    Choice, Command, Filter, Hazard, InstanceChoice, Limits, MigrateCommand, Reason, Registry,
-    Reply, StateObserver, View,
+    Choice, Command, DefineCommand, Filter, Hash, Hazard, InstanceChoice, Limits, MigrateCommand,
+    Reason, Registry, Reply, StateObserver, View,
 };
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
@@ -18,8 +19,7 @@ use strum::VariantArray;
 
 use crate::checked::{Checked, catch_up};
 use crate::commands::Kind;
-use crate::definitions::journal::for_each_table;
-use crate::definitions::{MACHINES, Version};
+use crate::definitions::{MACHINES, Version, for_each_table};
 use crate::ledger::skips_undo;
 use crate::setup::Setup;
 
@@ -121,8 +121,8 @@ impl EarlyPauses {
 pub(crate) struct Twin {
     variant: Variant,
     pub(crate) checked: Checked,
-    /// Each definition of the first registry, with the one that the twin gets in its place.
-    definitions: Vec<(Command, Command)>,
+    /// What the twin gets in place of each definition of the first registry.
+    definitions: BTreeMap<Hash, DefineCommand>,
     /// Whether an operator may have forced an instance into a state in which the proof fails.
     has_skipped_undo: bool,
 }
@@ -134,7 +134,7 @@ impl Twin {
             for_each_table(&mut source, &mut |table| variant.rewrite(table));
             let rewritten = Version::compile(source, setup.has_ledger)
                 .expect("an equivalent definition is valid");
-            (version.define.clone(), rewritten.define)
+            (version.define.definitions[0].hash, rewritten.define)
         };
         let definitions = setup.machines.values().flatten().map(translate).collect();
         Twin { variant, checked: Checked::new(&setup.limits), definitions, has_skipped_undo: false }
@@ -149,8 +149,15 @@ impl Twin {
         expected: &Reply,
         pauses: &EarlyPauses,
     ) -> Result<ControlFlow<()>, Violation> {
-        let translated = self.definitions.iter().find(|(original, _)| original == command);
-        let reply = self.checked.apply(entry, translated.map_or(command, |(_, it)| it))?;
+        let mut translated = command.clone();
+        if let Command::Define(deployment) = &mut translated {
+            for given in &mut deployment.definitions {
+                if let Some(rewritten) = self.definitions.get(&given.hash) {
+                    given.clone_from(&rewritten.definitions[0]);
+                }
+            }
+        }
+        let reply = self.checked.apply(entry, &translated)?;
         self.has_skipped_undo |=
             matches!(reply, Reply::Committed(_) | Reply::Transacted(_)) && skips_undo(command);
         if self.has_paused_elsewhere(pauses) {
@@ -244,6 +251,8 @@ impl Twin {
                     .deferred
                     .iter()
                     .any(|it| latest.transitions(leaf, &it.event).next().is_some())
+                // A child can defer a cancellation that it does not know, which blocks its migration.
+                || instance.deferred.iter().any(|it| !latest.knows_event(&it.event))
         };
         if is_busy
             || registry.is_paused()
@@ -255,7 +264,7 @@ impl Twin {
         let mut source: Value = latest.canonical_json().parse().expect("it is JSON");
         source["version"] = json!(latest.version() + 1);
         let next = Version::compile(source, false).expect("only the version has changed");
-        self.checked.apply(entry.clone(), &next.define)?;
+        self.checked.apply(entry.clone(), &Command::Define(next.define))?;
         let reply =
             self.checked.apply(entry.clone(), &Command::Migrate(MigrateCommand::new(machine)))?;
         let is_excused = |hazard: &Hazard| {

@@ -51,7 +51,7 @@ pub struct BugPatch {
 pub enum Checker {
     /// `quorate-verify sweep`, which simulates a cluster.
     Simulator,
-    /// `quorate-swarm`. It needs no cluster, so it reaches the rare states of a machine sooner.
+    /// `quorate-swarm --no-model`, so that a property must catch the bug by itself.
     Swarm,
     /// The test of `quorate-store` that crashes the real store at every point of a script.
     Store,

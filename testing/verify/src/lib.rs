@@ -1,8 +1,7 @@
 //! Tools that verify Quorate itself, built on [`quorate_sim`]. This crate is not published.
 //!
 //! - [`run_config`], [`knobs`], [`shrink`] and [`corpus`] reproduce, minimize and keep failing
-//!   simulator runs.
-//! - [`declared`] adds declared machines to the workload of those runs.
+//!   simulator runs, whose declared machines come from [`quorate_swarm`].
 //! - [`explore`] is a model checker for small clusters.
 //! - [`damage`], [`partitions`] and [`failover`] measure recovery from specific faults.
 //! - [`bugs`] holds deliberate bugs as patches, to show that the checks can fail.
@@ -18,7 +17,7 @@ use anyhow::Context;
 pub mod bugs;
 pub mod corpus;
 pub mod damage;
-pub mod declared;
+
 pub mod explore;
 pub mod failover;
 pub mod knobs;

@@ -13,6 +13,8 @@ use quorate_sim::rng::Rng;
 use quorate_sim::runner::profile::{FaultRates, Limits, Profile, SECOND_US};
 use quorate_sim::world::World;
 use quorate_sim::world::trace::TraceMode;
+use quorate_swarm::cluster;
+use quorate_swarm::setup::{Scope, Setup};
 
 /// A kind of partial network partition among five nodes.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -55,7 +57,8 @@ impl Partition {
     /// # Errors
     /// The first violation.
     pub fn measure(self, seed: u64) -> Result<Option<u64>, Violation> {
-        let mut world = crate::declared::world(seed, profile(seed), TraceMode::Off);
+        let mut world =
+            cluster::world(seed, Setup::draw(seed, Scope::Modelled), profile(seed), TraceMode::Off);
         let mut rng = Rng::stream(seed, self.name());
         world.begin()?;
         world.advance_for(WARMUP_US + rng.below(SECOND_US))?;

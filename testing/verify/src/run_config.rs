@@ -13,6 +13,8 @@ use clap::{Parser, value_parser};
 use quorate_sim::runner::profile::{Profile, SECOND_US};
 use quorate_sim::world::trace::TraceMode;
 use quorate_sim::world::{SelfTest, World};
+use quorate_swarm::cluster;
+use quorate_swarm::setup::{Scope, Setup};
 
 use crate::knobs::{KNOBS, Knob};
 
@@ -28,9 +30,12 @@ pub struct RunConfig {
     /// Keep the state on disk, which half of the seeds do anyway
     #[arg(long)]
     pub on_disk: bool,
-    /// Use the generator of all commands and all keys instead of the modelled machines
+    /// Draw all commands and all keys, and not only those that the reference model knows
     #[arg(long)]
     pub swarm: bool,
+    /// Check only the properties of declared machines, without the reference model
+    #[arg(long)]
+    pub no_model: bool,
     /// Number of initial nodes
     #[arg(long, value_parser = value_parser!(u64).range(1..=5))]
     pub nodes: Option<u64>,
@@ -83,10 +88,17 @@ impl RunConfig {
         KNOBS.into_iter().filter(|knob| knob.is_changed(&profile)).map(|knob| knob.name).collect()
     }
 
+    /// What the generator of definitions and commands may draw.
+    pub fn scope(&self) -> Scope {
+        if self.swarm { Scope::Small } else { Scope::Modelled }
+    }
+
     /// Builds the simulation, ready to run.
     pub fn world(&self, trace: TraceMode) -> World {
-        let build = if self.swarm { quorate_swarm::cluster::world } else { crate::declared::world };
-        let world = build(self.seed, self.profile(), trace).with_self_test(self.self_test);
+        let mut setup = Setup::draw(self.seed, self.scope());
+        setup.has_model &= !self.no_model;
+        let world =
+            cluster::world(self.seed, setup, self.profile(), trace).with_self_test(self.self_test);
         match &self.only {
             Some(only) => world.with_faults(self.seed, only.clone()),
             None => world,
@@ -118,6 +130,9 @@ impl fmt::Display for RunConfig {
         }
         if self.swarm {
             f.write_str(" --swarm")?;
+        }
+        if self.no_model {
+            f.write_str(" --no-model")?;
         }
         let options = [
             ("nodes", self.nodes.map(|nodes| nodes.to_string())),

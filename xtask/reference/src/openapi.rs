@@ -74,7 +74,6 @@ fn remove_fallbacks(schemas: &mut Value) {
         ("HistoryKind", "oneOf", "/properties/outcome/enum/0"),
         ("StepKind", "oneOf", "/properties/step/enum/0"),
         ("AttemptEnd", "enum", ""),
-        ("StreamEndReason", "enum", ""),
         ("FindingSeverity", "enum", ""),
     ] {
         if let Some(variants) = schemas[name][list].as_array_mut() {

@@ -135,6 +135,7 @@ class _RejectedForbiddenError(ForbiddenError, RejectedError):
 # After these codes another node, or a later attempt, may succeed.
 _TEMPORARY = (
     "disk_full",
+    "instance_busy",
     "internal",
     "no_leader",
     "no_response",
@@ -211,7 +212,7 @@ def client_closed() -> RuntimeError:
 
 def after_unknown(error: QuorateError) -> QuorateError:
     """The error to report if an earlier attempt may have been applied."""
-    # A rejection from the log is the response to every attempt with that key.
+    # A rejection with an `index` is stored, and so is the response to every attempt with that key.
     if error.applied != "no" or error.body.get("index") is not None:
         return error
     body = {name: value for name, value in error.body.items() if name != "outcome"}

@@ -144,19 +144,18 @@ class Task(Generic[TaskInputT]):
         """Appends items to a stream of the instance, and returns the offset of the first.
 
         The items name this attempt, and readers learn how it ends. The call blocks until a quorum
-        has them on disk, also through an outage or while the quota is used up. In a coroutine, use
-        `append_async`.
+        has them on disk, also through an outage. In a coroutine, use `append_async`.
 
         A call stores all its items or none: up to 1,000, of at most 256 KiB of JSON each, and
         512 KiB together. With an empty list, it does nothing and returns `None`.
 
-        After an error, all later appends raise it too, and the attempt fails even if the
-        handler returns, unless the task was cancelled. So the items of a completed attempt never
-        have a gap.
+        It also returns `None` if the items were dropped because the attempt is `cancelled`, so the
+        handler can still return its output. A handler that catches an error can continue and
+        succeed too. Its records then end as `incomplete`.
 
         Raises:
-            LeaseLostError: The attempt has ended, has timed out or was cancelled.
-            RejectedError: An item does not fit the stream.
+            LeaseLostError: The lease has ended, so the outcome of the handler no longer counts.
+            RejectedError: An item does not fit the stream, or the storage quota is exceeded.
             TypeError: `items` is not a list, or cannot be written as JSON.
         """
         return self._append(stream_name(stream), items).result()

@@ -165,31 +165,8 @@ class ApplyDefinitions(TypedDict):
     """
 
 
-class Arrival(TypedDict):
-    """
-    An instance as it was in the state that ended a wait.
-    """
-
-    context: dict[str, Any]
-    """
-    The instance's context at that revision.
-    """
-    final: bool
-    """
-    Whether the state is final.
-    """
-    revision: int
-    """
-    The instance's revision at that time.
-    """
-    state: str
-    """
-    The name of the state.
-    """
-
-
 AttemptEnd: TypeAlias = Literal[
-    "completed", "failed", "timed_out", "lease_expired", "released", "cancelled"
+    "completed", "incomplete", "failed", "timed_out", "lease_expired", "released", "cancelled"
 ]
 """
 How an attempt has ended. Only with `completed` are its items all that it meant to append.
@@ -930,7 +907,6 @@ Where an invocation is in its life.
 ItemStatus: TypeAlias = Literal[
     "running",
     "cancelling",
-    "cancel_rejected",
     "completed",
     "failed",
     "not_started",
@@ -1056,6 +1032,10 @@ class LineResponseDeferred(TypedDict):
     revision: int
     """
     The instance's revision, unchanged.
+    """
+    sequence: int
+    """
+    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
     """
     state: str
     """
@@ -1206,6 +1186,10 @@ class LineResultDeferred(TypedDict):
     revision: int
     """
     The instance's revision, unchanged.
+    """
+    sequence: int
+    """
+    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
     """
     state: str
     """
@@ -1695,6 +1679,10 @@ class OutcomeDeferred(TypedDict):
     """
     The instance's revision, unchanged.
     """
+    sequence: int
+    """
+    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+    """
     state: str
     """
     The instance's state, unchanged.
@@ -1851,6 +1839,7 @@ ProblemCode: TypeAlias = Literal[
     "unsupported_media_type",
     "invalid_definition",
     "overloaded",
+    "instance_busy",
     "disk_full",
     "removed",
     "not_supported",
@@ -1866,6 +1855,21 @@ ProblemCode: TypeAlias = Literal[
 """
 The error codes. Codes added by a newer server deserialize as `Other`.
 """
+
+
+class Processed(TypedDict):
+    """
+    The transition of a deferred event. The wait for its result starts here, as after a write.
+    """
+
+    etag: Etag
+    """
+    The value for `from`.
+    """
+    index: int
+    """
+    The log index, which is the value for `incidents_from`.
+    """
 
 
 class Proof(TypedDict):
@@ -2066,6 +2070,10 @@ class ReportComplete(TypedDict):
     """
 
     action: Literal["complete"]
+    append_failed: NotRequired[bool]
+    """
+    Whether an append of this attempt has failed. Its records then end as `incomplete`.
+    """
     lease: Lease
     """
     The lease of the attempt.
@@ -2516,10 +2524,21 @@ class StorageUsage(TypedDict):
 
 
 StreamCursor: TypeAlias = str
-StreamEndReason: TypeAlias = Literal["final", "removed"]
-"""
-What has ended a stream. The deletion of its instance is an error instead.
-"""
+
+
+class StreamEnd(TypedDict):
+    """
+    The final state that has ended a stream. The deletion of its instance is an error instead.
+    """
+
+    error: NotRequired[str | None]
+    """
+    The `error` code of that state, if it declares one.
+    """
+    state: str
+    """
+    The final state of the instance.
+    """
 
 
 class StreamExtent(TypedDict):
@@ -3161,11 +3180,18 @@ class WaitOutcomeEnded(TypedDict, Generic[StateT, ContextT]):
     """
     The instance's context at that revision.
     """
+    error: NotRequired[TaskError | None]
     final: bool
     """
     Whether the state is final.
     """
     outcome: Literal["ended"]
+    output: NotRequired[dict[str, Any]]
+    """
+    The `output` of the final state, if it declares one. It is also absent if it reads `created`
+    or `streams`, and the instance has been deleted.
+    """
+    processed: NotRequired[Processed | None]
     revision: int
     """
     The instance's revision at that time.
@@ -3181,11 +3207,18 @@ class WaitOutcomeReached(TypedDict, Generic[StateT, ContextT]):
     """
     The instance's context at that revision.
     """
+    error: NotRequired[TaskError | None]
     final: bool
     """
     Whether the state is final.
     """
     outcome: Literal["reached"]
+    output: NotRequired[dict[str, Any]]
+    """
+    The `output` of the final state, if it declares one. It is also absent if it reads `created`
+    or `streams`, and the instance has been deleted.
+    """
+    processed: NotRequired[Processed | None]
     revision: int
     """
     The instance's revision at that time.
@@ -3208,9 +3241,7 @@ class WaitOutcomeTimedOut(TypedDict):
     """
 
 
-WaitReason: TypeAlias = Literal[
-    "quota", "limit", "suspended", "busy", "invocation", "cancel_rejected"
-]
+WaitReason: TypeAlias = Literal["quota", "limit", "suspended", "busy", "invocation"]
 """
 A cause that passes by itself.
 """
@@ -3327,6 +3358,36 @@ class AddMember(TypedDict):
     """
     Whether the node becomes a voter as soon as it has caught up; otherwise it stays a learner
     until it is promoted.
+    """
+
+
+class Arrival(TypedDict):
+    """
+    An instance as it was in the state that ended a wait.
+    """
+
+    context: dict[str, Any]
+    """
+    The instance's context at that revision.
+    """
+    error: NotRequired[TaskError | None]
+    final: bool
+    """
+    Whether the state is final.
+    """
+    output: NotRequired[dict[str, Any]]
+    """
+    The `output` of the final state, if it declares one. It is also absent if it reads `created`
+    or `streams`, and the instance has been deleted.
+    """
+    processed: NotRequired[Processed | None]
+    revision: int
+    """
+    The instance's revision at that time.
+    """
+    state: str
+    """
+    The name of the state.
     """
 
 
@@ -3488,6 +3549,10 @@ class BatchResponseLineDeferred(TypedDict):
     revision: int
     """
     The instance's revision, unchanged.
+    """
+    sequence: int
+    """
+    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
     """
     state: str
     """
@@ -3729,6 +3794,10 @@ class CompleteTask(TypedDict):
     The completion of a task, as a step of a transaction.
     """
 
+    append_failed: NotRequired[bool]
+    """
+    Whether an append of this attempt has failed, as in a report. The clients set it.
+    """
     lease: Lease
     """
     The lease of the attempt. If it has ended, the transaction is rejected as `lease_lost`.
@@ -3831,6 +3900,10 @@ class Deferred(TypedDict):
     revision: int
     """
     The instance's revision, unchanged.
+    """
+    sequence: int
+    """
+    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
     """
     state: str
     """
@@ -4143,10 +4216,15 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
     event: str
     """
     The name of the event. If the proposal named a target state, the event that was chosen
     for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
+    `(always)` if the instance has received a slot for which it was queued.
     """
     id: str
     """
@@ -4219,6 +4297,10 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
     id: str
     """
     The instance id.
@@ -4290,6 +4372,10 @@ class EventDefined(TypedDict):
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
     id: NotRequired[str | None]
     """
     The instance id. Absent if the event is about the machine itself.
@@ -4356,6 +4442,10 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     deferred_ms: NotRequired[int | None]
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+    """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
     """
     id: NotRequired[str | None]
     """
@@ -4428,6 +4518,10 @@ class EventForced(_From, Generic[StateT, ContextT]):
     deferred_ms: NotRequired[int | None]
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+    """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
     """
     id: str
     """
@@ -4508,6 +4602,10 @@ class EventIncident(TypedDict, Generic[StateT, ContextT]):
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
     id: str
     """
     The instance id.
@@ -4587,6 +4685,10 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
     id: str
     """
     The instance id.
@@ -4661,6 +4763,10 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     deferred_ms: NotRequired[int | None]
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+    """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
     """
     event: NotRequired[str | None]
     """
@@ -4740,6 +4846,10 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     deferred_ms: NotRequired[int | None]
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+    """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
     """
     id: str
     """
@@ -4895,6 +5005,7 @@ HistoryRecordCommitted = TypedDict(
         "created_ms": NotRequired[int | None],
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
+        "deferred_sequence": NotRequired[int | None],
         "event": str,
         "from": str,
         "index": int,
@@ -4933,6 +5044,10 @@ class HistoryRecordCreated(TypedDict):
     deferred_ms: NotRequired[int | None]
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+    """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
     """
     index: int
     """
@@ -4993,6 +5108,10 @@ class HistoryRecordDefined(TypedDict):
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
     index: int
     """
     The index of the Raft log entry that produced this history record.
@@ -5034,6 +5153,7 @@ HistoryRecordDeleted = TypedDict(
         "created_ms": NotRequired[int | None],
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
+        "deferred_sequence": NotRequired[int | None],
         "from": NotRequired[str],
         "index": int,
         "outcome": Literal["deleted"],
@@ -5056,6 +5176,7 @@ HistoryRecordForced = TypedDict(
         "created_ms": NotRequired[int | None],
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
+        "deferred_sequence": NotRequired[int | None],
         "from": str,
         "index": int,
         "outcome": Literal["forced"],
@@ -5101,6 +5222,10 @@ class HistoryRecordIncident(TypedDict):
     deferred_ms: NotRequired[int | None]
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+    """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
     """
     incident: int
     """
@@ -5169,6 +5294,10 @@ class HistoryRecordMigrated(TypedDict):
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
     index: int
     """
     The index of the Raft log entry that produced this history record.
@@ -5232,6 +5361,10 @@ class HistoryRecordRejected(TypedDict):
     """
     If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
+    deferred_sequence: NotRequired[int | None]
+    """
+    If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
     event: NotRequired[str | None]
     """
     The proposed event. For a timer, `(timeout)` or `(after NAME)`.
@@ -5285,6 +5418,7 @@ HistoryRecordTimedOut = TypedDict(
         "created_ms": NotRequired[int | None],
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
+        "deferred_sequence": NotRequired[int | None],
         "from": str,
         "index": int,
         "outcome": Literal["timed_out"],
@@ -5515,9 +5649,11 @@ class InstanceSummary(TypedDict, Generic[StateT, ContextT]):
 InstanceWait = TypedDict(
     "InstanceWait",
     {
+        "deferred": NotRequired[int | None],
         "from": NotRequired[str | None],
         "id": str,
         "ignore_incidents": NotRequired[bool],
+        "incidents_from": NotRequired[int | None],
         "machine": str,
         "states": NotRequired[list[str]],
         "trace": NotRequired[TraceContext | None],
@@ -6287,6 +6423,10 @@ class ProposalResponseDeferred(TypedDict):
     """
     The instance's revision, unchanged.
     """
+    sequence: int
+    """
+    Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+    """
     state: str
     """
     The instance's state, unchanged.
@@ -6441,8 +6581,9 @@ class Rejected(TypedDict):
 
 class Rejection(TypedDict):
     """
-    A rejected proposal or creation. `index`, `term` and `state` are absent if the server rejected
-    the command before it reached the log.
+    A rejected proposal or creation. `index` and `term` are absent if the rejection is not stored
+    under the idempotency key, because it is transient or the command has not reached the log. It then
+    says nothing about other attempts with that key.
     """
 
     allowed: NotRequired[list[str] | None]
@@ -6573,6 +6714,10 @@ class ReportFail(TypedDict):
     """
 
     action: Literal["fail"]
+    append_failed: NotRequired[bool]
+    """
+    As for a completion. It matters only with the code `output_invalid`.
+    """
     delay_ms: NotRequired[int | None]
     """
     The milliseconds until the next attempt, instead of the delay of the retry policy.
@@ -6675,26 +6820,6 @@ class StreamAttempt(TypedDict):
     task_id: TaskId
     """
     Identifies the task through all its attempts.
-    """
-
-
-class StreamEnd(TypedDict):
-    """
-    Why a stream gets no further records.
-    """
-
-    error: NotRequired[str | None]
-    """
-    The `error` code of that state, if it is a final state that declares one.
-    """
-    reason: StreamEndReason
-    """
-    What has ended the stream.
-    """
-    state: str
-    """
-    The state of the instance. Which final state it is tells success from failure or
-    cancellation.
     """
 
 

@@ -96,7 +96,7 @@ class BatchLine {
   }
 
   record(result: LineResult, sentAt: number): void {
-    // A rejection that is not in the log says nothing about earlier attempts.
+    // A rejection that is not stored under its key says nothing about earlier attempts.
     const isInconclusive = this.unknown && result.outcome === "rejected" && result.index == null;
     this.result = isInconclusive ? fieldsOf(toError(result)) : result;
     if (!result.outcome && result.applied === "unknown") {

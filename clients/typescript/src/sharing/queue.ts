@@ -335,7 +335,7 @@ export class CallQueue {
   #resolve(call: QueuedCall, value: { outcome?: unknown }): void {
     if (value.outcome === "rejected") {
       const rejection = value as Schemas["Rejected"];
-      // A rejection that is not in the log says nothing about earlier attempts.
+      // A rejection that is not stored under its key says nothing about earlier attempts.
       if (rejection.index == null) this.#fail(call, toError(rejection));
       else this.#reject(call, toError(rejection));
     } else {

@@ -49,6 +49,8 @@ export interface Goal {
   id: string;
   states: readonly string[] | undefined;
   ignore_incidents: boolean | undefined;
+  incidents_from?: number;
+  deferred?: number;
   from: string | undefined;
   waitMs: number;
 }
@@ -155,10 +157,10 @@ class Wait {
   #reject!: (error: unknown) => void;
 
   constructor(shared: Shared, goal: Goal, caller: Caller) {
-    const { machine, id, states, ignore_incidents, from, waitMs } = goal;
+    const { from, waitMs, ...fields } = goal;
     this.#shared = shared;
     this.#caller = caller;
-    this.#json = toJson({ machine, id, states, ignore_incidents, trace: caller.trace });
+    this.#json = toJson({ ...fields, trace: caller.trace });
     this.#from = from;
     this.bytes = byteLength(this.encode()) + OVERHEAD_BYTES;
     this.until = performance.now() + waitMs;

@@ -3,6 +3,7 @@
 import {
   afterUnknown,
   invalidResponse,
+  needsBackoff,
   noResponseWithin,
   type QuorateError,
   toError,
@@ -178,7 +179,7 @@ export class Transport {
     const value = this.parse(call, request, await this.send(call, request));
     if (value.outcome !== "rejected") return value as Accepted<R>;
     const error = toError(value as Schemas["Rejected"]);
-    // A rejection that is not in the log says nothing about earlier attempts.
+    // A rejection that is not stored under its key says nothing about earlier attempts.
     throw value.index == null ? call.error(request, error) : error;
   }
 
@@ -270,8 +271,7 @@ export class Transport {
   /** Records a temporary failure, which decides where the next attempt goes. */
   onFailure(call: Call, endpoint: Endpoint, failure: QuorateError): void {
     call.failure = failure;
-    // After `overloaded`, back off: the other nodes would forward the call to the same leader.
-    if (failure.code === "overloaded") call.tried = new Set(this.#options.endpoints.all);
+    if (needsBackoff(failure)) call.tried = new Set(this.#options.endpoints.all);
     else this.#options.endpoints.avoid(endpoint);
   }
 

@@ -6,8 +6,6 @@ import { encodeAppend, type Writes } from "../sharing/writes.js";
 import { byteLength, newKey, sleep } from "../util.js";
 import type { Execution } from "./execution.js";
 
-/** The rejections that end without anybody changing the append. */
-const PASSING_CODES = ["instance_busy", "machine_suspended", "quota_exceeded"];
 const RETRY_DELAY_MS = 500;
 
 /** The appends of running handlers, by lease. A handler may complete its task through any client. */
@@ -24,15 +22,10 @@ export interface AppendOwner {
 
 /** The appends of one attempt. Each waits for the one before, so a retry cannot reorder them. */
 export class Appends {
-  /**
-   * Settles once all appends so far have ended. It keeps the first error, with which all later
-   * appends fail too, because a later item would hide the gap.
-   */
+  /** Resolves once all appends so far have ended. It never rejects. */
   last: Promise<unknown> = Promise.resolve();
-  /** That error, once it is known. */
+  /** The error of the first append that has failed. The report of the attempt says if there is one. */
   failure: unknown;
-  /** When an append was refused with `lease_lost`, on the clock of `performance.now`. */
-  leaseRefusedAt = Number.POSITIVE_INFINITY;
   readonly #execution: Execution;
   readonly #owner: AppendOwner;
   #queued = 0;
@@ -50,13 +43,12 @@ export class Appends {
     try {
       return this.#enqueue(stream, items);
     } catch (error) {
-      void this.#chain(() => Promise.reject(error));
       this.failure ??= error;
       throw error;
     }
   }
 
-  #enqueue(stream: string, items: readonly unknown[]): Promise<number> {
+  #enqueue(stream: string, items: readonly unknown[]): Promise<number | undefined> {
     const body = encodeAppend(items, this.#execution.task.lease);
     const bytes = byteLength(body);
     if (this.#queuedBytes + bytes > MAX_QUEUED_BYTES) {
@@ -64,30 +56,30 @@ export class Appends {
     }
     this.#queued++;
     this.#queuedBytes += bytes;
-    return this.#chain(() => {
+    const result = this.last.then(() => {
       this.#queued--;
       this.#queuedBytes -= bytes;
-      return this.#send(stream, body);
+      return this.#send(stream, body).catch((error) => this.#onFailure(error));
     });
+    // If the handler does not await the result, an error must not end the process.
+    this.last = result.catch(() => {});
+    return result;
   }
 
-  #chain(step: () => Promise<number>): Promise<number> {
-    const result = this.last.then(step);
-    // If the handler does not await it, an error must fail the attempt, and not the process.
-    result.catch((error) => {
-      this.failure = error;
-    });
-    this.last = result;
-    return result;
+  #onFailure(error: unknown): undefined {
+    this.failure ??= error;
+    // A cancelled handler may still succeed, and an error would turn that into a failure.
+    if (this.#execution.cancellation && this.#execution.endedAt === undefined) return undefined;
+    throw error;
   }
 
   async #send(stream: string, body: string): Promise<number> {
     const { machine, instance } = this.#execution.task;
     const { writes, ended } = this.#owner;
-    let key = newKey();
+    const key = newKey();
     /** The start of the first call with this key that may have been applied. */
     let since: number | undefined;
-    for (let calls = 1; ; calls++) {
+    for (;;) {
       const now = performance.now();
       try {
         const options = { key, signal: ended, ageMs: now - (since ?? now) };
@@ -95,20 +87,18 @@ export class Appends {
       } catch (error) {
         if (!(error instanceof QuorateError)) throw error;
         if (error.code === "lease_lost") {
-          this.leaseRefusedAt = performance.now();
           // This can overtake the news of the cancellation.
           this.#execution.cancel("the attempt has ended");
         }
         if (error.applied === "unknown") since ??= now;
-        // A rejection from the log is the response to every call with its key.
+        // A stored rejection is the response to every call with its key.
         if (error.rejection?.index != null) since = undefined;
-        const isPassing = since === undefined && PASSING_CODES.includes(error.code);
-        if (this.#execution.cancellation || !(isPassing || isTransient(error))) {
+        // Waiting for the quota could make the attempt time out, so that rejection is not retried.
+        const isSuspended = error.code === "machine_suspended";
+        if (this.#execution.cancellation || !(isSuspended || isTransient(error))) {
           throw since === undefined ? error : afterUnknown(error);
         }
-        // The same key would only bring the same rejection.
-        if (isPassing) key = newKey();
-        if (!isPassing || (error.code === "quota_exceeded" && calls === 1)) this.#owner.warn(error);
+        if (!isSuspended) this.#owner.warn(error);
       }
       await sleep(RETRY_DELAY_MS, ended);
     }

@@ -232,16 +232,15 @@ export class Dispatcher {
     try {
       const handler = machine.handlers.get(task.name) as Handler;
       report = completion(execution, await handler(task));
-      if (execution.appends) {
-        // Readers take the items of a completed attempt for all that it meant to append. But they
-        // know of a cancellation, and the machine may then need the output to undo the work.
-        await execution.appends.last.catch((error) => {
-          if (!machine.leases.isWithdrawn(execution)) throw error;
-        });
-      }
     } catch (error) {
       report = this.#reportOfError(execution, error);
-      if (execution.appends) await execution.appends.last.catch(() => {});
+    }
+    if (execution.appends) {
+      await execution.appends.last;
+      // The handler may not have awaited the append, so its error could go unnoticed.
+      const { failure } = execution.appends;
+      const isNews = report.action === "complete" && !execution.cancellation;
+      if (failure && isNews) this.#warn(failure, execution);
     }
     execution.hasOutcome = true;
     openAppends.delete(task.lease);
@@ -268,9 +267,6 @@ export class Dispatcher {
     }
     // Throwing is the usual way to follow a cancellation.
     if (!execution.cancellation) this.#warn(error, execution);
-    if (error instanceof Error && error === execution.appends?.failure) {
-      return failure(execution, new TaskError("append_failed", error.message, { cause: error }));
-    }
     return failure(execution, error);
   }
 

@@ -16,8 +16,6 @@ export class Execution {
    */
   heldUntil = 0;
   readonly timeoutAt: number;
-  /** The cluster cannot regard the attempt as timed out before this. */
-  earliestTimeoutAt = 0;
   /** When the next renewal is due. */
   renewAt = 0;
   /** When a renewal said that the lease had ended. */

@@ -60,7 +60,6 @@ export class Leases {
   add(leased: Schemas["LeasedTask"], sentAt: number): Execution {
     const execution = new Execution(this.#machine, leased, this.#onProgress, this.#holder);
     execution.heldUntil = sentAt + leased.expires_in_ms;
-    execution.earliestTimeoutAt = sentAt + leased.timeout_ms;
     execution.renewAt = sentAt + Math.min(leased.lease_ms, leased.expires_in_ms) / 3;
     // A cancellation can overtake the response to the poll.
     if (this.#cancelled.has(leased.lease)) execution.cancel(STATE_EXITED);
@@ -72,12 +71,6 @@ export class Leases {
 
   delete(execution: Execution): void {
     this.#executions.delete(execution.task.lease);
-  }
-
-  /** Whether the cluster has taken the task from its handler, other than for a timeout. */
-  isWithdrawn({ task, appends, earliestTimeoutAt }: Execution): boolean {
-    if (this.#cancelled.has(task.lease)) return true;
-    return appends !== undefined && appends.leaseRefusedAt < earliestTimeoutAt;
   }
 
   /** Does all that is due. Returns the renewal in progress, if there is one. */

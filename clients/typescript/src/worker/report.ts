@@ -20,15 +20,21 @@ export class Report {
   readonly execution: Execution;
   readonly action: Schemas["Report"]["action"];
   readonly error: Schemas["TaskError"] | undefined;
-  readonly json: string;
   readonly bytes: number;
+  readonly #json: string;
 
   constructor(execution: Execution, report: Schemas["Report"]) {
     this.execution = execution;
     this.action = report.action;
     this.error = report.action === "fail" ? report.error : undefined;
-    this.json = toJson(report);
-    this.bytes = byteLength(this.json);
+    this.#json = toJson(report);
+    this.bytes = byteLength(this.#json);
+  }
+
+  /** Adds whether an append has failed, which is known only after the output is serialized. */
+  get json(): string {
+    if (!this.execution.appends?.failure || this.action === "release") return this.#json;
+    return `${this.#json.slice(0, -1)},"append_failed":true}`;
   }
 }
 

@@ -39,19 +39,18 @@ export interface Task<Input = JsonObject, Streams extends StreamTypes = StreamTy
   progress(value: unknown): void;
   /**
    * Appends items to a stream of the instance. They name this attempt, and readers learn how it ends.
-   * Resolves to the offset of the first once a quorum has them on disk, also after an outage, or after
-   * a wait for the quota.
+   * Resolves to the offset of the first once a quorum has them on disk, also after an outage.
    *
    * A call stores all its items or none: up to 1,000, of at most 256 KiB of JSON each, and 512 KiB
    * together. With an empty array, it does nothing and resolves to nothing.
    *
    * Appends are stored in the order of the calls, and before the outcome, even if the handler does
-   * not await them. After an error, all later appends fail too, and so does the attempt, even
-   * if the handler returns, unless the task was cancelled. So the items of a completed attempt never
-   * have a gap.
+   * not await them. If the items are dropped because the attempt is `cancelled`, the call resolves
+   * to nothing, so the handler can still return its output. A handler that ignores an error can
+   * continue and succeed too. Its records then end as `incomplete`.
    *
-   * Rejects with `LeaseLostError` if the attempt has ended, has timed out or was cancelled, and with
-   * `RejectedError` if an item does not fit. Throws `TypeError` unless `items` is an array of JSON.
+   * Rejects with `LeaseLostError` once the lease has ended, and with `RejectedError` if an item does
+   * not fit or the storage quota is exceeded. Throws `TypeError` unless `items` is an array of JSON.
    */
   append<S extends keyof Streams & string>(
     stream: S,

@@ -166,7 +166,6 @@ const TONES = {
   running: "accent",
   cancelling: "warn",
   cancelled: undefined,
-  cancel_rejected: "danger",
   completed: undefined,
   failed: "danger",
   not_started: undefined,
@@ -190,7 +189,7 @@ function Child({ item }: { item: Item }) {
             Details
           </button>
         )}
-        {child && status === "cancel_rejected" && <Abandon {...child} />}
+        {child && status === "cancelling" && <Abandon {...child} />}
       </div>
       {error && <p className="hint">{[error.code, error.message].filter(Boolean).join(": ")}</p>}
       {child && isOpen && <Subtree {...child} />}

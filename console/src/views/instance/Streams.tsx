@@ -115,9 +115,7 @@ function Stream(props: {
   );
 }
 
-function End({ reason, state, error }: Schemas["StreamEnd"]) {
-  if (reason === "removed")
-    return <Notice>The stream has ended, because this version does not declare it.</Notice>;
+function End({ state, error }: Schemas["StreamEnd"]) {
   return (
     <Notice tone={error ? "warn" : undefined}>
       The stream has ended in {state}
@@ -126,10 +124,12 @@ function End({ reason, state, error }: Schemas["StreamEnd"]) {
   );
 }
 
+const SUCCESSES = ["completed", "incomplete"];
+
 /** Records, oldest first. The items of an attempt that ends without success are struck out. */
 export function Records({ name, records }: { name: string; records: Schemas["StreamRecord"][] }) {
   if (records.length === 0) return <p className="hint">There are no records.</p>;
-  const failures = records.filter(({ ended }) => ended && ended !== "completed");
+  const failures = records.filter(({ ended }) => ended && !SUCCESSES.includes(ended));
   const brokenOff = new Set(failures.map(({ attempt }) => attempt?.first_offset));
   return (
     <Scroll label={`Records of ${name}`} className="records">

@@ -181,6 +181,8 @@ pub struct Waiter {
     /// Whether the outcome goes back to the replica rather than to a local caller. Set for
     /// forwarded proposals, and for opening the node's own session.
     pub forwarded: bool,
+    /// Whether this node has sent an earlier copy of the proposal, which may still enter the log.
+    pub resent: bool,
     /// The trace so far of a traced local proposal. For forwarded ones, the replica keeps the
     /// trace.
     pub trace: Option<Box<Trace>>,

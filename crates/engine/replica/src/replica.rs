@@ -34,7 +34,7 @@ use crate::snapshot::checkpoint::Checkpoints;
 use crate::snapshot::export::Exports;
 use crate::snapshot::policy::SnapshotPolicy;
 use crate::snapshot::transfer::{ChunkRequest, SnapshotFetcher, SnapshotServer};
-use crate::state_machine::{Codec, DecodeError};
+use crate::state_machine::{Codec, DecodeError, StateMachine};
 use crate::status::{ReplicaMetrics, ReplicaStatus};
 use crate::trace::leader::CommittedTrace;
 use crate::wire::{ForwardResponse, PeerMessage};
@@ -48,6 +48,8 @@ pub struct Replica {
     pub(crate) raft: Raft,
     /// Checks the encoded envelope of a forwarded proposal before it enters the log.
     pub(crate) check_forwarded: fn(&Bytes) -> Result<(), DecodeError>,
+    /// Returns whether an encoded reply is [transient](StateMachine::is_transient).
+    pub(crate) is_transient: fn(&Bytes) -> bool,
     pub(crate) now: Now,
     /// Ticks since the start.
     pub(crate) tick: u64,
@@ -128,6 +130,7 @@ impl Replica {
         }
         Replica {
             check_forwarded: check_envelope::<Bytes>,
+            is_transient: |_| false,
             now: Now::default(),
             tick: 0,
             number,
@@ -169,6 +172,14 @@ impl Replica {
     #[must_use]
     pub fn with_command_type<C: Codec>(mut self) -> Replica {
         self.check_forwarded = check_envelope::<C>;
+        self
+    }
+
+    /// Sets the state machine that says which replies are [transient](StateMachine::is_transient).
+    /// By default none is.
+    #[must_use]
+    pub fn with_replies_of<S: StateMachine>(mut self) -> Replica {
+        self.is_transient = |reply| S::Reply::decode(reply).is_ok_and(|it| S::is_transient(&it));
         self
     }
 

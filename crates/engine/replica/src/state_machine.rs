@@ -101,6 +101,17 @@ pub trait StateMachine: Send + 'static {
     /// binary that handles the command, or call `NodeBuilder::skip_entry` on all nodes.
     fn apply(&mut self, context: &Context, command: Self::Command) -> Self::Reply;
 
+    /// Returns whether a reply rejects its command only for now, as when a resource is busy. Such a
+    /// command must have had no effect.
+    ///
+    /// The reply is not cached under the caller's request id, so a retry with that id is applied
+    /// again. If the node has sent the proposal more than once, another copy may still be applied,
+    /// and the caller receives [`ProposeError::TimedOut`](crate::error::ProposeError::TimedOut)
+    /// instead. All nodes must give the same answer.
+    fn is_transient(_reply: &Self::Reply) -> bool {
+        false
+    }
+
     /// Returns whether the commands of the current entry have done as much work as one entry may.
     ///
     /// It is called after each [`apply`](Self::apply). If it returns true, the remaining commands

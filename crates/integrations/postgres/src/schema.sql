@@ -26,7 +26,7 @@ CREATE TABLE outbox (
     created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
     -- Not the id, which a restore of the database would give to another row.
     idempotency_key uuid NOT NULL DEFAULT gen_random_uuid(),
-    -- The number of temporary rejections. It is appended to the key, which keeps its rejection.
+    -- How often the row was rejected as `forbidden`. It is appended to the key, which keeps that rejection.
     retries bigint NOT NULL DEFAULT 0,
     -- Committed before the row is sent. Keys are evicted in the end, and belong to one principal.
     first_attempt_at timestamptz,

@@ -115,9 +115,12 @@ pub struct StreamAttempt {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AttemptEnd {
-    /// The handler succeeded.
+    /// The handler succeeded, and all its items were stored.
     Completed,
-    /// The handler failed, or its output could not be used.
+    /// The handler succeeded, but items may be missing: an append failed, or the cluster was
+    /// restored from a backup during the attempt.
+    Incomplete,
+    /// The handler failed, or an operator ran it again because its output was invalid.
     Failed,
     /// The attempt took longer than the task's `timeout`.
     TimedOut,
@@ -137,6 +140,7 @@ impl AttemptEnd {
     pub const fn as_str(self) -> &'static str {
         match self {
             AttemptEnd::Completed => "completed",
+            AttemptEnd::Incomplete => "incomplete",
             AttemptEnd::Failed => "failed",
             AttemptEnd::TimedOut => "timed_out",
             AttemptEnd::LeaseExpired => "lease_expired",
@@ -181,31 +185,14 @@ pub struct StreamPage {
     pub end: Option<StreamEnd>,
 }
 
-/// Why a stream gets no further records.
+/// The final state that has ended a stream. The deletion of its instance is an error instead.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct StreamEnd {
-    /// What has ended the stream.
-    pub reason: StreamEndReason,
-    /// The state of the instance. Which final state it is tells success from failure or
-    /// cancellation.
+    /// The final state of the instance.
     pub state: String,
-    /// The `error` code of that state, if it is a final state that declares one.
+    /// The `error` code of that state, if it declares one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-}
-
-/// What has ended a stream. The deletion of its instance is an error instead.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum StreamEndReason {
-    /// The instance is in a final state.
-    Final,
-    /// The instance now has a version that does not declare the stream.
-    Removed,
-    /// A reason that this client does not know. No server sends it.
-    #[serde(other)]
-    Other,
 }

@@ -564,8 +564,8 @@ pub(crate) fn final_response(
     Err(if attempts.unknown { error.after_unknown(attempts.count) } else { error })
 }
 
-/// Converts a rejection that never reached the log into a refusal: it says nothing about earlier
-/// attempts.
+/// Converts a rejection that is not stored under its key into a refusal: it says nothing about
+/// earlier attempts.
 pub(crate) fn unlogged_rejection(rejection: &Rejection) -> Option<Problem> {
     let Rejection { code, detail, index: None, .. } = rejection else { return None };
     let detail = format!("a retry was rejected ({}): {detail}", code.as_str());

@@ -101,7 +101,7 @@ pub enum ClientError {
         applied: WasApplied,
     },
     /// The machine has rejected the write, which has changed nothing. A retry with the same request
-    /// id gets the same rejection.
+    /// id gets the same rejection, unless that is [transient](RejectionCode::is_transient).
     #[error("{}: {}", rejection.code.as_str(), rejection.detail)]
     #[non_exhaustive]
     Rejected {

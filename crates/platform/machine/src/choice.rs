@@ -1,15 +1,15 @@
-//! The choices that the rules leave to the registry.
+//! Reports the registry's scheduling decisions to observers.
 
 use quorate_api::task::Lease;
 
-/// A step that the registry takes by its own choice, for a [`StateObserver`](crate::StateObserver).
+/// A scheduling decision of the registry, reported to a [`StateObserver`](crate::StateObserver).
 ///
-/// The rules leave open how much work an entry does, and partly in which order. The simulator's model
-/// follows these choices, and checks that each is allowed and that no work is starved. A choice never
-/// tells the result of its step.
+/// The semantics leave open how much work an entry does, and partly in which order. The simulator's
+/// model follows these choices, and checks that each is allowed and that no work is starved. A
+/// choice never includes the result of its step.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Choice<'a> {
-    /// Gives the machine with this name its turn in a timer entry.
+    /// Gives the machine with this name its turn in a wake entry.
     Turn(&'a str),
     /// Works on an instance.
     Instance(InstanceName<'a>, InstanceChoice<'a>),
@@ -21,11 +21,11 @@ pub enum Choice<'a> {
     Return(MessageName<'a>),
     /// Ends the lease or the delay of the task with this number.
     Expire(u64),
-    /// Finds out whether the task with this number is still wanted, in order to start it.
+    /// Checks that the task with this number has not been cancelled, before starting it.
     Consider(u64),
     /// Starts an attempt.
     Start(Lease),
-    /// Looks at the incident with this id, which an operator has selected.
+    /// Repairs the incident with this id, which an operator has selected.
     Repair(u64),
     /// Works on the bulk job with this id.
     Bulk(u64, BulkChoice<'a>),
@@ -50,9 +50,9 @@ pub enum BulkChoice<'a> {
 /// What a [`Choice::Instance`] does.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum InstanceChoice<'a> {
-    /// Fires its overdue timers, because no instance of its machine is more overdue.
+    /// Fires the instance's overdue timers, because it is the most overdue in its machine.
     Wake,
-    /// Fires its overdue timers on another occasion.
+    /// Fires the instance's overdue timers before other work on it.
     CatchUp,
     /// Tries a timer again.
     RetryTimer {
@@ -63,16 +63,20 @@ pub enum InstanceChoice<'a> {
     },
     /// Tries the `onDone` of its `compensate` state again.
     RetryCompensation,
-    /// Tries its next deferred event again.
-    RetryDeferred,
-    /// Pauses whatever is due next, because its steps in a row have spent their budget.
+    /// Takes its `always` transitions, because it heads a queue whose limit has a free slot.
+    Dequeue,
+    /// Tries those transitions again.
+    RetryAlways,
+    /// Offers it the deferred cancel event of its parent again.
+    RetryCancel,
+    /// Delays the instance's next due step, because its consecutive steps have spent their budget.
     PauseEarly {
-        /// The number of those steps.
+        /// The number of those consecutive steps.
         steps: usize,
     },
 }
 
-/// What a [`Choice::Run`] does. An item is given by its index.
+/// What a [`Choice::Run`] does. An item is identified by its index.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum RunChoice {
     /// Gives a new run its number.
@@ -91,7 +95,7 @@ pub enum RunChoice {
     CancelChild(u32),
     /// Continues the retry of an item that has waited for a limit.
     RetryItem(u32),
-    /// Takes the oldest report of a child.
+    /// Applies the oldest report of a child.
     TakeReport(u32),
     /// Erases the incident of an item, or that of the run itself.
     Erase(Option<u32>),
@@ -119,6 +123,6 @@ pub struct MessageName<'a> {
     pub data: Option<&'a str>,
     /// When it was sent, or else deferred, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Whether it has been waiting, or an incident.
+    /// Whether the message was blocked, as waiting work or as an incident.
     pub is_blocked: bool,
 }

@@ -11,9 +11,9 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `limits`, `cost` | what bounds the state, and the work of one log entry |
+//! | `limits`, `cost` | the limits on the state, and on the work of one log entry |
 //! | `storage` | the table, and the encoding of keys and records |
-//! | `choice` | the steps that the rules leave open, for observers |
+//! | `choice` | scheduling decisions, reported to observers |
 //! | `error` | why commands and queries fail |
 //! | `test_clock` | a clock that only commands move |
 //! | `time_zone` | the replicated rules of time zones, for cron timers |
@@ -27,9 +27,9 @@
 //! | `blocked` | waiting work and incidents |
 //! | `stream` | the records of streams, and their retention |
 //! | [`task`] | the queues and leases of tasks |
-//! | `instance` | records and indexes; the `Apply` through which all later modules change them |
-//! | `deployment` | adds definitions atomically, if they fit the versions in use |
-//! | `invocation` | decides which tasks and children an instance has, and what their outcomes mean |
+//! | `instance` | records and indexes; the `Apply` context in which later modules change them |
+//! | `deployment` | adds definitions atomically, if they are compatible with the versions in use |
+//! | `invocation` | starts the tasks and children of an instance, and handles their outcomes |
 //! | `transition` | the write path; proposals, timers and deletions |
 //! | `worker` | polls, reports, and leases that expire |
 //! | `append` | writes to a stream without a transition |
@@ -37,11 +37,23 @@
 //! | `repair` | retries, resolves and discards incidents |
 //! | `migration` | moves an instance to a newer version |
 //! | `bulk` | jobs that change many instances, incidents or tasks |
-//! | `scheduler` | does the background work: machines take turns, within one budget |
+//! | `scheduler` | runs the background work of machines round-robin, within one budget |
 //! | `access` | principals and signed proposals |
 //! | `upgrade` | numbered migrations of the table |
-//! | `state` | the [`Registry`]: decodes commands, dispatches them and rolls them back; the [`View`] |
+//! | `state` | the [`Registry`]: decodes, dispatches and rolls back commands; the [`View`] |
 //! | [`simulation`] | one machine in memory, with a simulated clock |
+//!
+//! The comments use the terms of `docs/reference/glossary.md`, and these:
+//!
+//! | term | meaning |
+//! |---|---|
+//! | table | the ordered key-value store that holds all records. *Metadata* stays in memory |
+//! | entry | an entry of the Raft log. In a *wake entry*, the scheduler does background work |
+//! | cost, budget | deterministic units of work, which a meter counts; the most that may be spent |
+//! | job | a queued piece of background work, such as a message to deliver. Not a *bulk job* |
+//! | blocked work | work that has failed: it is *waiting* for a retry, or it is an *incident* |
+//! | catch up | to run an instance's overdue timers and deferred events, before anything newer |
+//! | audit | a check in tests that the records, indexes and counters agree |
 //!
 //! The definition language is in [`quorate_definition`]. Its main items are re-exported here.
 
@@ -97,7 +109,7 @@ pub use instance::{
     Committed, Created, Deferred, Deleted, Filter, Ignored, Import, ImportCommand, MAX_LIST_SCAN,
     ProposeCommand, StateUsage, Tally,
 };
-pub use invocation::Remedy;
+pub use invocation::RepairAction;
 pub use limits::{Limits, MAX_STATES_IN_USE};
 pub use migration::{MigrateCommand, MigratedGroup};
 pub use quorate_api::feed::{EventFilter, LogPosition, Position};
@@ -119,8 +131,8 @@ pub use quorate_definition::{
 pub use quorate_store::Tuning;
 pub use repair::RepairCommand;
 pub use state::{
-    ApplyObserver, Command, MAX_FEATURE_LEVEL, MAX_TRANSACTION_STEPS, Registry, Reply,
-    StateObserver, TableChanged, Transacted, View, check_deployment, snapshot_totals,
+    ApplyObserver, Command, FinalOutcome, MAX_FEATURE_LEVEL, MAX_TRANSACTION_STEPS, Registry,
+    Reply, StateObserver, TableChanged, Transacted, View, check_deployment, snapshot_totals,
 };
 pub use statistics::{
     Activity, Counted, MAX_SERIES, MAX_SERIES_PER_MACHINE, MAX_TRIGGERS_PER_EDGE, OVERFLOW_LABEL,

@@ -25,9 +25,8 @@ pub struct Limits {
     /// The size at which a block of the event log is full, in bytes. Blocks are the unit of
     /// reading, compression and eviction.
     pub event_block_bytes: usize,
-    /// An event stores a context up to this logical size whole, in bytes, and a larger one as its
-    /// difference from an earlier one. Small contexts compress well, and then need no further
-    /// lookup.
+    /// The largest context that an event stores whole, in logical bytes. A larger one is stored as
+    /// a difference from an earlier one. Small contexts compress well, and need no further lookup.
     pub max_whole_context_bytes: usize,
     /// The maximum number of instances that one log entry adds to a new index. At least 1.
     pub max_instances_per_build_step: usize,
@@ -42,14 +41,14 @@ pub struct Limits {
     /// The maximum number of instances of one machine whose timers one log entry fires.
     /// At least 1.
     pub max_instances_per_timer_step: usize,
-    /// The work after which the remaining overdue timers and deferred events of one instance are left
-    /// to a later entry, in the units of a [`Meter`](crate::Meter). Nothing overtakes them meanwhile.
+    /// The work after which an instance's remaining overdue timers and deferred events are left to
+    /// a later entry, in the units of a [`Meter`](crate::Meter). Nothing overtakes them.
     pub catch_up_budget: usize,
     /// The maximum number of instances that one step of a bulk job changes. At least 1.
     pub max_instances_per_bulk_step: usize,
-    /// The maximum number of incidents or tasks in one step of a bulk job. It is also the most of each
-    /// kind of background work that one log entry does for a task queue, such as ending leases. At
-    /// least 1.
+    /// The maximum number of incidents or tasks in one step of a bulk job. It is also the most of
+    /// each kind of background work that one log entry does for a task queue, such as ending
+    /// leases. At least 1.
     pub max_tasks_per_step: usize,
     /// The work that one log entry may spend on ending attempts of tasks, and again on starting
     /// them, in the units of a [`Meter`](crate::Meter). A small task costs about 150. At least 1.
@@ -57,31 +56,31 @@ pub struct Limits {
     /// The maximum number of ready tasks that the record of their key lists. More of them save
     /// seeks, but are copied with every change to a task of the key. At least 1.
     pub max_tasks_in_key_record: usize,
-    /// If no entry comes within this many milliseconds after a timer entry is due, the cluster
-    /// counts as frozen, and each lease gets its time again. Set it where timer entries follow a
-    /// real clock. With `None`, the default, the caller may skip time.
+    /// If no entry comes within this many milliseconds after a wake entry is due, the cluster
+    /// counts as frozen, and each lease runs for its full length again. Set it where wake entries
+    /// follow a real clock. With `None`, the default, the caller may skip time.
     pub max_timer_lag_ms: Option<u64>,
-    /// The work that one timer entry does for all machines together, in the units of a
+    /// The work that one wake entry does for all machines together, in the units of a
     /// [`Meter`](crate::Meter). A timer, a message or a small child costs about 100. At least 1.
     pub background_budget: usize,
     /// The maximum number of items that one invocation starts in one log entry. At least 1.
     pub max_items_per_step: usize,
-    /// The most waiting work of one machine that one log entry tries again. At least 1.
+    /// The maximum number of a machine's waiting jobs that one log entry retries. At least 1.
     pub max_retries_per_step: usize,
-    /// The pause after such an entry if none of that work could go on, in milliseconds.
+    /// The pause before the next retry if none of those jobs made progress, in milliseconds.
     pub retry_pause_ms: u64,
-    /// The maximum number of events that callers can defer in an instance. Further ones are rejected.
+    /// The maximum number of events that callers can defer in an instance. More are rejected.
     pub max_deferred_events: usize,
     /// The number of segments that are evicted from the feed after one command, or in one timer
-    /// entry. One that has filled blocks of the event log evicts more, to make up for them. At
+    /// entry. A command that has filled blocks of the event log evicts more, in proportion. At
     /// least 1.
     pub max_evictions: usize,
-    /// The work that one timer entry spends on removing garbage from the event log, in the units
+    /// The work that one wake entry spends on removing garbage from the event log, in the units
     /// of a [`Meter`](crate::Meter). It spends as much on the expired records of streams, and on
     /// those of deleted ones. An event or a record costs about 10. At least 1.
     pub sweep_budget: usize,
-    /// Every this many revisions, an event is listed in the table, so that a page of a long history
-    /// can be read from there. At least 1. It must never change for a stored state.
+    /// The number of revisions between skip pointers, from which a page of a long history can be
+    /// read. At least 1. It must never change for a stored state.
     pub skip_pointer_interval: u64,
 }
 

@@ -6,7 +6,7 @@
 use quorate_api::storage::{StorageChange, StorageSettings};
 use serde::{Deserialize, Serialize};
 
-/// The least time between two steps of a loop above the quota. Timeouts and the outcomes of tasks
+/// The minimum time between two steps of a loop above the quota. Timeouts and the outcomes of tasks
 /// cannot be rejected, and one that leads back to its state would otherwise fill the disk.
 pub(crate) const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
 
@@ -16,7 +16,7 @@ pub(crate) struct Quota {
     settings: StorageSettings,
     /// The logical size of everything but definitions.
     data_bytes: u64,
-    /// The part of `data_bytes` that is jobs, whether they are queued or blocked.
+    /// The part of `data_bytes` that queued and blocked jobs use.
     job_bytes: u64,
     pub(crate) is_watermark_reached: bool,
 }
@@ -47,7 +47,7 @@ impl Quota {
         self.resize(old_bytes, new_bytes);
     }
 
-    /// Accounts for something whose logical size has changed. What does not exist has size 0.
+    /// Updates the usage when a record's logical size changes. An absent record has size 0.
     pub(crate) fn resize(&mut self, old_bytes: u64, new_bytes: u64) {
         self.data_bytes = self.data_bytes - old_bytes + new_bytes;
     }

@@ -1,4 +1,4 @@
-//! What operators do with incidents: retry, resolve or discard them (`docs/reference/incidents.md`).
+//! Retries, resolves or discards incidents for operators (`docs/reference/incidents.md`).
 
 use std::ops::Range;
 
@@ -9,9 +9,11 @@ use crate::blocked::{Blocked, Status};
 use crate::choice::Choice;
 use crate::cost::SEEK_COST;
 use crate::error::{CheckError, Failure, Reason, check_json, check_machine, malformed};
-use crate::instance::Apply;
-use crate::invocation::Remedy;
+use crate::instance::{Apply, publish_notices};
+use crate::invocation::{RepairAction, input_of};
 use crate::job::Job;
+use crate::scheduler::run_job;
+use crate::transition::{catch_up, discard_step, repair_item, repair_run};
 
 /// Starts a bulk job that repairs incidents of one machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -19,7 +21,7 @@ pub struct RepairCommand {
     /// The machine's name.
     pub machine: String,
     /// What to do with each incident.
-    pub remedy: Remedy,
+    pub action: RepairAction,
     /// Only these incidents, at most [`api::MAX_REPAIR_IDS`]. If there are none, all that match the
     /// filter.
     pub ids: Vec<u64>,
@@ -28,7 +30,7 @@ pub struct RepairCommand {
     pub filter: IncidentFilter,
 }
 
-/// The stored form of a filter. Its JSON leaves out fields, which a format without names cannot.
+/// The log encoding of a filter. Its JSON form omits unset fields; postcard cannot.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "IncidentFilter")]
 struct FilterDef {
@@ -61,19 +63,22 @@ impl RepairCommand {
                 detail: "give either `ids` or `filter`".to_owned(),
             });
         }
-        let remedy = match action {
-            api::RepairAction::Retry => input.map_or(Remedy::Retry { rerun }, |input| {
-                Remedy::RetryWith { input: serde_json::Value::Object(input).to_string(), rerun }
-            }),
-            api::RepairAction::Resolve => Remedy::Resolve(output.into()),
-            api::RepairAction::Discard => Remedy::Discard,
+        let action = match action {
+            api::RepairAction::Retry => {
+                input.map_or(RepairAction::Retry { rerun }, |input| RepairAction::RetryWith {
+                    input: serde_json::Value::Object(input).to_string(),
+                    rerun,
+                })
+            }
+            api::RepairAction::Resolve => RepairAction::Resolve(output.into()),
+            api::RepairAction::Discard => RepairAction::Discard,
         };
-        Ok(RepairCommand { machine, remedy, ids, filter: filter.unwrap_or_default() })
+        Ok(RepairCommand { machine, action, ids, filter: filter.unwrap_or_default() })
     }
 
     fn selects(&self, incident: &Blocked) -> bool {
         // Resolving a failed `onDone` replaces a real output, so a filter must ask for that kind.
-        let replaces_output = matches!(self.remedy, Remedy::Resolve(_))
+        let replaces_output = matches!(self.action, RepairAction::Resolve(_))
             && incident.subject.kind == WorkKind::Transition;
         let is_explicit = !self.ids.is_empty() || self.filter.kind.is_some();
         incident.matches(&self.filter) && (is_explicit || !replaces_output)
@@ -84,92 +89,102 @@ impl RepairCommand {
         if self.ids.len() > api::MAX_REPAIR_IDS {
             return Err(malformed("ids")(format!("must be at most {}", api::MAX_REPAIR_IDS)));
         }
-        match &self.remedy {
-            Remedy::Resolve(output) => output.check(),
-            Remedy::RetryWith { input, .. } if self.ids.len() == 1 => check_json("input", input),
-            Remedy::RetryWith { .. } => Err(malformed("input")("needs the id of one incident")),
-            Remedy::Retry { .. } | Remedy::Discard => Ok(()),
+        match &self.action {
+            RepairAction::Resolve(output) => output.check(),
+            RepairAction::RetryWith { input, .. } if self.ids.len() == 1 => {
+                check_json("input", input)
+            }
+            RepairAction::RetryWith { .. } => {
+                Err(malformed("input")("needs the id of one incident"))
+            }
+            RepairAction::Retry { .. } | RepairAction::Discard => Ok(()),
         }
     }
 }
 
-impl Apply<'_> {
-    /// Returns the next number that a command may select. An id beyond `rest` is returned too, so that it
-    /// is reported as missing.
-    pub(crate) fn next_incident(&self, command: &RepairCommand, rest: &Range<u64>) -> Option<u64> {
-        self.meter.charge(SEEK_COST);
-        let RepairCommand { machine, ids, filter, .. } = command;
-        if !ids.is_empty() {
-            return ids.iter().copied().filter(|id| *id >= rest.start).min();
-        }
-        let instance = filter.instance.as_deref();
-        let mut numbers =
-            Blocked::numbers(&self.db.storage, machine, instance, Status::Incident, rest.start);
-        numbers.next().filter(|number| rest.contains(number))
+/// Returns the number of the next incident that a command may select. An explicit id beyond
+/// `rest` is returned too, so that it is reported as missing.
+pub(crate) fn next_incident(
+    apply: &Apply<'_>,
+    command: &RepairCommand,
+    rest: &Range<u64>,
+) -> Option<u64> {
+    apply.meter.charge(SEEK_COST);
+    let RepairCommand { machine, ids, filter, .. } = command;
+    if !ids.is_empty() {
+        return ids.iter().copied().filter(|id| *id >= rest.start).min();
     }
+    let instance = filter.instance.as_deref();
+    let mut numbers =
+        Blocked::numbers(&apply.db.storage, machine, instance, Status::Incident, rest.start);
+    numbers.next().filter(|number| rest.contains(number))
+}
 
-    /// Returns whether the command selects the incident, and has repaired it.
-    pub(crate) fn repair_if_selected(
-        &mut self,
-        command: &RepairCommand,
-        number: u64,
-        rest: &Range<u64>,
-    ) -> Result<bool, Failure> {
-        match self.read_incident(&command.machine, number).filter(|_| rest.contains(&number)) {
-            Some(incident) if command.selects(&incident) => {
-                self.repair_incident(&incident, &command.remedy).map(|()| true)
-            }
-            None if !command.ids.is_empty() => Err(Reason::IncidentNotFound.into()),
-            Some(_) | None => Ok(false),
+/// Repairs an incident if the command selects it, and returns whether it did.
+pub(crate) fn repair_if_selected(
+    apply: &mut Apply<'_>,
+    command: &RepairCommand,
+    number: u64,
+    rest: &Range<u64>,
+) -> Result<bool, Failure> {
+    match read_incident(apply, &command.machine, number).filter(|_| rest.contains(&number)) {
+        Some(incident) if command.selects(&incident) => {
+            repair_incident(apply, &incident, &command.action).map(|()| true)
         }
+        None if !command.ids.is_empty() => Err(Reason::IncidentNotFound.into()),
+        Some(_) | None => Ok(false),
     }
+}
 
-    /// Describes an incident, with the input of its item or the payload of its event.
-    pub(crate) fn describe_with_input(&mut self, incident: Blocked) -> api::Incident {
-        let input = if let Job::RepairItem(key) = &incident.job {
-            self.input_of(*key)
-        } else if let Job::Deliver(message) | Job::Return(message, _) = &incident.job {
-            message.event.data.clone()
-        } else {
-            None
-        };
-        let input = input.and_then(|text| serde_json::from_str(&text).ok());
-        api::Incident { input, ..incident.describe_incident() }
-    }
+/// Describes an incident, with the input of its item or the payload of its event.
+pub(crate) fn describe_with_input(apply: &mut Apply<'_>, incident: Blocked) -> api::Incident {
+    let input = if let Job::RepairItem(key) = &incident.job {
+        input_of(apply, *key)
+    } else if let Job::Deliver(message) | Job::Return(message, _) = &incident.job {
+        message.event.data.clone()
+    } else {
+        None
+    };
+    let input = input.and_then(|text| serde_json::from_str(&text).ok());
+    api::Incident { input, ..incident.describe_incident() }
+}
 
-    /// The incidents of a purged instance are gone, even before a job has removed their records.
-    fn read_incident(&self, machine: &str, number: u64) -> Option<Blocked> {
-        Blocked::read(&self.db.storage, machine, Status::Incident, number, self.meter)
-            .filter(|it| !self.db.events.was_purged(&self.db.storage, &it.subject.instance))
-    }
+/// Reads an incident. Those of a purged instance count as gone, even before a job removes them.
+fn read_incident(apply: &Apply<'_>, machine: &str, number: u64) -> Option<Blocked> {
+    Blocked::read(&apply.db.storage, machine, Status::Incident, number, apply.meter)
+        .filter(|it| !apply.db.events.was_purged(&apply.db.storage, &it.subject.instance))
+}
 
-    fn repair_incident(&mut self, selected: &Blocked, remedy: &Remedy) -> Result<(), Failure> {
-        let owner = &selected.subject.instance;
-        let number = selected.hold.number;
-        (self.on_step)(Choice::Repair(number));
-        // An overdue timer may cancel the work.
-        self.catch_up(&owner.machine, &owner.id)?;
-        let Blocked { job, hold, .. } =
-            self.read_incident(&owner.machine, number).ok_or(Reason::IncidentNotFound)?;
-        match (job, remedy) {
-            (Job::RepairItem(key), _) => self.repair_item(key, remedy)?,
-            (Job::AdvanceRun(key), _) => self.repair_run(key, remedy)?,
-            (_, Remedy::RetryWith { .. }) => return Err(Reason::HasNoInput.into()),
-            (_, Remedy::Resolve(_)) => return Err(Reason::NeedsNoOutput.into()),
-            (job, Remedy::Retry { .. }) => self.run_job(&owner.machine, job, Some(hold)),
-            (Job::RetryStep(_), Remedy::Discard) => self.discard_step(owner, hold)?,
-            (_, Remedy::Discard) => self.blocked_mut().lift(&owner.machine, Some(hold)),
-        }
-        if let Some(again) = self.read_incident(&owner.machine, number) {
-            return Err(again.failure);
-        }
-        let action = match remedy {
-            Remedy::Retry { .. } | Remedy::RetryWith { .. } => IncidentAction::Retried,
-            Remedy::Resolve(_) => IncidentAction::Resolved,
-            Remedy::Discard => IncidentAction::Discarded,
-        };
-        self.db.blocked.add_notice(selected.notice(action));
-        self.publish_notices();
-        Ok(())
+fn repair_incident(
+    apply: &mut Apply<'_>,
+    selected: &Blocked,
+    action: &RepairAction,
+) -> Result<(), Failure> {
+    let owner = &selected.subject.instance;
+    let number = selected.block.number;
+    (apply.on_step)(Choice::Repair(number));
+    // An overdue timer may cancel the work.
+    let caught_up = catch_up(apply, &owner.machine, &owner.id)?;
+    let Blocked { job, block, .. } =
+        read_incident(apply, &owner.machine, number).ok_or(Reason::IncidentNotFound)?;
+    match (job, action) {
+        (Job::RepairItem(key), _) => repair_item(apply, caught_up.with(key), action)?,
+        (Job::AdvanceRun(key), _) => repair_run(apply, caught_up.with(key), action)?,
+        (_, RepairAction::RetryWith { .. }) => return Err(Reason::HasNoInput.into()),
+        (_, RepairAction::Resolve(_)) => return Err(Reason::NeedsNoOutput.into()),
+        (job, RepairAction::Retry { .. }) => run_job(apply, &owner.machine, job, Some(block)),
+        (Job::RetryStep(_), RepairAction::Discard) => discard_step(apply, owner, block)?,
+        (_, RepairAction::Discard) => apply.blocked_mut().unblock(&owner.machine, Some(block)),
     }
+    if let Some(again) = read_incident(apply, &owner.machine, number) {
+        return Err(again.failure);
+    }
+    let action = match action {
+        RepairAction::Retry { .. } | RepairAction::RetryWith { .. } => IncidentAction::Retried,
+        RepairAction::Resolve(_) => IncidentAction::Resolved,
+        RepairAction::Discard => IncidentAction::Discarded,
+    };
+    apply.db.blocked.add_notice(selected.notice(action));
+    publish_notices(apply);
+    Ok(())
 }

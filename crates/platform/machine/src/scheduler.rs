@@ -1,8 +1,8 @@
-//! Does the background work of a timer entry (ADR 99).
+//! Does the background work of a wake entry (ADR 99).
 //!
-//! The machines that have due work take turns, and each gets an equal part of the entry's one budget.
-//! So a backlog in one machine delays the others by a few entries at most. Within a turn, each kind of
-//! due work gets an equal part again, and takes at least one step.
+//! The machines that have due work are served round-robin, and each receives an equal share of the
+//! entry's budget. So a backlog in one machine delays the others by a few entries at most. Within a
+//! machine's turn, each kind of due work receives an equal share, and runs at least one step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,15 +10,21 @@ use std::sync::Arc;
 use quorate_definition::meter::Meter;
 use serde::{Deserialize, Serialize};
 
-use crate::blocked::{Blocked, Hold, Status};
+use crate::blocked::{BlockHandle, Blocked, Status};
 use crate::bulk::BulkJobs;
 use crate::choice::{Choice, RunChoice};
-use crate::instance::{Apply, Database};
-use crate::invocation::{Remedy, drop_logged_runs};
+use crate::instance::{Apply, Database, publish_notices};
+use crate::invocation::{RepairAction, drop_logged_runs};
 use crate::job::{Channel, Job};
+use crate::messaging::{deliver_message, return_message};
 use crate::task::QueueId;
+use crate::transition::{
+    CaughtUp, advance_run, cancel_child, compensate_newly_due, continue_retry, drop_deferred,
+    fire_due_timers, repair_item, repair_run, report_child, retry_step, serve_queue,
+};
+use crate::worker::catch_up_queues;
 
-/// The most machines that get a turn in one entry. Each has enough budget for a useful step.
+/// The most machines that one entry serves, so that each has enough budget for a useful step.
 const MAX_TURNS: usize = 32;
 
 /// The metadata of the scheduler.
@@ -32,8 +38,8 @@ pub(crate) struct Scheduler {
 /// Work of one machine that is due.
 enum Due {
     Waiting,
-    /// This many jobs were queued when the entry began. Later jobs are left to the next entry, so that
-    /// other commands come between the steps of a loop of messages.
+    /// This many jobs were queued when the entry began. Later jobs are left to the next entry, so
+    /// that a loop of messages cannot starve other commands.
     Jobs(u64),
     Timers,
     TaskQueues(Vec<QueueId>),
@@ -52,7 +58,7 @@ impl Scheduler {
             .map(|machine| (machine, db.now_ms()));
         let running =
             backlogs.chain(retries(db)).filter(|(machine, _)| !db.suspensions.contains(machine));
-        // Released events are indexed under the time 0, which a node would report as decades of lag.
+        // Report a deadline of 0 (released deferred events) as now, not as decades of lag.
         let deadline_ms =
             db.next_deadline_ms().map(|at_ms| if at_ms == 0 { db.now_ms() } else { at_ms });
         running
@@ -62,7 +68,7 @@ impl Scheduler {
             .min()
     }
 
-    /// Gives machines their turns, until the budget of `apply` is spent.
+    /// Runs the due work of machines round-robin, until the budget of `apply` is spent.
     pub(crate) fn run(&mut self, apply: &mut Apply<'_>) {
         let mut turns: Vec<_> = due_work(apply.db, &self.bulk_jobs).into_iter().collect();
         let first = turns.partition_point(|(machine, _)| *machine <= self.last_turn);
@@ -78,11 +84,11 @@ impl Scheduler {
             let outer = apply.db.suspensions.begin_work(&machine);
             for due in all_due {
                 let meter = Meter::new(budget.max(1));
-                apply.with_meter(&meter).do_due_work(&machine, due, &mut self.bulk_jobs);
+                do_due_work(&mut apply.with_meter(&meter), &machine, due, &mut self.bulk_jobs);
                 apply.meter.charge(meter.spent());
             }
-            apply.compensate_newly_due();
-            apply.publish_notices();
+            compensate_newly_due(apply);
+            publish_notices(apply);
             apply.db.suspensions.end_work(outer);
             self.last_turn = machine;
         }
@@ -90,7 +96,7 @@ impl Scheduler {
 }
 
 fn retries(db: &Database) -> impl Iterator<Item = (&Arc<str>, u64)> {
-    // On a test clock, a pause would last until the test advances it.
+    // Do not pause under a test clock: the pause would last until the test advances it.
     let pause_ms = if db.test_clock.is_some() { 0 } else { db.limits().retry_pause_ms };
     db.blocked.retries(db.now_ms(), pause_ms)
 }
@@ -106,7 +112,7 @@ fn due_work(db: &Database, bulk_jobs: &BulkJobs) -> BTreeMap<Arc<str>, Vec<Due>>
             all.entry(Arc::clone(machine)).or_default().push(due);
         }
     };
-    // Waiting work comes first, so that it gets a free place before newer work does.
+    // Waiting work comes first, so that newer work cannot overtake it.
     retries(db)
         .filter(|(_, at_ms)| *at_ms <= db.now_ms())
         .for_each(|(machine, _)| add(machine, Due::Waiting));
@@ -120,131 +126,141 @@ fn due_work(db: &Database, bulk_jobs: &BulkJobs) -> BTreeMap<Arc<str>, Vec<Due>>
     all
 }
 
-impl Apply<'_> {
-    fn do_due_work(&mut self, machine: &Arc<str>, due: Due, bulk_jobs: &mut BulkJobs) {
-        match due {
-            Due::Waiting => return self.retry_waiting(machine),
-            Due::Jobs(len) => {
-                self.db.jobs.allow(len);
-                while let Some(job) = self.jobs_mut().pop(machine) {
-                    self.run_job(machine, job, None);
-                    if self.meter.is_exhausted() {
-                        break;
-                    }
+fn do_due_work(apply: &mut Apply<'_>, machine: &Arc<str>, due: Due, bulk_jobs: &mut BulkJobs) {
+    match due {
+        Due::Waiting => return retry_waiting(apply, machine),
+        Due::Jobs(len) => {
+            apply.db.jobs.allow(len);
+            while let Some(job) = apply.jobs_mut().pop(machine) {
+                run_job(apply, machine, job, None);
+                if apply.meter.is_exhausted() {
+                    break;
                 }
-                self.db.jobs.allow(0);
             }
-            Due::Timers => self.fire_due_timers(machine),
-            Due::TaskQueues(ids) => self.catch_up_queues(ids),
-            Due::BulkJobs => bulk_jobs.run(self, machine),
-            Due::IndexBuild => self.db.build_indexes(machine, self.meter),
+            apply.db.jobs.allow(0);
         }
-        self.db.blocked.note_change();
+        Due::Timers => fire_due_timers(apply, machine),
+        Due::TaskQueues(ids) => catch_up_queues(apply, ids),
+        Due::BulkJobs => bulk_jobs.run(apply, machine),
+        Due::IndexBuild => apply.db.build_indexes(machine, apply.meter),
     }
+    apply.db.blocked.note_change();
+}
 
-    /// Tries one batch of a machine's waiting work again, and pauses unless some of it has gone on.
-    fn retry_waiting(&mut self, machine: &Arc<str>) {
-        let waiting = self.db.blocked.len_of(machine, Status::Waiting);
-        let next_event = self.db.events.next_id();
-        for _ in 0..self.db.limits().max_retries_per_step {
-            let Some(Blocked { job, hold, .. }) = self.blocked_mut().next_waiting(machine) else {
-                break;
-            };
-            self.run_job(machine, job, Some(hold));
-            if self.meter.is_exhausted() {
-                break;
-            }
-        }
-        // A run can create some children, and then wait again.
-        if self.db.events.next_id() != next_event
-            || self.db.blocked.len_of(machine, Status::Waiting) != waiting
-        {
-            self.db.blocked.note_change();
-        } else {
-            self.blocked_mut().pause(machine);
-        }
-    }
-
-    /// Does a job, unless it would overtake a waiting job of its channel. `hold` is set if the job was
-    /// blocked.
-    pub(crate) fn run_job(&mut self, machine: &Arc<str>, job: Job, hold: Option<Hold>) {
-        let Some(channel) = job.channel() else {
-            self.attempt_job(machine, job, hold);
-            return;
+/// Retries one batch of a machine's waiting work, and backs off if none of it made progress.
+fn retry_waiting(apply: &mut Apply<'_>, machine: &Arc<str>) {
+    let waiting = apply.db.blocked.len_of(machine, Status::Waiting);
+    let next_event = apply.db.events.next_id();
+    for _ in 0..apply.db.limits().max_retries_per_step {
+        let Some(Blocked { job, block, .. }) = apply.blocked_mut().next_waiting(machine) else {
+            break;
         };
-        if hold.is_some_and(Hold::is_waiting) {
-            if !self.attempt_job(machine, job, hold) {
-                self.jobs_mut().push(machine, &Job::Drain(channel));
-            }
-        } else if self.jobs_mut().hold_if_blocked(&channel, &job) {
-            self.blocked_mut().lift(machine, hold);
-        } else if self.attempt_job(machine, job, hold) {
-            self.jobs_mut().block(&channel);
+        run_job(apply, machine, job, Some(block));
+        if apply.meter.is_exhausted() {
+            break;
         }
     }
-
-    /// Returns whether the job now holds up its channel.
-    fn attempt_job(&mut self, machine: &Arc<str>, job: Job, hold: Option<Hold>) -> bool {
-        match job {
-            Job::Deliver(message) => return self.deliver(message, hold),
-            Job::ReportChild(report) => return self.report_child(report, hold),
-            Job::Return(message, reason) => {
-                (self.on_step)(Choice::Return(message.name(hold.is_some())));
-                self.return_message(message, reason, hold);
-            }
-            Job::AdvanceRun(key) => self.advance_run(key, hold),
-            Job::CancelChild(key) => self.cancel_child(key),
-            Job::RepairItem(key) => self.continue_retry(key),
-            Job::RetryStep(address) => self.retry_step(&address, hold.expect("it is never queued")),
-            Job::DropDeferred(address) => self.drop_deferred(&address),
-            Job::DropUndoLog(key) => drop_logged_runs(self, key),
-            Job::Drain(channel) => self.drain(machine, channel),
-            Job::EraseIncidents { id, last } => self.erase_incidents(machine, id, last),
-        }
-        false
+    // New events count as progress too: a run can create some children, and then block again.
+    if apply.db.events.next_id() != next_event
+        || apply.db.blocked.len_of(machine, Status::Waiting) != waiting
+    {
+        apply.db.blocked.note_change();
+    } else {
+        apply.blocked_mut().pause(machine);
     }
+}
 
-    fn erase_incidents(&mut self, machine: &Arc<str>, id: Option<Arc<str>>, last: u64) {
-        let numbers =
-            Blocked::numbers(&self.db.storage, machine, id.as_deref(), Status::Incident, 0);
-        let numbers: Vec<u64> = numbers
-            .take_while(|number| *number <= last)
-            .take(self.db.limits().max_items_per_step)
-            .collect();
-        if numbers.is_empty() {
+/// Runs a job, unless it would overtake a waiting job of its channel. The block handle is set
+/// if the job was blocked.
+pub(crate) fn run_job(
+    apply: &mut Apply<'_>,
+    machine: &Arc<str>,
+    job: Job,
+    block: Option<BlockHandle>,
+) {
+    let Some(channel) = job.channel() else {
+        attempt_job(apply, machine, job, block);
+        return;
+    };
+    if block.is_some_and(BlockHandle::is_waiting) {
+        if !attempt_job(apply, machine, job, block) {
+            apply.jobs_mut().push(machine, &Job::Drain(channel));
+        }
+    } else if apply.jobs_mut().hold_if_blocked(&channel, &job) {
+        apply.blocked_mut().unblock(machine, block);
+    } else if attempt_job(apply, machine, job, block) {
+        apply.jobs_mut().block(&channel);
+    }
+}
+
+/// Runs a job, and returns whether it now blocks its channel.
+fn attempt_job(
+    apply: &mut Apply<'_>,
+    machine: &Arc<str>,
+    job: Job,
+    block: Option<BlockHandle>,
+) -> bool {
+    match job {
+        Job::Deliver(message) => return deliver_message(apply, message, block),
+        Job::ReportChild(report) => return report_child(apply, report, block),
+        Job::Return(message, reason) => {
+            (apply.on_step)(Choice::Return(message.name(block.is_some())));
+            return_message(apply, message, reason, block);
+        }
+        Job::AdvanceRun(key) => advance_run(apply, key, block),
+        Job::CancelChild(key) => cancel_child(apply, key),
+        Job::RepairItem(key) => continue_retry(apply, key),
+        Job::RetryStep(address) => retry_step(apply, &address, block.expect("it is never queued")),
+        Job::DropDeferred(address) => drop_deferred(apply, &address),
+        Job::DropUndoLog(key) => drop_logged_runs(apply, key),
+        Job::ServeQueue(limit) => serve_queue(apply, machine, limit),
+        Job::Drain(channel) => drain_channel(apply, machine, channel),
+        Job::EraseIncidents { id, last } => erase_incidents(apply, machine, id, last),
+    }
+    false
+}
+
+fn erase_incidents(apply: &mut Apply<'_>, machine: &Arc<str>, id: Option<Arc<str>>, last: u64) {
+    let numbers = Blocked::numbers(&apply.db.storage, machine, id.as_deref(), Status::Incident, 0);
+    let numbers: Vec<u64> = numbers
+        .take_while(|number| *number <= last)
+        .take(apply.db.limits().max_items_per_step)
+        .collect();
+    if numbers.is_empty() {
+        return;
+    }
+    for number in numbers {
+        let Some(Blocked { job, block, subject, .. }) =
+            Blocked::read(&apply.db.storage, machine, Status::Incident, number, apply.meter)
+        else {
+            continue;
+        };
+        if let Job::RepairItem(key) = job {
+            (apply.on_step)(Choice::Run(key.run.number, RunChoice::Erase(Some(key.index))));
+            repair_item(apply, CaughtUp::DELETED.with(key), &RepairAction::Discard)
+                .expect("the run is closed");
+        } else if let Job::AdvanceRun(key) = job {
+            (apply.on_step)(Choice::Run(key.number, RunChoice::Erase(None)));
+            repair_run(apply, CaughtUp::DELETED.with(key), &RepairAction::Discard)
+                .expect("the run is closed");
+        } else {
+            apply.blocked_mut().unblock(machine, Some(block));
+        }
+        apply.compact_if_purged(&subject.instance);
+        if apply.meter.is_exhausted() {
+            break;
+        }
+    }
+    apply.jobs_mut().push(machine, &Job::EraseIncidents { id, last });
+}
+
+fn drain_channel(apply: &mut Apply<'_>, machine: &Arc<str>, channel: Channel) {
+    while let Some(job) = apply.jobs_mut().pop_held(&channel) {
+        if attempt_job(apply, machine, job, None) {
             return;
         }
-        for number in numbers {
-            let Some(Blocked { job, hold, subject, .. }) =
-                Blocked::read(&self.db.storage, machine, Status::Incident, number, self.meter)
-            else {
-                continue;
-            };
-            if let Job::RepairItem(key) = job {
-                (self.on_step)(Choice::Run(key.run.number, RunChoice::Erase(Some(key.index))));
-                self.repair_item(key, &Remedy::Discard).expect("the run is closed");
-            } else if let Job::AdvanceRun(key) = job {
-                (self.on_step)(Choice::Run(key.number, RunChoice::Erase(None)));
-                self.repair_run(key, &Remedy::Discard).expect("the run is closed");
-            } else {
-                self.blocked_mut().lift(machine, Some(hold));
-            }
-            self.compact_if_purged(&subject.instance);
-            if self.meter.is_exhausted() {
-                break;
-            }
-        }
-        self.jobs_mut().push(machine, &Job::EraseIncidents { id, last });
-    }
-
-    fn drain(&mut self, machine: &Arc<str>, channel: Channel) {
-        while let Some(job) = self.jobs_mut().pop_held(&channel) {
-            if self.attempt_job(machine, job, None) {
-                return;
-            }
-            if self.meter.is_exhausted() {
-                return self.jobs_mut().push(machine, &Job::Drain(channel));
-            }
+        if apply.meter.is_exhausted() {
+            return apply.jobs_mut().push(machine, &Job::Drain(channel));
         }
     }
 }

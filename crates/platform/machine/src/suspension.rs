@@ -1,8 +1,8 @@
-//! The machines that stand still: those that an operator has suspended because their background work
-//! panics (ADR 92), or all of them while a restored cluster is paused (ADR 107).
+//! Suspended machines: those that an operator has suspended because their background work panics
+//! (ADR 92), or all of them while a restored cluster is paused (ADR 107).
 //!
-//! Whatever does background work leaves those machines out, and says whose work it is doing, so
-//! that a panic can name the machine to suspend.
+//! All background work skips suspended machines. It also records which machine it is working for,
+//! so that a panic can name the machine to suspend.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::error::Reason;
 /// The metadata of suspensions. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Suspensions {
-    /// Names rather than ids, because the work of a machine can outlive it.
+    /// The suspended machines, by name rather than id, because a machine's work can outlive it.
     machines: Arc<BTreeSet<String>>,
     /// Suspends housekeeping and all machines, including those that are defined meanwhile.
     pub(crate) is_cluster_paused: bool,
-    /// Whose work is running. It is `None` between entries, unless a panic has left it set.
+    /// The owner of the running work. It is `None` between entries, unless a panic has left it set.
     #[serde(skip)]
     running: Option<Owner>,
 }
@@ -36,7 +36,7 @@ impl Suspensions {
         self.is_cluster_paused || self.machines.contains(machine)
     }
 
-    /// Fails with the reason why `machine` stands still, if it does.
+    /// Fails if `machine` is suspended or the cluster is paused.
     pub(crate) fn check_running(&self, machine: &str) -> Result<(), Reason> {
         if self.is_cluster_paused {
             Err(Reason::ClusterPaused)
@@ -55,7 +55,7 @@ impl Suspensions {
         Arc::make_mut(&mut self.machines).insert(machine.to_owned());
     }
 
-    /// Returns whether the machine was suspended.
+    /// Resumes a machine, and returns whether it was suspended.
     pub(crate) fn resume(&mut self, machine: &str) -> bool {
         Arc::make_mut(&mut self.machines).remove(machine)
     }
@@ -72,12 +72,14 @@ impl Suspensions {
         self.running.replace(Owner::Housekeeping)
     }
 
-    /// Returns to the work that was running before.
+    /// Restores the owner that was current before the matching `begin_work` or
+    /// `begin_housekeeping`.
     pub(crate) fn end_work(&mut self, outer: Option<Owner>) {
         self.running = outer;
     }
 
-    /// What to suspend after a panic. `None` if that would not help.
+    /// The name to suspend after a panic. `None` if no work was running, or it is already
+    /// suspended.
     pub(crate) fn interrupted_work(&self) -> Option<&str> {
         let name = match self.running.as_ref()? {
             Owner::Machine(name) => name,

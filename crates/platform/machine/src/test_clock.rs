@@ -1,8 +1,8 @@
 //! A clock for tests, which stands still until a command moves it (ADR 118).
 //!
-//! The registry applies each entry as if the time of this clock were its timestamp, so most features
-//! know nothing about it. Only what is agreed with another process stays on log time: leases and
-//! signatures.
+//! The registry applies each entry as if the time of this clock were its timestamp, so most
+//! features know nothing about it. Only leases and signatures stay on log time, because other
+//! processes depend on their expiry.
 
 use std::fmt;
 
@@ -13,11 +13,12 @@ use crate::error::CheckError;
 
 /// Starts or moves the test clock. Times are in milliseconds since the Unix epoch.
 ///
-/// The command then does the work of a timer entry. Its outcome is
+/// The command then does the work of a wake entry. Its outcome is
 /// [`Unknown`](crate::TableOutcome::Unknown) if the registry is left without a test clock.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ClockCommand {
-    /// Gives the registry a test clock for good, unless it has one, or has machines or instances.
+    /// Installs a test clock permanently, unless the registry has one, or has machines or
+    /// instances.
     Start {
         /// What the clock shows at first.
         time_ms: u64,
@@ -34,7 +35,7 @@ pub enum ClockCommand {
 impl ClockCommand {
     pub(crate) fn check(self) -> Result<(), CheckError> {
         let (ClockCommand::Start { time_ms } | ClockCommand::Step { until_ms: time_ms, .. }) = self;
-        // In the index of deadlines, 0 is not a time.
+        // The time 0 is excluded, because it has a special meaning in the index of deadlines.
         if (1..=MAX_TIME_MS).contains(&time_ms) {
             return Ok(());
         }
@@ -51,10 +52,10 @@ pub(crate) struct TestClock {
     pub(crate) log_ms: u64,
 }
 
-/// Work that must be done before the test clock moves on.
+/// Work that must be done before the test clock can advance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PendingWork {
-    /// Timers, messages or other background work, which the next [`ClockCommand::Step`] goes on with.
+    /// Timers, messages or other background work, which the next [`ClockCommand::Step`] continues.
     Background,
     /// A task that needs a worker.
     Task {
@@ -62,10 +63,11 @@ pub enum PendingWork {
         machine: String,
         /// The task's name.
         task: String,
-        /// Whether a worker has taken it.
+        /// Whether a worker holds a lease on the task.
         is_leased: bool,
-        /// Whether the quota and the disks leave room. If not, a handler that appends cannot finish.
-        has_room: bool,
+        /// Whether quota and disk space are available. If not, a handler that appends cannot
+        /// finish.
+        is_within_quota: bool,
     },
 }
 
@@ -74,10 +76,10 @@ impl fmt::Display for PendingWork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PendingWork::Background => f.write_str("timers and messages that are due"),
-            PendingWork::Task { machine, task, is_leased, has_room } => {
+            PendingWork::Task { machine, task, is_leased, is_within_quota } => {
                 let verb = if *is_leased { "finish" } else { "take" };
                 write!(f, "a worker to {verb} the task `{task}` of `{machine}`")?;
-                if *is_leased && !has_room {
+                if *is_leased && !is_within_quota {
                     f.write_str(" (appends wait, because the storage quota or a disk is full)")?;
                 }
                 Ok(())

@@ -4,7 +4,7 @@
 //!
 //! A migration must not run when a new binary starts: the nodes of a cluster would then store
 //! different things at the same log index, and an old node could not read the snapshot of a new
-//! one. So it runs in timer entries, in bounded steps, once the cluster has reached its feature
+//! one. So it runs in wake entries, in bounded steps, once the cluster has reached its feature
 //! level. Commands are applied between those steps, so the release must read both forms of an
 //! entry.
 
@@ -26,7 +26,7 @@ pub(crate) const MIGRATIONS: &[StoreMigration] = &[];
 /// Rewrites all entries with one kind of key.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct StoreMigration {
-    /// The feature level from which on the cluster writes the new form.
+    /// The feature level from which the cluster writes the new form.
     pub(crate) level: u16,
     /// The first byte of the keys.
     pub(crate) kind: u8,
@@ -40,7 +40,7 @@ pub(crate) struct StoreMigration {
 pub(crate) struct Upgrade {
     /// The number of the last migration that is complete.
     complete: usize,
-    /// The key with which the next one continues, if it has begun.
+    /// The key at which the next migration resumes, if it has begun.
     resume_from: Option<Vec<u8>>,
     /// The feature level of the last entry.
     level: u16,
@@ -62,12 +62,12 @@ impl Upgrade {
         self.level = entry.level;
     }
 
-    /// The migration that the next timer entry works on, if any.
+    /// The migration that the next wake entry works on, if any.
     pub(crate) fn pending<'a>(&self, known: &'a [StoreMigration]) -> Option<&'a StoreMigration> {
         known.get(self.complete).filter(|migration| migration.level <= self.level)
     }
 
-    /// Converts as many entries as one timer entry has room for.
+    /// Converts one batch of entries, within the budget of a wake entry.
     pub(crate) fn step(&mut self, storage: &mut Storage, known: &[StoreMigration]) {
         let Some(migration) = self.pending(known) else { return };
         let from = self.resume_from.take().unwrap_or_default();

@@ -14,6 +14,7 @@ use super::rows::{Operation, Setup};
 use crate::harness::cluster::{self, Cluster};
 use crate::harness::http::{self, Connection};
 use crate::harness::{batches, postgres, runtime};
+use crate::queue::sagas::SAGA;
 
 /// Every state has a transition, so that a caller can pick any order.
 const ORDER: &str = r#"
@@ -30,21 +31,6 @@ total = { type = "int" }
 Placed.on.advance = "Paid"
 Paid.on.advance = "Shipped"
 Shipped.on.advance = "Placed"
-"#;
-
-const SAGA: &str = r#"
-format = 1
-machine = "saga"
-version = 1
-initial = "Step1"
-
-[states]
-Step1.invoke = { task = "step_1", onDone = "Step2" }
-Step2.invoke = { task = "step_2", onDone = "Step3" }
-Step3.invoke = { task = "step_3", onDone = "Step4" }
-Step4.invoke = { task = "step_4", onDone = "Step5" }
-Step5.invoke = { task = "step_5", onDone = "Done" }
-Done.type = "final"
 "#;
 
 const ANSWER: &str = r#"

@@ -1,8 +1,12 @@
-//! Job queues: their throughput compared with PostgreSQL.
+//! Benchmarks of tasks, and the producer and worker that they share.
 
+pub(crate) mod sagas;
+pub(crate) mod tenants;
 pub(crate) mod throughput;
 
 use std::io::Write;
+use std::ops::Range;
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use hyper::Method;
@@ -13,13 +17,21 @@ use tokio::task::JoinSet;
 use crate::harness::batches::{self, id};
 use crate::harness::http::{Connection, JSON};
 
-const MACHINE: &str = "job";
-const TASK: &str = "work";
-/// The size of a job's input.
-const INPUT_BYTES: usize = 100;
 /// The batches with which a backlog is created.
 const FILL_BATCH: u64 = 1_000;
 const FILL_CALLERS: u64 = 4;
+
+/// A machine whose instances run each of its tasks once, and then are `Done`.
+#[derive(Clone, Copy)]
+struct Workload {
+    machine: &'static str,
+    definition: &'static str,
+    tasks: &'static [&'static str],
+    /// The key of the tasks to lease.
+    key: Option<&'static str>,
+    /// Returns the context of a new instance, as JSON.
+    context: fn() -> String,
+}
 
 /// The parts of a poll's response that the load generator needs.
 #[derive(Deserialize)]
@@ -36,22 +48,33 @@ struct LeasedTask {
 /// A connection that produces jobs, and works on their tasks.
 struct Queue {
     connection: Connection,
+    workload: Workload,
     /// The tasks that it has yet to complete.
     held: Vec<Lease>,
 }
 
 impl Queue {
-    async fn open(address: &str) -> Result<Queue> {
-        Ok(Queue { connection: Connection::open(address).await?, held: Vec::new() })
+    async fn open(address: &str, workload: Workload) -> Result<Queue> {
+        Ok(Queue { connection: Connection::open(address).await?, workload, held: Vec::new() })
+    }
+
+    /// Creates the jobs with these numbers, and completes as many tasks as they have. It takes those
+    /// from the head of the queue, so a backlog keeps its length.
+    async fn run(&mut self, numbers: Range<u64>) -> Result<()> {
+        let jobs = numbers.end - numbers.start;
+        self.enqueue(numbers).await?;
+        let mut tasks = jobs * self.workload.tasks.len() as u64;
+        while tasks > 0 {
+            tasks -= self.complete_and_poll(tasks.min(jobs)).await?;
+        }
+        // A real worker would complete these with its next poll. They get a call of their own, so
+        // that Quorate commits as often as PostgreSQL.
+        self.complete().await
     }
 
     /// Creates the jobs with these numbers.
-    async fn enqueue(&mut self, numbers: impl Iterator<Item = u64>) -> Result<()> {
-        let job = |number: u64| {
-            let input: String =
-                std::iter::repeat_with(fastrand::alphanumeric).take(INPUT_BYTES).collect();
-            (id(number), format!(r#""context":{{"input":"{input}"}}"#))
-        };
+    async fn enqueue(&mut self, numbers: Range<u64>) -> Result<()> {
+        let job = |number| (id(number), format!(r#""context":{}"#, (self.workload.context)()));
         match &numbers.map(job).collect::<Vec<_>>()[..] {
             [(id, context)] => {
                 self.post("instances", format!(r#"{{"id":"{id}",{context}}}"#)).await.map(drop)
@@ -65,12 +88,12 @@ impl Queue {
     async fn complete_and_poll(&mut self, max: u64) -> Result<u64> {
         let poll = Poll {
             worker: "bench".to_owned(),
-            tasks: vec![TASK.to_owned()],
+            tasks: self.workload.tasks.iter().map(|&task| task.to_owned()).collect(),
             max: Some(max.try_into()?),
-            key: None,
+            key: self.workload.key.map(str::to_owned),
             reports: self.reports(),
         };
-        let response = self.post("tasks/poll", serde_json::to_string(&poll)?).await?;
+        let response = self.post("tasks/poll?wait=1s", serde_json::to_string(&poll)?).await?;
         let Polled { tasks, results } = serde_json::from_slice(&response)?;
         self.on_results(&results)?;
         self.held.extend(tasks.iter().map(|task| task.lease));
@@ -89,7 +112,10 @@ impl Queue {
     }
 
     fn reports(&self) -> Vec<Report> {
-        self.held.iter().map(|&lease| Report::Complete { lease, output: None }).collect()
+        self.held
+            .iter()
+            .map(|&lease| Report::Complete { lease, output: None, append_failed: false })
+            .collect()
     }
 
     /// Keeps the leases whose reports must be sent again.
@@ -105,15 +131,16 @@ impl Queue {
     }
 
     async fn post(&mut self, path: &str, body: String) -> Result<hyper::body::Bytes> {
-        let path = format!("/v1/machines/{MACHINE}/{path}");
+        let path = format!("/v1/machines/{}/{path}", self.workload.machine);
         self.connection.send(Method::POST, &path, JSON, body.into()).await
     }
 
     /// Sends one line for each pair of an id and further members.
     async fn send_batch(&mut self, lines: &[(String, String)]) -> Result<()> {
+        let machine = self.workload.machine;
         let mut body = Vec::new();
         for (id, members) in lines {
-            writeln!(body, r#"{{"machine":"{MACHINE}","id":"{id}",{members}}}"#)?;
+            writeln!(body, r#"{{"machine":"{machine}","id":"{id}",{members}}}"#)?;
         }
         let retries = batches::send(&mut self.connection, body.into(), lines.len()).await?;
         ensure!(retries == 0, "{retries} lines had to be sent again");
@@ -122,10 +149,10 @@ impl Queue {
 }
 
 /// Creates the jobs with the numbers below `len`.
-async fn fill(address: &str, len: u64) -> Result<()> {
+async fn fill(address: &str, workload: Workload, len: u64) -> Result<()> {
     let mut callers = JoinSet::new();
     for caller in 0..FILL_CALLERS {
-        let mut queue = Queue::open(address).await?;
+        let mut queue = Queue::open(address, workload).await?;
         callers.spawn(async move {
             let mut first = caller * FILL_BATCH;
             while first < len {
@@ -136,4 +163,34 @@ async fn fill(address: &str, len: u64) -> Result<()> {
         });
     }
     callers.join_all().await.into_iter().collect()
+}
+
+/// Runs a measurement with its data in an empty directory, and returns its figure.
+type Side<'a> = &'a dyn Fn(&Path) -> Result<f64>;
+
+/// Runs two sides in turns, and prints their medians and the median ratio of the first to the second.
+fn compare(title: &str, rounds: u64, dir: &Path, sides: [Side<'_>; 2]) -> Result<()> {
+    let mut pairs = Vec::new();
+    let mut order = [0, 1];
+    for _ in 0..rounds {
+        let mut pair = [0.0; 2];
+        for side in order {
+            let dir = dir.join("run");
+            std::fs::create_dir(&dir)?;
+            pair[side] = sides[side](&dir)?;
+            std::fs::remove_dir_all(&dir)?;
+        }
+        pairs.push(pair);
+        // The order changes, so that a host that grows slower or faster favors neither side.
+        order.reverse();
+    }
+    let median = |value: fn(&[f64; 2]) -> f64| {
+        let mut values: Vec<f64> = pairs.iter().map(value).collect();
+        values.sort_by(f64::total_cmp);
+        values[values.len() / 2]
+    };
+    let (first, second) = (median(|pair| pair[0]), median(|pair| pair[1]));
+    let ratio = median(|pair| pair[0] / pair[1]);
+    println!("{title}: {first:.0} against {second:.0}; median ratio {ratio:.2}; runs {pairs:.0?}");
+    Ok(())
 }

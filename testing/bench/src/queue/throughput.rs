@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Args;
+use quorate_e2e::ClusterOptions;
 use tokio::task::JoinSet;
 
-use super::{INPUT_BYTES, MACHINE, Queue, fill};
-use crate::harness::cluster::{Cluster, ClusterArgs};
+use super::{Queue, Workload, compare, fill};
+use crate::harness::cluster::{self, Cluster, ClusterArgs};
 use crate::harness::{postgres, runtime};
 
 #[derive(Args)]
@@ -19,8 +20,8 @@ pub(crate) struct QueueArgs {
     workers: u64,
     /// The numbers of jobs per call
     #[arg(long, value_delimiter = ',', default_value = "10,1", value_parser = clap::value_parser!(u64).range(1..=100))]
-    batches: Vec<u64>,
-    /// Number of waiting jobs
+    pub(super) batches: Vec<u64>,
+    /// Number of waiting jobs. Sagas have no backlog
     #[arg(long, default_value_t = 1_000)]
     backlog: u64,
     /// Duration of each run, in seconds
@@ -28,10 +29,24 @@ pub(crate) struct QueueArgs {
     seconds: u64,
     /// How often each run is repeated. The medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
-    rounds: u64,
+    pub(super) rounds: u64,
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
 }
+
+/// The size of a job's input.
+const INPUT_BYTES: usize = 100;
+
+pub(super) const JOBS: Workload = Workload {
+    machine: "job",
+    definition: DEFINITION,
+    tasks: &["work"],
+    key: None,
+    context: || {
+        let input = std::iter::repeat_with(fastrand::alphanumeric).take(INPUT_BYTES);
+        format!(r#"{{"input":"{}"}}"#, String::from_iter(input))
+    },
+};
 
 const DEFINITION: &str = r#"
 format = 1
@@ -70,65 +85,52 @@ UPDATE jobs SET state = 'done', deadline = NULL
 
 pub(crate) fn measure(args: &QueueArgs, dir: &Path) -> Result<()> {
     println!("{}; {} workers; jobs per second", postgres::version()?, args.workers);
-    let in_new_dir = |run: &dyn Fn(&Path) -> Result<f64>| {
-        let dir = dir.join("run");
-        std::fs::create_dir(&dir)?;
-        let rate = run(&dir)?;
-        std::fs::remove_dir_all(&dir)?;
-        anyhow::Ok(rate)
-    };
+    let binary = args.cluster.binary()?;
     for &batch in &args.batches {
-        let mut rates = Vec::new();
-        for _ in 0..args.rounds {
-            let theirs = in_new_dir(&|dir| run_postgres(args, batch, dir))?;
-            let ours = in_new_dir(&|dir| run_quorate(args, batch, dir))?;
-            rates.push([ours, theirs]);
-        }
-        print(&format!("{batch} per call, Quorate against PostgreSQL"), &rates);
+        let title = format!("{batch} per call, Quorate against PostgreSQL");
+        let ours = |dir: &Path| run_quorate(args, &binary, JOBS, batch, dir);
+        compare(&title, args.rounds, dir, [&ours, &|dir| run_postgres(args, batch, dir)])?;
     }
     Ok(())
 }
 
-fn print(title: &str, pairs: &[[f64; 2]]) {
-    let median = |value: fn(&[f64; 2]) -> f64| {
-        let mut values: Vec<f64> = pairs.iter().map(value).collect();
-        values.sort_by(f64::total_cmp);
-        values[values.len() / 2]
-    };
-    let (first, second) = (median(|pair| pair[0]), median(|pair| pair[1]));
-    let ratio = median(|pair| pair[0] / pair[1]);
-    println!("{title}: {first:.0} against {second:.0}; median ratio {ratio:.2}; runs {pairs:.0?}");
-}
-
-/// Returns the finished jobs per second.
-fn run_quorate(args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
+/// Returns the finished instances per second.
+pub(super) fn run_quorate(
+    args: &QueueArgs,
+    binary: &Path,
+    workload: Workload,
+    batch: u64,
+    dir: &Path,
+) -> Result<f64> {
     runtime()?.block_on(async {
-        let cluster = Cluster::start(&args.cluster, dir)?;
-        cluster.define(MACHINE, DEFINITION).await?;
+        let options = cluster::options(Some(binary), dir)?;
+        let cluster =
+            Cluster::start_with(ClusterOptions { size: args.cluster.nodes.into(), ..options })?;
+        cluster.define(workload.machine, workload.definition).await?;
         let leader = cluster.leader().await?;
-        fill(&leader.address, args.backlog).await?;
+        // With a backlog of sagas, the workers would leave some half done.
+        if workload.tasks.len() == 1 {
+            fill(&leader.address, workload, args.backlog).await?;
+        }
         let mut workers = JoinSet::new();
         let started = Instant::now();
         let end = started + Duration::from_secs(args.seconds);
         for worker in 1..=args.workers {
-            let mut queue = Queue::open(&leader.address).await?;
+            let mut queue = Queue::open(&leader.address, workload).await?;
             workers.spawn(async move {
                 let mut next = worker << 40;
                 let mut finished = 0;
                 while Instant::now() < end {
-                    queue.enqueue(next..next + batch).await?;
+                    queue.run(next..next + batch).await?;
                     next += batch;
-                    // A real worker would complete these with its next poll. They get a call of
-                    // their own, so that both systems commit equally often.
-                    finished += queue.complete_and_poll(batch).await?;
-                    queue.complete().await?;
+                    finished += batch;
                 }
                 anyhow::Ok(finished)
             });
         }
         let finished: u64 = workers.join_all().await.into_iter().sum::<Result<_>>()?;
         let elapsed = started.elapsed();
-        let done = leader.count(MACHINE, "Done").await?;
+        let done = leader.count(workload.machine, "Done").await?;
         ensure!(done == finished, "the workers finished {finished} jobs, but {done} are done");
         Ok(done as f64 / elapsed.as_secs_f64())
     })

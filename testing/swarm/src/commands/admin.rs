@@ -5,13 +5,14 @@ use std::sync::LazyLock;
 use quorate_api::signed::PURPOSE;
 use quorate_machine::{
     AccessChange, ClockCommand, Command, Hash, Principal, PublicKey, Requester, SignedProposal,
-    StorageChange, TimeZones,
+    StorageChange,
 };
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::json;
 
-use super::Draft;
-use crate::definitions::{EVENTS, ROLE};
+use super::{Draft, SHORT_FEED_BYTES};
+use crate::definitions::chart::EVENTS;
+use crate::definitions::{ROLE, zones};
 
 pub(crate) const PRINCIPALS: [&str; 2] = ["ann", "bob"];
 const CLUSTER_ID: &str = "swarm";
@@ -108,6 +109,14 @@ impl Draft<'_> {
 impl Draft<'_> {
     pub(super) fn configure(&mut self) -> Command {
         let per_mille = if self.setup.has_ledger { 0 } else { 300 };
+        if self.setup.is_modelled() {
+            let bytes = self.one_of(&[1, 2_000, SHORT_FEED_BYTES, SHORT_FEED_BYTES]);
+            let feed_max_bytes = (!self.setup.has_ledger).then_some(bytes);
+            return Command::Configure(StorageChange {
+                feed_max_bytes,
+                ..StorageChange::default()
+            });
+        }
         let nearly_full = self.view.storage_usage().used_bytes + 1_000;
         Command::Configure(StorageChange {
             quota_bytes: self
@@ -118,16 +127,11 @@ impl Draft<'_> {
     }
 
     pub(super) fn time_zones(&mut self) -> Command {
-        // A TZif file of version 1 without any change of the clocks (RFC 9636, section 3). It has
-        // one type of local time, whose abbreviation takes four bytes.
-        let offset_seconds: i32 = self.one_of(&[-30, 3_600]);
-        let mut file = b"TZif".to_vec();
-        file.resize(36, 0);
-        file.extend([1, 4, offset_seconds].into_iter().flat_map(i32::to_be_bytes));
-        file.extend(b"\0\0SIM\0");
+        if self.setup.is_modelled() {
+            return Command::UpdateTimeZones(zones::time_zones("2026a", "Asia/Tokyo", 0));
+        }
         let release = self.one_of(&["2026a", "2026b", "2027a"]);
         let name = self.one_of(&["Europe/Berlin", "Europe/Berlin", "Asia/Tokyo"]);
-        let zones = TimeZones::from_tzif(release, [(name, file.as_slice())]);
-        Command::UpdateTimeZones(zones.expect("the file is valid"))
+        Command::UpdateTimeZones(zones::time_zones(release, name, self.one_of(&[0, 30, 3_600])))
     }
 }

@@ -1,51 +1,50 @@
 //! Draws the commands about machines and instances.
 
 use quorate_machine::{
-    BulkAction, BulkCommand, Command, Etag, Expect, Field, Import, MAX_TRANSACTION_STEPS,
-    MigrateCommand, ProposeCommand, Trigger,
+    BulkAction, BulkCommand, Command, DefineCommand, Etag, Expect, Field, Import,
+    MAX_TRANSACTION_STEPS, MigrateCommand, ProposeCommand, Trigger,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{Draft, IDS, Kind, Subject};
+use super::{CLIENT_IDS, Draft, Kind, Subject};
 use crate::checked::encode;
-use crate::definitions::saga::UNDO;
-use crate::definitions::{EVENTS, MACHINES, ROLE};
+use crate::definitions::chart::{EVENTS, FINISH, lineage};
+use crate::definitions::data::{self, CONDITIONS, Context, MAX_TRIES};
+use crate::definitions::generate::{DONE, FAILED};
+use crate::definitions::{MACHINES, ROLE};
 use crate::edits::{EDITED_FIELDS, Team, value_for};
-use crate::setup::Scale;
+use crate::setup::{Feature, Scope};
 
-/// Values of `where`. One can fail, and one is invalid.
-const CONDITIONS: [&str; 4] = ["ctx.n == 2", "ctx.peer == '1'", "4 / ctx.n > 1", "ctx.other"];
+/// Events that at most a wildcard matches, apart from `log`.
+const RARE_EVENTS: [&str; 3] = ["log", "log.slow disk", "unheard of"];
 
 /// A larger one never reaches the log.
 const MAX_TRANSACTION_BYTES: usize = 1 << 20;
 
+fn is_finish(trigger: &Trigger) -> bool {
+    matches!(trigger, Trigger::Event(event) if event == FINISH)
+}
+
 impl Draft<'_> {
     pub(super) fn define(&mut self) -> Command {
-        let mut command = self.next_version(self.subject.machine);
+        let mut deployment = self.next_version(self.subject.machine);
         // Most are forced, because drawn machines rarely fit each other.
-        if let Command::Define(deployment) = &mut command
-            && self.view.definition(self.subject.machine, None).is_ok()
-            && !self.must_force()
-        {
-            deployment.force = self.rng.chance(500);
-            for machine in self.setup.machines.keys() {
-                if let Command::Define(other) = self.next_version(machine)
-                    && self.rng.chance(500)
-                {
-                    deployment.definitions.extend(other.definitions);
-                }
-            }
+        let is_defined = self.view.definition(self.subject.machine, None).is_ok();
+        deployment.force = !is_defined || self.must_force() || self.rng.chance(500);
+        if let Some(other) = self.maybe(250, |it| it.one_of(&MACHINES)) {
+            deployment.definitions.extend(self.next_version(other).definitions);
         }
-        command
+        Command::Define(deployment)
     }
 
-    /// A twin has other definitions and versions, so a check could have another result there.
+    /// A twin has other definitions and versions, so a check could have another result there. The
+    /// model knows what an incompatibility does at run time, but not which ones are refused.
     pub(super) fn must_force(&mut self) -> bool {
         self.setup.team != Some(Team::Careful)
-            && (self.setup.twin.is_some() || self.rng.chance(600))
+            && (self.setup.twin.is_some() || self.setup.is_modelled() || self.rng.chance(600))
     }
 
-    fn next_version(&mut self, machine: &str) -> Command {
+    fn next_version(&mut self, machine: &str) -> DefineCommand {
         let versions = &self.setup.machines[machine];
         let latest = self.view.definition(machine, None).map_or(0, |it| it.version());
         // A new version matters only if the old one has instances. Otherwise this repeats the first.
@@ -58,23 +57,40 @@ impl Draft<'_> {
     }
 
     pub(super) fn migrate(&mut self) -> Command {
-        // Versions that are drawn separately differ so much that few instances move without the flags.
-        let per_mille = if self.setup.team.is_some() { 200 } else { 700 };
+        // Drawn versions differ more than those of a team, so fewer instances move without the flags.
+        let per_mille = if self.setup.team.is_some() { 200 } else { 400 };
         let latest = self.view.definition(self.subject.machine, None).map_or(1, |it| it.version());
         Command::Migrate(MigrateCommand {
             machine: self.subject.machine.to_owned(),
             version: self.maybe(100, |it| it.one_of(&[2, latest])),
-            condition: self.maybe(150, |it| it.one_of(&CONDITIONS).to_owned()),
-            limit: self.maybe(150, |it| it.one_of(&[0, 1, 1, 2, u64::MAX])),
+            condition: self.maybe(150, Self::condition),
+            limit: self
+                .maybe(150, |it| it.rng.between(1, 2))
+                .or_else(|| self.odd(50, |it| it.one_of(&[0, u64::MAX]))),
             restart: self.rng.chance(per_mille),
             force: self.rng.chance(per_mille) && self.setup.team != Some(Team::Careful),
-            allow_data_loss: self.rng.chance(700),
+            allow_data_loss: self.rng.chance(600),
         })
     }
 
+    /// A value of `where`. Of the odd ones, the first can fail, and the second is invalid.
+    fn condition(&mut self) -> String {
+        let odd = self.odd(300, |it| it.one_of(&["4 / ctx.priority > 1", "ctx.other"]));
+        odd.map_or_else(|| self.one_of(&CONDITIONS).text(), str::to_owned)
+    }
+
     pub(super) fn context(&mut self) -> String {
+        let now_ms = self.view.time_at(self.now_ms);
+        let mut context = Context::default();
+        context[data::Field::Owner] = Some(self.rng.below(2));
+        context[data::Field::Priority] = Some(self.rng.below(3));
+        context[data::Field::Account] = self.maybe(600, |it| it.rng.below(2));
+        context[data::Field::Due] = self.maybe(700, |it| now_ms + it.rng.below(1_500));
         let latest = self.view.definition(self.subject.machine, None);
-        self.data_for(latest.as_ref().map(|it| it.context()).unwrap_or_default())
+        self.complete_object(
+            context.to_json(),
+            latest.as_ref().map(|it| it.context()).unwrap_or_default(),
+        )
     }
 
     fn payload(&mut self, trigger: &Trigger) -> String {
@@ -93,39 +109,56 @@ impl Draft<'_> {
         self.data_for(&[])
     }
 
-    /// A JSON object for a context, a payload or an output, with those of `fields` that edits have added.
-    /// Now and then it is invalid.
+    /// A payload, an output or an item with these `fields`. Now and then it is invalid.
     pub(super) fn data_for(&mut self, fields: &[Field]) -> String {
-        if self.rng.chance(30) {
-            return self
-                .one_of(&[r#"{"n":-1}"#, r#"{"n":"1"}"#, r#"{"other":1}"#, "[]", "{"])
-                .to_owned();
+        let value =
+            if self.rng.chance(30) { json!("1") } else { json!(self.rng.between(0, MAX_TRIES)) };
+        self.complete_object(json!({ "value": value }), fields)
+    }
+
+    /// Adds a text, and those of `fields` that edits have added. An odd request gets garbage instead.
+    fn complete_object(&mut self, mut object: Value, fields: &[Field]) -> String {
+        let garbage = [r#"{"value":-1}"#, r#"{"tries":9}"#, r#"{"other":1}"#, "[]", "{"];
+        if let Some(text) = self.odd(30, |it| it.one_of(&garbage)) {
+            return text.to_owned();
         }
-        let text_bytes = match self.setup.scale {
-            Scale::Small => self.one_of(&[0, 0, 1, 20]),
-            Scale::Large => self.one_of(&[0, 60_000, 60_000]),
-        };
-        let mut data = json!({ "n": self.rng.below(5), "text": "x".repeat(text_bytes) });
+        let is_large = self.setup.scope == Scope::Large;
+        let text_bytes = self.one_of(if is_large { &[0, 60_000, 60_000] } else { &[0, 1, 20] });
+        object["text"] = json!("x".repeat(text_bytes));
         for field in fields.iter().filter(|it| EDITED_FIELDS.contains(&&*it.name)) {
-            data[&field.name] = value_for(field, self.rng);
+            object[&field.name] = value_for(field, self.rng);
         }
-        data.to_string()
+        object.to_string()
     }
 
+    /// Usually an event for which the instance has a handler.
     pub(super) fn event(&mut self) -> Trigger {
-        let candidates = [self.one_of(&EVENTS), self.one_of(&EVENTS)];
-        let mut allowed = self.subject.instance.iter().flat_map(|instance| &instance.allowed);
-        let is_first_allowed = allowed.any(|event| event == candidates[0]);
-        let mut event = if is_first_allowed { candidates[0] } else { candidates[1] };
-        if self.rng.chance(30) {
-            event = self.one_of(&["log.other", "other", "(compensated)", "send.rejected", ""]);
+        let mut events = [&EVENTS[..], &RARE_EVENTS].concat();
+        let any = self.one_of(&events);
+        if let Some(instance) = self.subject.instance.as_ref().filter(|_| self.rng.chance(850)) {
+            let definition = self.view.definition(&instance.machine, Some(instance.version));
+            let definition = definition.expect("it is in use");
+            let leaf = definition.state(&instance.state).expect("the state exists");
+            events.retain(|event| definition.matching(leaf, event).next().is_some());
         }
-        Trigger::Event(event.to_owned())
+        let event = self.rng.pick(&events).copied().unwrap_or(any);
+        let reserved = self.odd(30, |it| it.one_of(&["(compensated)", "send.rejected", ""]));
+        Trigger::Event(reserved.unwrap_or(event).to_owned())
     }
 
+    /// Often a state that the instance is in, or a final one. Otherwise any state of some version.
     pub(super) fn state(&mut self) -> String {
-        self.one_of(&["A", "A", "B", "B", "C", "A.A", "A.Done", "B.B", UNDO, "Done", "Failed"])
-            .to_owned()
+        let instance = self.subject.instance.as_ref();
+        if let Some(instance) = instance.filter(|_| self.rng.chance(300)) {
+            return self.one_of(&lineage(&instance.state).collect::<Vec<_>>()).to_owned();
+        }
+        let version = instance.map(|it| it.version).filter(|_| self.rng.chance(700));
+        let definition = self.view.definition(self.subject.machine, version).ok();
+        let is_busy = instance.is_some_and(|it| it.parent.is_some() || !it.tasks.is_empty());
+        match definition.filter(|_| !self.rng.chance(if is_busy { 400 } else { 50 })) {
+            Some(it) => it.state_name(self.one_of(&it.states().collect::<Vec<_>>())).to_owned(),
+            None => self.one_of(&[DONE, FAILED]).to_owned(),
+        }
     }
 
     pub(super) fn force(&mut self) -> Trigger {
@@ -136,16 +169,9 @@ impl Draft<'_> {
         self.rng.chance(300)
     }
 
-    fn any_trigger(&mut self) -> Trigger {
-        match self.rng.below(6) {
-            0 => Trigger::State(self.state()),
-            1 => self.force(),
-            _ => self.event(),
-        }
-    }
-
     pub(super) fn roles(&mut self) -> Option<Vec<String>> {
-        self.one_of(&[None, Some(vec![ROLE.to_owned()]), Some(Vec::new())])
+        let roles = self.one_of(&[None, Some(vec![ROLE.to_owned()]), Some(Vec::new())]);
+        roles.filter(|_| self.setup.has(Feature::Roles))
     }
 
     /// The chance of a precondition on the revision or the etag. A twin may have other ones.
@@ -154,7 +180,7 @@ impl Draft<'_> {
     }
 
     pub(super) fn etag(&mut self) -> Option<Etag> {
-        self.maybe(self.precondition_per_mille(), |it| Some(it.subject.instance.as_ref()?.etag))
+        self.odd(self.precondition_per_mille(), |it| Some(it.subject.instance.as_ref()?.etag))
             .flatten()
     }
 
@@ -167,20 +193,23 @@ impl Draft<'_> {
         ProposeCommand {
             machine: self.subject.machine.to_owned(),
             id: self.subject.id.clone(),
-            data: self.maybe(300, |it| it.payload(&trigger)),
+            data: self
+                .maybe(if is_finish(&trigger) { 900 } else { 200 }, |it| it.payload(&trigger)),
             trigger,
             expect: Expect {
-                revision: self.maybe(self.precondition_per_mille(), |_| revision),
+                revision: self
+                    .maybe(self.precondition_per_mille(), |it| revision + it.rng.below(2)),
                 state: self.maybe(50, Self::state),
                 etag: self.etag(),
             },
             roles: self.roles(),
-            create: self.maybe(400, Self::context),
+            create: self.maybe(300, Self::context),
         }
     }
 
     pub(super) fn imported_time_ms(&mut self) -> u64 {
-        self.one_of(&[0, self.now_ms.saturating_sub(1_000), self.now_ms, self.now_ms * 2, u64::MAX])
+        let extreme = self.odd(500, |it| it.one_of(&[0, it.now_ms * 2, u64::MAX]));
+        extreme.unwrap_or_else(|| self.now_ms.saturating_sub(self.one_of(&[0, 100, 300, 1_000])))
     }
 
     pub(super) fn import_instance(&mut self) -> Command {
@@ -191,9 +220,11 @@ impl Draft<'_> {
             entered_ms,
             allow_overdue: self.rng.chance(500),
             skip_undo: self.skip_undo(),
-            streams: self.maybe(400, Self::extents).unwrap_or_default(),
+            streams: self
+                .maybe(if self.setup.is_modelled() { 0 } else { 400 }, Self::extents)
+                .unwrap_or_default(),
         };
-        let context = self.maybe(700, Self::data);
+        let context = self.maybe(700, Self::context);
         Command::creation(
             self.subject.machine.to_owned(),
             self.subject.id.clone(),
@@ -204,13 +235,14 @@ impl Draft<'_> {
 
     pub(super) fn transaction(&mut self) -> Command {
         let mut steps = vec![self.step()];
-        if self.setup.scale == Scale::Large && self.rng.chance(300) {
+        if self.setup.scope == Scope::Large && self.rng.chance(300) {
             let len = MAX_TRANSACTION_STEPS.min(MAX_TRANSACTION_BYTES / encode(&steps[0]).len());
             return Command::Transact(vec![steps.remove(0); len]);
         }
         for _ in 0..self.rng.below(3) {
-            let other =
-                self.maybe(500, |it| Subject::read(it.view, it.one_of(&MACHINES), it.one_of(&IDS)));
+            let other = self.maybe(500, |it| {
+                Subject::read(it.view, it.one_of(&MACHINES), it.one_of(CLIENT_IDS))
+            });
             let subject = other.as_ref().unwrap_or(self.subject);
             steps.push(Draft { subject, rng: self.rng, ..*self }.step());
         }
@@ -236,6 +268,7 @@ impl Draft<'_> {
             Kind::Append,
             Kind::Complete,
         ]);
+        let any = if self.setup.is_modelled() && !any.is_modelled() { likely } else { any };
         let kind = self.one_of(&[likely, likely, Kind::ProposeEvent, any]);
         self.command(kind)
     }
@@ -248,20 +281,26 @@ impl Draft<'_> {
     }
 
     pub(super) fn bulk_proposal(&mut self) -> Command {
-        let action = BulkAction::Propose {
-            trigger: self.any_trigger(),
-            data: self.maybe(300, Self::data),
-            roles: self.roles(),
+        let trigger = if self.setup.is_modelled() {
+            Some(self.event()).filter(|it| !is_finish(it)).unwrap_or(Trigger::Event("next".into()))
+        } else {
+            match self.rng.below(6) {
+                0 => Trigger::State(self.state()),
+                1 => self.force(),
+                _ => self.event(),
+            }
         };
+        let data = self.odd(500, Self::data);
+        let action = BulkAction::Propose { trigger, data, roles: self.roles() };
         self.bulk(action)
     }
 
     pub(super) fn bulk(&mut self, action: BulkAction) -> Command {
         Command::Bulk(BulkCommand {
             machine: self.subject.machine.to_owned(),
-            prefix: self.maybe(200, |it| it.subject.id.clone()).unwrap_or_default(),
+            prefix: self.odd(200, |it| it.subject.id.clone()).unwrap_or_default(),
             state: self.maybe(200, Self::state),
-            condition: self.maybe(300, |it| it.one_of(&CONDITIONS).to_owned()),
+            condition: self.maybe(300, Self::condition),
             min_age_ms: self.maybe(200, Self::milliseconds).unwrap_or(0),
             action,
         })

@@ -2,7 +2,7 @@
 
 use quorate_machine::task::{Action, Operation};
 use quorate_machine::{
-    AccessChange, BulkAction, ClockCommand, Command, ImportCommand, Remedy, Trigger,
+    AccessChange, BulkAction, ClockCommand, Command, ImportCommand, RepairAction, Trigger,
 };
 use strum::VariantArray;
 
@@ -91,12 +91,12 @@ impl Kind {
             Command::RetryTasks { .. } => Kind::RetryAllTasks,
             Command::CancelJob { .. } => Kind::CancelJob,
             Command::Task(task) => Kind::of_operation(&task.operation),
-            Command::Repair(repair) => match repair.remedy {
-                Remedy::Retry { rerun: false } => Kind::Retry,
-                Remedy::Retry { rerun: true } => Kind::Rerun,
-                Remedy::RetryWith { .. } => Kind::RetryWith,
-                Remedy::Resolve(_) => Kind::Resolve,
-                Remedy::Discard => Kind::Discard,
+            Command::Repair(repair) => match repair.action {
+                RepairAction::Retry { rerun: false } => Kind::Retry,
+                RepairAction::Retry { rerun: true } => Kind::Rerun,
+                RepairAction::RetryWith { .. } => Kind::RetryWith,
+                RepairAction::Resolve(_) => Kind::Resolve,
+                RepairAction::Discard => Kind::Discard,
             },
             Command::Access(AccessChange::Add { .. }) => Kind::AddPrincipal,
             Command::Access(AccessChange::Revoke { .. }) => Kind::RevokePrincipal,
@@ -130,6 +130,30 @@ impl Kind {
         }
     }
 
+    /// Whether the reference model knows such commands. It knows `Complete` only as a step.
+    pub(crate) fn is_modelled(self) -> bool {
+        !matches!(
+            self,
+            Kind::Drop
+                | Kind::ProposeState
+                | Kind::Signed
+                | Kind::ImportRecords
+                | Kind::Complete
+                | Kind::RetryWith
+                | Kind::PauseCluster
+                | Kind::AddPrincipal
+                | Kind::RevokePrincipal
+                | Kind::SetKey
+                | Kind::AccessBy
+                | Kind::UpdateTimeZones
+                | Kind::Watermark
+                | Kind::Resume
+                | Kind::SetBackupLocation
+                | Kind::StartClock
+                | Kind::StepClock
+        )
+    }
+
     /// Applications send more commands than operators do.
     pub(crate) fn weight(self) -> usize {
         let is_common = matches!(
@@ -141,7 +165,7 @@ impl Kind {
 
     /// What tends to follow in real use. Long chains of rare commands would not come up by chance.
     #[expect(clippy::wildcard_enum_match_arm, reason = "most commands stand alone")]
-    pub(crate) fn usual_successors(self, has_team: bool) -> &'static [Kind] {
+    pub(crate) fn usual_successors(self) -> &'static [Kind] {
         match self {
             Kind::ReportFail
             | Kind::ReportRelease
@@ -149,7 +173,7 @@ impl Kind {
             | Kind::Rerun
             | Kind::RetryTasks
             | Kind::RetryAllTasks => &[Kind::Poll],
-            Kind::Define if has_team => &[Kind::Migrate],
+            Kind::Define => &[Kind::Migrate],
             Kind::ImportInstance | Kind::ImportRecords => &[Kind::ImportRecords],
             Kind::Migrate => &[Kind::Poll, Kind::Retry],
             Kind::AddPrincipal | Kind::SetKey => &[Kind::Signed],

@@ -13,23 +13,27 @@ mod tasks;
 
 use std::collections::BTreeMap;
 
+use quorate_api::incident::{IncidentFilter, WorkKind};
 use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
 use quorate_api::task::{Lease, Task, TaskStatus};
 use quorate_machine::task::TaskReply;
-use quorate_machine::{BulkAction, Command, Filter, Remedy, Reply, Trigger, View};
+use quorate_machine::{BulkAction, Command, Filter, RepairAction, Reply, Trigger, View};
 use quorate_sim::rng::Rng;
 
 pub(crate) use self::admin::PRINCIPALS;
 pub use self::kind::Kind;
 pub(crate) use self::streams::imported_item;
-use crate::definitions::MACHINES;
-use crate::edits::{Edit, Editor};
+use crate::definitions::{IDS, MACHINES, machine_named};
+use crate::edits::{Editor, has_outputs};
 use crate::pick;
-use crate::setup::{Scale, Setup};
+use crate::setup::{Feature, Scope, Setup};
 
-/// The ids that clients choose. There are few, so that commands often meet.
-const IDS: [&str; 4] = ["0", "1", "2", "3"];
+/// The ids that clients choose. The others are left to children and messages.
+const CLIENT_IDS: &[&str] = IDS.split_at(5).0;
+
+/// The size to which a run without a ledger first limits its feed, so that it evicts events.
+const SHORT_FEED_BYTES: u64 = 6_000;
 
 /// How many leases of each machine the workers remember, including those that have ended.
 const REMEMBERED_LEASES: usize = 8;
@@ -63,8 +67,7 @@ impl Intent {
         if self.kind == Kind::Migrate && busy.iter().any(is_old) {
             return;
         }
-        let rare =
-            busy.iter().find(|it| it.invocations.iter().any(|run| Edit::suited_to(run).is_some()));
+        let rare = busy.iter().find(|it| it.invocations.iter().any(has_outputs));
         let Some(instance) = rare.filter(|_| rng.chance(700)).or(rng.pick(&busy)) else {
             self.kind = Kind::ProposeEvent;
             return;
@@ -103,8 +106,29 @@ impl Intent {
             Kind::ProposeEvent => match view.instance(self.machine, &self.id) {
                 Err(_) => self.kind = Kind::Create,
                 Ok(instance) if instance.is_final => self.kind = Kind::Delete,
+                // Few children would end by themselves before their parents move on.
+                Ok(instance) if instance.parent.is_some() && rng.chance(200) => {
+                    self.kind = Kind::Force
+                }
                 Ok(_) => {}
             },
+            Kind::Retry | Kind::Rerun | Kind::Resolve | Kind::Discard => {
+                let page = view.incidents(self.machine, &IncidentFilter::default(), 8, None);
+                let incidents = page.map(|page| page.incidents).unwrap_or_default();
+                let Some(incident) = rng.pick(&incidents) else {
+                    return self.kind = Kind::ProposeEvent;
+                };
+                self.id.clone_from(&incident.instance);
+                // An operator can also revive a child that has failed.
+                let child = incident.target.as_ref().filter(|_| incident.kind == WorkKind::Child);
+                if let Some((machine, id)) =
+                    child.and_then(|it| it.split_once('/')).filter(|_| rng.chance(300))
+                {
+                    self.machine = machine_named(machine);
+                    self.id = id.to_owned();
+                    self.kind = Kind::Force;
+                }
+            }
             _ => {}
         }
     }
@@ -157,20 +181,22 @@ impl Clients {
             self.repetitions -= 1;
             return previous.clone();
         }
-        if rng.chance(if setup.scale == Scale::Large { 30 } else { 3 }) {
+        if rng.chance(if setup.scope == Scope::Large { 30 } else { 3 }) {
             self.repetitions = rng.below(40);
         }
         let mut intent = Intent {
             kind: pick(rng, &setup.mix),
-            machine: pick(rng, &MACHINES),
-            id: pick(rng, &IDS).to_owned(),
+            // The first machine gets most commands, so that its instances often meet.
+            machine: MACHINES[usize::from(rng.chance(330))],
+            id: pick(rng, CLIENT_IDS).to_owned(),
             seed: rng.next_u64(),
         };
         // Most faults need several commands for one instance, before background work catches up.
         if let Some(previous) = self.previous.take().filter(|_| rng.chance(600)) {
             intent.machine = previous.machine;
             intent.id = previous.id;
-            if let Some(kind) = rng.pick(previous.kind.usual_successors(setup.team.is_some()))
+            if let Some(kind) = rng.pick(previous.kind.usual_successors())
+                && (kind.is_modelled() || !setup.is_modelled())
                 && rng.chance(600)
             {
                 intent.kind = *kind;
@@ -182,24 +208,14 @@ impl Clients {
                 intent.id.clone_from(&found.id);
             }
         }
-        if setup.is_focused && rng.chance(800) {
+        if setup.seeks_work && rng.chance(800) {
             intent.aim_at_work(view, rng);
         }
-        if setup.team.is_some()
-            && matches!(intent.kind, Kind::Define | Kind::Migrate)
-            && rng.chance(900)
-        {
+        let per_mille = if setup.team.is_some() { 900 } else { 300 };
+        if matches!(intent.kind, Kind::Define | Kind::Migrate) && rng.chance(per_mille) {
             intent.aim_at_release(view, rng);
         }
-        if setup.has_test_clock && view.test_time_ms().is_none() {
-            intent.kind = Kind::StartClock;
-        } else if view.definition(intent.machine, None).is_err() && rng.chance(500) {
-            intent.kind = Kind::Define;
-        } else if (rng.chance(20) && !view.suspended_machines().is_empty())
-            || (view.is_paused() && rng.chance(300))
-        {
-            intent.kind = Kind::Resume;
-        }
+        intent.kind = needed_kind(setup, view, intent.machine, rng).unwrap_or(intent.kind);
         self.previous = Some(intent.clone());
         intent
     }
@@ -231,6 +247,24 @@ impl Clients {
             known.extend(leases);
             known.drain(..known.len().saturating_sub(REMEMBERED_LEASES));
         }
+    }
+}
+
+/// Returns the command without which a run could not go on, if there is one.
+fn needed_kind(setup: &Setup, view: &View, machine: &str, rng: &mut Rng) -> Option<Kind> {
+    let has_long_feed = view.storage_usage().settings.feed_max_bytes > SHORT_FEED_BYTES;
+    if setup.has_test_clock && view.test_time_ms().is_none() {
+        Some(Kind::StartClock)
+    } else if (rng.chance(20) && !view.suspended_machines().is_empty())
+        || (view.is_paused() && rng.chance(300))
+    {
+        Some(Kind::Resume)
+    } else if view.time_zone_version().is_none() {
+        Some(Kind::UpdateTimeZones)
+    } else if setup.is_modelled() && !setup.has_ledger && has_long_feed {
+        Some(Kind::Configure)
+    } else {
+        (view.definition(machine, None).is_err() && rng.chance(500)).then_some(Kind::Define)
     }
 }
 
@@ -278,11 +312,11 @@ impl Draft<'_> {
             Kind::ReportRelease => self.report(Self::release),
             Kind::Renew => self.renew(),
             Kind::Complete => self.complete(),
-            Kind::Retry => self.repair(|_| Remedy::Retry { rerun: false }),
-            Kind::Rerun => self.repair(|_| Remedy::Retry { rerun: true }),
+            Kind::Retry => self.repair(|_| RepairAction::Retry { rerun: false }),
+            Kind::Rerun => self.repair(|_| RepairAction::Retry { rerun: true }),
             Kind::RetryWith => self.retry_with_input(),
-            Kind::Resolve => self.repair(|it| Remedy::Resolve(it.output())),
-            Kind::Discard => self.repair(|_| Remedy::Discard),
+            Kind::Resolve => self.repair(|it| RepairAction::Resolve(it.output())),
+            Kind::Discard => self.repair(|_| RepairAction::Discard),
             Kind::UpdateQueue => self.update_queue(),
             Kind::PauseTasks => self.pause_tasks(),
             Kind::RetryTasks => self.retry_tasks(),
@@ -313,12 +347,18 @@ impl Draft<'_> {
         self.rng.chance(per_mille).then(|| draw(self))
     }
 
+    /// Like [`maybe`](Self::maybe), if the run has [`Feature::OddRequests`].
+    fn odd<T>(&mut self, per_mille: u64, draw: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        self.maybe(if self.setup.has(Feature::OddRequests) { per_mille } else { 0 }, draw)
+    }
+
     fn one_of<T: Clone>(&mut self, choices: &[T]) -> T {
         pick(self.rng, choices)
     }
 
     /// A duration or a time in milliseconds, which is sometimes as large as its type allows.
     fn milliseconds(&mut self) -> u64 {
-        self.one_of(&[0, 0, 1, 300, 300, 2_000, 20_000, u64::MAX])
+        let extreme = self.odd(250, |it| it.one_of(&[20_000, u64::MAX]));
+        extreme.unwrap_or_else(|| self.one_of(&[0, 0, 1, 100, 300, 2_000]))
     }
 }

@@ -8,23 +8,26 @@ use quorate_machine::{AppendCommand, Command, ImportCommand, RecordContent, Stor
 use serde_json::{Value, json};
 
 use super::Draft;
-use crate::definitions::streams::STREAMS;
+use crate::definitions::chart::STREAM;
+use crate::definitions::extras::STREAMS;
+use crate::setup::Feature;
 
 /// Imported streams begin at this offset, as if their earlier records had expired.
 const FIRST_IMPORTED_OFFSET: u64 = 2;
 
 /// The item that every import has at `offset`.
 pub(crate) fn imported_item(offset: u64) -> Value {
-    json!({ "n": 0, "text": format!("imported {offset}") })
+    json!({ "value": 0, "text": format!("imported {offset}") })
 }
 
 impl Draft<'_> {
     fn stream(&mut self) -> String {
-        if self.rng.chance(20) { "unknown" } else { self.one_of(&STREAMS) }.to_owned()
+        let names = if self.setup.has(Feature::StreamSettings) { &STREAMS[..] } else { &[STREAM] };
+        if self.rng.chance(20) { "unknown" } else { self.one_of(names) }.to_owned()
     }
 
     pub(super) fn append(&mut self, lease: impl FnOnce(&mut Self) -> Option<Lease>) -> Command {
-        let len = if self.rng.chance(20) { 0 } else { self.one_of(&[1, 1, 2, 4]) };
+        let len = self.odd(20, |_| 0).unwrap_or_else(|| self.one_of(&[1, 1, 2, 4]));
         Command::Append(AppendCommand {
             machine: self.subject.machine.to_owned(),
             id: self.subject.id.clone(),

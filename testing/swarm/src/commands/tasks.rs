@@ -1,15 +1,17 @@
 //! Draws the commands of workers, and those of operators about tasks and incidents.
 
 use quorate_api::incident::IncidentFilter;
-use quorate_api::task::{Lease, TaskId};
+use quorate_api::task::{Lease, TaskId, error_code};
 use quorate_machine::task::{
-    Action, FlowLimits, HandlerError, LeaseRequest, Operation, Output, RateLimit, Renewal, Report,
-    TaskCommand,
+    Action, HandlerError, LeaseRequest, Operation, Output, RateLimit, Renewal, Report, TaskCommand,
 };
-use quorate_machine::{Command, Remedy, RepairCommand};
+use quorate_machine::{Command, RepairAction, RepairCommand};
 
 use super::Draft;
-use crate::definitions::{TASKS, UNDO_TASKS};
+use crate::definitions::chart::TASKS;
+use crate::definitions::data::DECLINED;
+use crate::definitions::generate::flow_limits;
+use crate::model::WORKERS;
 
 impl Draft<'_> {
     pub(super) fn task_command(&self, operation: Operation) -> Command {
@@ -18,8 +20,7 @@ impl Draft<'_> {
     }
 
     fn task_name(&mut self) -> String {
-        let names = if self.rng.chance(200) { &UNDO_TASKS[..] } else { &TASKS };
-        self.one_of(names).to_owned()
+        self.one_of(&TASKS).to_owned()
     }
 
     /// Mostly a lease of the subject. Otherwise a recent one, whose instance may be gone by now.
@@ -34,9 +35,9 @@ impl Draft<'_> {
 
     pub(super) fn output(&mut self) -> Output {
         match self.rng.below(20) {
-            0 => Output::TooLarge(1 << 20),
+            0 => self.odd(1_000, |_| Output::TooLarge(1 << 20)).unwrap_or(Output::None),
             1 => Output::Json(self.one_of(&["null", "7", "[]"]).to_owned()),
-            2..6 => Output::None,
+            2 => Output::None,
             _ => {
                 let latest = self.view.definition(self.subject.machine, None).ok();
                 let task = self.subject.tasks().find_map(|it| latest.as_ref()?.task(&it.task));
@@ -50,24 +51,32 @@ impl Draft<'_> {
         if self.rng.chance(800) && self.subject.tasks().next().is_some() {
             tasks = self.subject.tasks().map(|task| task.task.clone()).collect();
         }
+        if self.odd(500, |_| ()).is_none() {
+            tasks.sort();
+            tasks.dedup();
+        }
         tasks.extend(self.maybe(50, |_| "unknown".to_owned()));
         let request = LeaseRequest {
-            worker: self.one_of(&["w1", "w2"]).to_owned(),
+            worker: self.one_of(&WORKERS).to_owned(),
             tasks,
-            max: self.one_of(&[1, 2, 8]),
-            key: self.maybe(100, |it| it.one_of(&["", "2", "3"]).to_owned()),
+            max: self.one_of(&[1, 1, 2, 8]),
+            key: self.maybe(100, |it| it.one_of(&["", "0", "owner 0", "owner 1"]).to_owned()),
         };
         let request = (reports.is_empty() || self.rng.chance(400)).then_some(request);
         self.task_command(Operation::Poll { reports, request })
     }
 
     pub(super) fn report(&mut self, action: fn(&mut Self) -> Action) -> Command {
-        let mut reports = vec![Report { lease: self.lease(), action: action(self) }];
+        let mut reports = vec![self.one_report(action)];
         while self.rng.chance(300) {
             let action = self.one_of(&[Self::success, Self::failure, Self::release]);
-            reports.push(Report { lease: self.lease(), action: action(self) });
+            reports.push(self.one_report(action));
         }
         self.poll(reports)
+    }
+
+    fn one_report(&mut self, action: fn(&mut Self) -> Action) -> Report {
+        Report { lease: self.lease(), action: action(self), append_failed: self.rng.chance(100) }
     }
 
     pub(super) fn success(&mut self) -> Action {
@@ -75,10 +84,12 @@ impl Draft<'_> {
     }
 
     pub(super) fn failure(&mut self) -> Action {
+        let usual =
+            self.one_of(&["error", "error", DECLINED, DECLINED, error_code::OUTCOME_UNKNOWN]);
+        let reserved =
+            self.odd(300, |it| it.one_of(&[error_code::TIMEOUT, error_code::OUTPUT_INVALID]));
         let error = HandlerError {
-            code: self
-                .one_of(&["declined", "broken", "timeout", "output_invalid", "outcome_unknown"])
-                .to_owned(),
+            code: reserved.unwrap_or(usual).to_owned(),
             message: "on purpose".to_owned(),
             stack: self.maybe(100, |_| "main".to_owned()),
         };
@@ -101,8 +112,8 @@ impl Draft<'_> {
     }
 
     pub(super) fn complete(&mut self) -> Command {
-        let operation = Operation::Complete { lease: self.lease(), output: self.output() };
-        self.task_command(operation)
+        let (lease, output, append_failed) = (self.lease(), self.output(), self.rng.chance(100));
+        self.task_command(Operation::Complete { lease, output, append_failed })
     }
 
     pub(super) fn retry_with_input(&mut self) -> Command {
@@ -114,19 +125,21 @@ impl Draft<'_> {
             .and_then(|it| it.input.clone())
             .filter(|it| it.is_object())
             .unwrap_or_default();
-        let is_undo = incident.is_some_and(|it| UNDO_TASKS.contains(&&*it.name));
-        if !is_undo {
-            input["n"] = crate::ledger::GIVEN_INPUT.into();
+        if let Some(value) = input.get_mut("value") {
+            *value = self.rng.below(4).into();
         }
         Command::Repair(Box::new(RepairCommand {
             machine,
-            remedy: Remedy::RetryWith { input: input.to_string(), rerun: self.rng.chance(500) },
+            action: RepairAction::RetryWith {
+                input: input.to_string(),
+                rerun: self.rng.chance(500),
+            },
             ids: vec![incident.map_or(0, |it| it.id)],
             filter: IncidentFilter::default(),
         }))
     }
 
-    pub(super) fn repair(&mut self, remedy: fn(&mut Self) -> Remedy) -> Command {
+    pub(super) fn repair(&mut self, remedy: fn(&mut Self) -> RepairAction) -> Command {
         let machine = self.subject.machine.to_owned();
         let mut filter = IncidentFilter {
             instance: self.maybe(400, |it| it.subject.id.clone()),
@@ -139,16 +152,16 @@ impl Draft<'_> {
             if self.rng.chance(500) {
                 ids.push(example.id);
                 ids.extend(
-                    self.maybe(300, |it| it.one_of(&[0, example.id, example.id + 1, u64::MAX])),
+                    self.odd(300, |it| it.one_of(&[0, example.id, example.id + 1, u64::MAX])),
                 );
             } else {
                 filter.kind = self.maybe(300, |_| example.kind);
-                filter.state = self.maybe(100, Self::state);
-                filter.name = self.maybe(300, |_| example.name.clone());
+                filter.state = self.odd(100, Self::state);
+                filter.name = self.odd(300, |_| example.name.clone());
                 filter.code = self.maybe(300, |_| example.error.code.clone());
             }
         }
-        Command::Repair(Box::new(RepairCommand { machine, remedy: remedy(self), ids, filter }))
+        Command::Repair(Box::new(RepairCommand { machine, action: remedy(self), ids, filter }))
     }
 
     pub(super) fn pause_tasks(&mut self) -> Command {
@@ -173,18 +186,18 @@ impl Draft<'_> {
     }
 
     pub(super) fn update_queue(&mut self) -> Command {
-        let counts = [None, None, Some(1), Some(3)];
         let operation = Operation::Update {
             task: self.task_name(),
             paused: self.maybe(700, |it| it.rng.chance(200)),
-            overrides: self.maybe(500, |it| FlowLimits {
-                max_running: it.one_of(&counts),
-                max_running_per_key: it.one_of(&counts),
-                rate: it.maybe(400, |it| RateLimit {
-                    max: it.one_of(&counts),
-                    per_key: it.one_of(&counts),
+            overrides: self.maybe(500, |it| {
+                let mut limits = flow_limits(it.rng, true);
+                let rate = it.odd(300, |it| RateLimit {
+                    max: it.one_of(&[None, Some(1)]),
+                    per_key: it.one_of(&[None, Some(3)]),
                     per_ms: it.milliseconds(),
-                }),
+                });
+                limits.rate = rate.or(limits.rate);
+                limits
             }),
         };
         self.task_command(operation)

@@ -1,170 +1,353 @@
-//! Draws fields and expressions.
+//! The context that all generated machines share, and the guards and assignments on it. Each has a
+//! text for the definition, and an evaluation of its own for the model.
 
+use std::ops::{Index, IndexMut};
+
+use quorate_machine::RejectionCode;
 use serde_json::{Map, Value, json};
 
-use super::Author;
-use crate::pick;
-use crate::setup::{Feature, Scale};
+use super::IDS;
+use super::chart::STREAM;
 
-/// The fields of all payloads, inputs and outputs. Every context has them too.
-pub(super) fn shared_fields() -> Value {
-    json!({
-        "n": { "type": "int", "default": 2, "min": 0, "max": 9 },
-        "text": { "type": "string", "default": "" },
-    })
+/// A field of the context.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Field {
+    /// A string, which the model represents by the number in it.
+    Owner,
+    /// At most [`MAX_TRIES`], so that it can be swapped with `Tries`.
+    Priority,
+    /// Optional.
+    Account,
+    /// Optional. A time in milliseconds since the Unix epoch.
+    Due,
+    /// An assignment fails if it exceeds [`MAX_TRIES`].
+    Tries,
+    /// [`Assignment::Mark`] appends a digit to it, so it shows the order of assignments.
+    Trail,
+    /// An assignment fails if it exceeds [`MAX_SPENT`], which ends loops of messages and invocations.
+    Spent,
+    /// The length of the stream. It is not in the real context, but expressions read it in the same way.
+    Length,
 }
 
-/// The `json` fields of a large context.
-const JSON_FIELDS: [&str; 4] = ["j0", "j1", "j2", "j3"];
+pub(crate) const FIELDS: [Field; 8] = [
+    Field::Owner,
+    Field::Priority,
+    Field::Account,
+    Field::Due,
+    Field::Tries,
+    Field::Trail,
+    Field::Spent,
+    Field::Length,
+];
+pub(crate) const INHERITED: [Field; 4] =
+    [Field::Owner, Field::Priority, Field::Trail, Field::Spent];
+pub(crate) const MAX_TRIES: u64 = 3;
+/// The one error code that guards ask for.
+pub(crate) const DECLINED: &str = "declined";
+const TRAIL_MODULUS: u64 = 1_000_003;
+const MAX_SPENT: u64 = 12;
 
-/// Expressions for a small integer that never fail.
-pub(crate) const NUMBERS: [&str; 4] = ["ctx.n", "(ctx.n + 1) % 5", "size(ctx.list)", "3"];
+/// The most that a task or a child may have done.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) enum Effect {
+    #[default]
+    NotStarted,
+    Failed,
+    Unknown,
+    Completed,
+    /// A child has ended after it accepted its cancellation.
+    Cancelled,
+}
 
-/// Evaluates a result of [`Author::number`], which may be converted to a string. Returns `None` if it
-/// fails in this context, or reads the variables of `forEach`.
-pub(crate) fn value_of(expression: &str, context: &Map<String, Value>) -> Option<i64> {
-    let n = || context.get("n")?.as_i64();
-    let list = || context.get("list")?.as_array();
-    let converted = expression.strip_prefix("string(").and_then(|it| it.strip_suffix(')'));
-    match converted.unwrap_or(expression) {
-        "item" | "index" => None,
-        "ctx.n" => n(),
-        "has(ctx.legacy) ? ctx.legacy : 1" => context.get("legacy").map_or(Some(1), Value::as_i64),
-        "(ctx.n + 1) % 5" => Some((n()? + 1) % 5),
-        "size(ctx.list)" => list()?.len().try_into().ok(),
-        "4 / ctx.n" => 4_i64.checked_div(n()?),
-        "(ctx.n - 2)" => Some(n()? - 2),
-        "ctx.list[ctx.n]" => list()?.get(usize::try_from(n()?).ok()?)?.as_i64(),
-        constant => Some(constant.parse().expect("all generated expressions are listed here")),
+impl Effect {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Effect::NotStarted => "not_started",
+            Effect::Failed => "failed",
+            Effect::Unknown => "unknown",
+            Effect::Completed => "completed",
+            Effect::Cancelled => "cancelled",
+        }
     }
 }
 
-/// Evaluates a generated `forEach` to its items. Returns `None` if it fails in this context.
-pub(crate) fn items_of(expression: &str, context: &Map<String, Value>) -> Option<Vec<i64>> {
-    if expression == "ctx.list" {
-        return context.get("list")?.as_array()?.iter().map(Value::as_i64).collect();
-    }
-    let count = value_of(expression, context)?;
-    (count >= 0).then(|| (0..count).collect())
+/// The id of the child with this input. Clients create only the first of these ids.
+pub(crate) fn child_id(input: u64) -> &'static str {
+    IDS[(input % 5) as usize + 4]
 }
 
-impl Author<'_> {
-    pub(super) fn context(&mut self) -> Value {
-        let mut fields = shared_fields();
-        fields["peer"] =
-            json!({ "type": "string", "default": "1", "description": self.description() });
-        fields["due"] = json!({ "type": "timestamp", "optional": true });
-        fields["list"] =
-            json!({ "type": "list", "items": "int", "default": [1, 2], "maxLength": 6 });
-        // One request can fill only a quarter of a context.
-        fields["copy"] = self.maybe(
-            600,
-            |_| json!({ "type": "string", "defaultExpr": "ctx.text + ctx.text + ctx.text" }),
-        );
-        // No expression reads this field, so each version can give it another type.
-        fields["extra"] = self.with(Feature::StructuredFields, 800, |it| {
-            let (mut field, value) = it.declaration(2);
-            field["default"] = value;
-            field
-        });
-        fields["wide"] = self.wide_declaration();
-        if self.scale == Scale::Large {
-            for name in JSON_FIELDS {
-                fields[name] = json!({ "type": "json", "optional": true });
-            }
-        }
-        fields
-    }
+/// [`child_id`] as an expression.
+pub(crate) fn child_id_text(input: &str) -> String {
+    format!("string(({input}) % 5 + 5)")
+}
 
-    /// An optional object that would be expensive to copy, if the scale is large.
-    pub(super) fn wide_declaration(&self) -> Value {
-        if self.scale != Scale::Large {
-            return Value::Null;
-        }
-        let values: Value = (0..32).map(|n| format!("v{n}")).collect();
-        let member = json!({ "type": "enum", "values": values, "default": "v0" });
-        let members: Value = (0..64).map(|n| (format!("m{n}"), member.clone())).collect();
-        json!({ "type": "object", "fields": members, "optional": true })
-    }
+/// The fields of payloads and of the items of streams. The `text` is for the journal and for large
+/// data, and the model ignores it.
+pub(crate) fn payload_declaration() -> Value {
+    json!({ "value": { "type": "int" }, "text": { "type": "string", "default": "" } })
+}
 
-    /// Draws a declaration of any type, and returns it with a value that fits it.
-    fn declaration(&mut self, max_depth: u32) -> (Value, Value) {
-        if max_depth > 0 && self.rng.chance(600) {
-            let (inner, value) = self.declaration(max_depth - 1);
-            return match self.rng.below(3) {
-                0 => (json!({ "type": "list", "items": inner }), json!([value])),
-                1 => (json!({ "type": "map", "items": inner }), json!({ "a": value })),
-                _ => (json!({ "type": "object", "fields": { "a": inner } }), json!({ "a": value })),
-            };
-        }
-        match self.rng.below(8) {
-            0 => (json!({ "type": "string", "maxLength": 3 }), json!("abc")),
-            1 => (json!({ "type": "int", "min": -1, "max": 7 }), json!(7)),
-            2 => (json!({ "type": "double" }), json!(0.5)),
-            3 => (json!({ "type": "bool" }), json!(true)),
-            4 => (json!({ "type": "timestamp" }), json!("2030-01-31T09:00:00Z")),
-            5 => (json!({ "type": "duration" }), json!("90s")),
-            6 => (json!({ "type": "enum", "values": ["x", "y"] }), json!("y")),
-            _ => (json!({ "type": "json" }), json!({ "a": [1, "b"] })),
+pub(crate) fn payload_text(value: u64) -> String {
+    json!({ "value": value }).to_string()
+}
+
+/// The `value` in a payload or an output.
+pub(crate) fn parse_payload(text: &str) -> Option<u64> {
+    serde_json::from_str::<Value>(text).ok()?["value"].as_u64()
+}
+
+impl Field {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Field::Owner => "owner",
+            Field::Priority => "priority",
+            Field::Account => "account",
+            Field::Due => "due",
+            Field::Tries => "tries",
+            Field::Trail => "trail",
+            Field::Spent => "spent",
+            Field::Length => "length",
         }
     }
 
-    /// An expression for a small integer.
-    pub(super) fn number(&mut self) -> &'static str {
-        if self.has(Feature::FailingExpressions) && self.rng.chance(200) {
-            return pick(self.rng, &["4 / ctx.n", "(ctx.n - 2)", "ctx.list[ctx.n]"]);
+    /// The field in an expression.
+    pub(crate) fn reference(self) -> String {
+        if self == Field::Length {
+            return format!("streams.{STREAM}.length");
         }
-        pick(self.rng, &NUMBERS)
+        format!("ctx.{}", self.name())
     }
 
-    /// An expression for the id of an instance that clients use too.
-    pub(super) fn id(&mut self) -> Value {
-        let number = self.number();
-        self.one_of(&["id", "ctx.peer", number])
+    /// A value of the field as the key of a task.
+    pub(crate) fn as_key(self, value: Option<u64>) -> String {
+        value.map(|_| self.to_json(value).to_string().replace('"', "")).unwrap_or_default()
     }
 
-    pub(super) fn guard(&mut self) -> Value {
-        json!(format!(
-            "{} {} ctx.n % 3",
-            self.number_or_length(),
-            pick(self.rng, &[">", "==", "!="])
-        ))
+    /// A value of the field. As text, it is also a literal in an expression.
+    fn to_json(self, value: Option<u64>) -> Value {
+        match value {
+            Some(number) if self == Field::Owner => json!(format!("owner {number}")),
+            Some(_) | None => json!(value),
+        }
     }
+}
 
-    /// Expressions for the [shared fields](shared_fields).
-    pub(super) fn shared_values(&mut self) -> Value {
-        let has_length = self.has(Feature::Streams) && self.rng.chance(100);
-        let text = if has_length { "string(streams.notes.length)" } else { "ctx.text" };
-        json!({ "n": self.number(), "text": text })
-    }
+/// The value of each field; `None` if it is not set.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Context([Option<u64>; FIELDS.len()]);
 
-    pub(super) fn assignments(&mut self, per_mille: u64) -> Value {
-        self.with(Feature::Assignments, per_mille, |it| {
-            if it.rng.chance(100) { it.list(Self::assignment) } else { it.assignment() }
+impl Context {
+    /// The `context` of a definition. Only [extras](super::extras) change `text` and `list`.
+    pub(crate) fn declaration() -> Value {
+        json!({
+            "owner": { "type": "string", "default": "owner 0" },
+            "priority": { "type": "int", "default": 0 },
+            "account": { "type": "int", "optional": true },
+            "due": { "type": "int", "optional": true },
+            "tries": { "type": "int", "default": 0, "max": MAX_TRIES },
+            "trail": { "type": "int", "default": 0 },
+            "spent": { "type": "int", "default": 0, "max": MAX_SPENT },
+            "text": { "type": "string", "default": "" },
+            "list": { "type": "list", "items": "int", "default": [1, 2], "maxLength": 6 },
         })
     }
 
-    fn assignment(&mut self) -> Value {
-        match self.rng.below(8) {
-            0 => json!({ "peer": "string(ctx.n % 3)" }),
-            1 => {
-                let lists = ["ctx.list + [ctx.n]", "[ctx.n]", "ctx.list.map(x, x % 3)"];
-                json!({ "list": self.one_of(&lists) })
-            }
-            // The zone is unknown until a command has brought its rules.
-            2 if self.has(Feature::FailingExpressions) && self.rng.chance(500) => {
-                let call =
-                    pick(self.rng, &["time.addMonths(", "time.addDays(", "nextMonthly(created, "]);
-                let zone = pick(self.rng, &["'UTC'", "'Europe/Berlin'", "ctx.peer"]);
-                json!({ "due": format!("{call}{}, {zone})", self.number()) })
-            }
-            2 => json!({ "due": self.one_of(&["null", "time", "time + duration('2s')"]) }),
-            3 => json!({ "text": "ctx.text + 'x'" }),
-            4 if self.scale == Scale::Large => {
-                let value = pick(self.rng, &["ctx.text", "ctx.list", "ctx.wide"]);
-                JSON_FIELDS.into_iter().map(|name| (name, value)).collect()
-            }
-            _ => json!({ "n": self.number() }),
+    /// The fields that are set, as a JSON object.
+    pub(crate) fn to_json(self) -> Value {
+        let set = FIELDS.into_iter().filter(|field| self[*field].is_some());
+        set.map(|field| (field.name(), field.to_json(self[field]))).collect()
+    }
+
+    pub(crate) fn text(&self) -> String {
+        self.to_json().to_string()
+    }
+
+    pub(crate) fn from_json(json: &Map<String, Value>) -> Context {
+        Context(FIELDS.map(|field| {
+            let value = json.get(field.name())?;
+            value.as_u64().or_else(|| value.as_str()?.strip_prefix("owner ")?.parse().ok())
+        }))
+    }
+
+    /// The item at `position` in an `append`. It shows which context and which length it has read.
+    pub(crate) fn item(&self, position: u64) -> u64 {
+        let value = |field| self[field].unwrap_or(0);
+        value(Field::Trail) * 1_000 + value(Field::Length) * 10 + position
+    }
+
+    /// [`item`](Self::item) as an expression.
+    pub(crate) fn item_text(position: u64) -> String {
+        let value = format!("ctx.trail * 1000 + {} * 10 + {position}", Field::Length.reference());
+        format!("{{'value': {value}, 'text': ctx.text}}")
+    }
+
+    /// What an instance passes on to one that it creates.
+    pub(crate) fn inherited(&self) -> Context {
+        Context(FIELDS.map(|field| self[field].filter(|_| INHERITED.contains(&field))))
+    }
+
+    /// [`inherited`](Self::inherited) as a table of expressions.
+    pub(crate) fn inherited_json() -> Value {
+        INHERITED.into_iter().map(|field| (field.name(), field.reference())).collect()
+    }
+
+    /// The context of a new instance, with the defaults of the fields that `text` omits.
+    pub(crate) fn of_creation(text: &str) -> Context {
+        let mut context = Context::from_json(&serde_json::from_str(text).expect("it is an object"));
+        for field in INHERITED.into_iter().chain([Field::Tries]) {
+            context[field].get_or_insert(0);
         }
+        context[Field::Length] = Some(0);
+        context
+    }
+}
+
+impl Index<Field> for Context {
+    type Output = Option<u64>;
+
+    fn index(&self, field: Field) -> &Option<u64> {
+        &self.0[field as usize]
+    }
+}
+
+impl IndexMut<Field> for Context {
+    fn index_mut(&mut self, field: Field) -> &mut Option<u64> {
+        &mut self.0[field as usize]
+    }
+}
+
+/// A guard of a transition, or the condition of a command or a query.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Guard {
+    Equals(Field, u64),
+    /// It fails to evaluate if the field is not set.
+    Below(Field, u64),
+    /// The trail is a multiple of this number, which is as good as a random choice.
+    TrailDivides(u64),
+    /// The `value` in the payload of the event is above this number.
+    PayloadAbove(u64),
+    /// The same for the output of a task.
+    OutputAbove(u64),
+    /// The error of a task has the code [`DECLINED`], for which the model's payload is 1.
+    Declined,
+}
+
+/// The conditions of bulk operations and of queries. An index can answer the equalities.
+pub(crate) const CONDITIONS: [Guard; 7] = [
+    Guard::Below(Field::Tries, 1),
+    Guard::Equals(Field::Owner, 0),
+    Guard::Equals(Field::Owner, 1),
+    Guard::Equals(Field::Priority, 0),
+    Guard::Equals(Field::Priority, 1),
+    Guard::Equals(Field::Account, 0),
+    Guard::Equals(Field::Tries, 0),
+];
+
+impl Guard {
+    /// The one of the [`CONDITIONS`] with this text.
+    pub(crate) fn of_condition(text: &str) -> Guard {
+        CONDITIONS.into_iter().find(|it| it.text() == text).expect("clients send no others")
+    }
+
+    pub(crate) fn text(self) -> String {
+        match self {
+            Guard::Equals(field, value) => {
+                format!("{} == {}", field.reference(), field.to_json(Some(value)))
+            }
+            Guard::Below(field, bound) => format!("{} < {bound}", field.reference()),
+            Guard::TrailDivides(divisor) => format!("ctx.trail % {divisor} == 0"),
+            Guard::PayloadAbove(bound) => format!("event.value > {bound}"),
+            Guard::OutputAbove(bound) => format!("event.output.value > {bound}"),
+            Guard::Declined => format!("event.error.code == '{DECLINED}'"),
+        }
+    }
+
+    pub(crate) fn fails(self, context: &Context) -> bool {
+        matches!(self, Guard::Below(field, _) if context[field].is_none())
+    }
+
+    pub(crate) fn holds(self, context: &Context, payload: Option<u64>) -> bool {
+        match self {
+            Guard::Equals(field, value) => context[field] == Some(value),
+            Guard::Below(field, bound) => context[field].is_some_and(|value| value < bound),
+            Guard::TrailDivides(divisor) => {
+                context[Field::Trail].is_some_and(|trail| trail.is_multiple_of(divisor))
+            }
+            Guard::Declined => payload == Some(1),
+            Guard::PayloadAbove(bound) | Guard::OutputAbove(bound) => {
+                payload.is_some_and(|value| value > bound)
+            }
+        }
+    }
+}
+
+/// One table of assignments.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Assignment {
+    /// Appends this digit to the trail.
+    Mark(u64),
+    CountTry,
+    Set(Field, Option<u64>),
+    /// Swaps the priority and the tries, which works only if both read the old context.
+    Swap,
+    /// Sets the priority to the `value` in the payload of the event.
+    CopyPayload,
+    /// The same for the output of a task.
+    CopyOutput,
+    /// Sets the priority to the number of completed items of a `forEach`.
+    CopyCompleted,
+    /// Sets the trail to the milliseconds of a timer's deadline, which is the model's payload.
+    CopyScheduled,
+    /// Adds one to [`Field::Spent`].
+    Spend,
+}
+
+impl Assignment {
+    pub(crate) fn to_json(self) -> Value {
+        match self {
+            Assignment::Mark(digit) => {
+                json!({ "trail": format!("(ctx.trail * 10 + {digit}) % {TRAIL_MODULUS}") })
+            }
+            Assignment::CountTry => json!({ "tries": "ctx.tries + 1" }),
+            Assignment::Set(field, value) => {
+                json!({ field.name(): field.to_json(value).to_string() })
+            }
+            Assignment::Swap => json!({ "priority": "ctx.tries", "tries": "ctx.priority" }),
+            Assignment::CopyPayload => json!({ "priority": "event.value" }),
+            Assignment::CopyOutput => json!({ "priority": "event.output.value" }),
+            Assignment::CopyCompleted => json!({ "priority": "event.completed" }),
+            Assignment::CopyScheduled => json!({ "trail": "event.scheduled.getMilliseconds()" }),
+            Assignment::Spend => json!({ "spent": "ctx.spent + 1" }),
+        }
+    }
+
+    pub(crate) fn apply(
+        self,
+        context: &mut Context,
+        payload: Option<u64>,
+    ) -> Result<(), RejectionCode> {
+        let old = *context;
+        match self {
+            Assignment::Mark(digit) => {
+                context[Field::Trail] =
+                    old[Field::Trail].map(|it| (it * 10 + digit) % TRAIL_MODULUS);
+            }
+            Assignment::CountTry => context[Field::Tries] = old[Field::Tries].map(|it| it + 1),
+            Assignment::Set(field, value) => context[field] = value,
+            Assignment::Swap => {
+                context[Field::Priority] = old[Field::Tries];
+                context[Field::Tries] = old[Field::Priority];
+            }
+            Assignment::CopyPayload | Assignment::CopyOutput | Assignment::CopyCompleted => {
+                context[Field::Priority] = payload
+            }
+            Assignment::CopyScheduled => context[Field::Trail] = payload.map(|it| it % 1_000),
+            Assignment::Spend => context[Field::Spent] = old[Field::Spent].map(|it| it + 1),
+        }
+        if context[Field::Tries] > Some(MAX_TRIES) || context[Field::Spent] > Some(MAX_SPENT) {
+            return Err(RejectionCode::InvariantViolated);
+        }
+        Ok(())
     }
 }

@@ -8,11 +8,12 @@
 //! | note | meaning |
 //! |---|---|
 //! | `A.B` | The state was entered. |
-//! | `middle 1 go,middle 2 set,+` | One transition, entry or exit has sent these messages, and appended an item. |
+//! | `second 1 start,second 2 next,+` | One transition, entry or exit has sent these messages, and appended an item. |
 
 use serde_json::{Map, Value, json};
 
-use super::streams::NOTES;
+use super::chart::STREAM;
+use super::{as_list, for_each_table};
 
 /// The keys of an `entry` or an `exit` that are not assignments.
 const EFFECTS: [&str; 2] = ["append", "send"];
@@ -115,16 +116,6 @@ fn move_effects(from: &mut Value, to: &mut Value) {
     }
 }
 
-/// Visits all JSON objects within `value`, the inner ones first.
-pub(crate) fn for_each_table(value: &mut Value, visit: &mut impl FnMut(&mut Value)) {
-    if let Value::Array(items) = value {
-        items.iter_mut().for_each(|item| for_each_table(item, visit));
-    } else if let Value::Object(members) = value {
-        members.values_mut().for_each(|member| for_each_table(member, visit));
-        visit(value);
-    }
-}
-
 fn note_entries(parent: &mut Value, prefix: &str) {
     for (name, state) in
         parent.get_mut("states").and_then(Value::as_object_mut).into_iter().flatten()
@@ -142,7 +133,7 @@ fn note_effects(transition: &mut Value) {
         let key = |name: &str| message[name].as_str().unwrap_or_default();
         parts.push(format!("{} ' + string({}) + ' {}", key("machine"), key("id"), key("event")));
     }
-    let items = transition.get_mut("append").and_then(|streams| streams.get_mut(NOTES));
+    let items = transition.get_mut("append").and_then(|streams| streams.get_mut(STREAM));
     for item in items.into_iter().flat_map(as_list) {
         *item = json!(item.as_str().unwrap_or_default().replace("ctx.text", &tag(parts.len())));
         parts.push("+".to_owned());
@@ -155,12 +146,4 @@ fn note_effects(transition: &mut Value) {
 fn add_note(assignments: &mut Value, note: &str) {
     let journal = format!("(ctx.stamp == string(time) ? ctx.journal : '') + '{note};'");
     as_list(assignments).push(json!({ "journal": journal, "stamp": "string(time)" }));
-}
-
-/// Converts a key that is absent, a table or a list of tables to the last form.
-pub(crate) fn as_list(value: &mut Value) -> &mut Vec<Value> {
-    if !value.is_array() {
-        *value = if value.is_null() { json!([]) } else { json!([value.take()]) };
-    }
-    value.as_array_mut().expect("it was just converted")
 }

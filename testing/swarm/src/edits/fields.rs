@@ -6,8 +6,8 @@ use quorate_sim::rng::Rng;
 use serde_json::{Value, json};
 
 use super::{Release, find};
-use crate::definitions::journal::for_each_table;
-use crate::definitions::{EVENTS, MACHINES, TASKS, is_invocation, is_message};
+use crate::definitions::chart::{EVENTS, INVOKED_TASKS};
+use crate::definitions::{MACHINES, for_each_table, is_invocation, is_message};
 use crate::pick;
 
 /// The drawn expressions read none of these, so they can have any type. First versions have the first.
@@ -35,8 +35,8 @@ impl Contract {
     fn all() -> Vec<Contract> {
         let mut all = vec![Contract::Context, Contract::Output];
         all.extend(EVENTS.map(Contract::Payload));
-        all.extend(TASKS.map(Contract::TaskInput));
-        all.extend(TASKS.map(Contract::TaskOutput));
+        all.extend(INVOKED_TASKS.map(Contract::TaskInput));
+        all.extend(INVOKED_TASKS.map(Contract::TaskOutput));
         all
     }
 
@@ -76,19 +76,13 @@ impl Contract {
     }
 }
 
-/// Adds the first edited field everywhere, and removes what `apply` would object to.
+/// Adds the first edited field everywhere.
 pub(super) fn prepare(source: &mut Value) {
     for machine in MACHINES {
         for contract in Contract::all() {
             contract.visit(machine, source, &mut |side, table| match side {
-                Side::Writer => {
-                    table["extra"] = Value::Null;
-                    table[EDITED_FIELDS[0]] = json!("ctx.n");
-                }
-                Side::Reader => {
-                    table["n"] = json!({ "type": "int", "default": 2 });
-                    table[EDITED_FIELDS[0]] = table["n"].clone();
-                }
+                Side::Writer => table[EDITED_FIELDS[0]] = json!("ctx.priority"),
+                Side::Reader => table[EDITED_FIELDS[0]] = json!({ "type": "int", "default": 2 }),
             });
         }
     }
@@ -97,17 +91,19 @@ pub(super) fn prepare(source: &mut Value) {
 /// Draws a declaration, and an expression that often fits it.
 fn draw_field(rng: &mut Rng) -> (Value, &'static str) {
     let optional = json!({ "type": "int", "optional": true });
-    let objects = ["{'p': ctx.n}", "{'p': 1, 'q': ctx.n}"];
+    let objects = ["{'p': ctx.priority}", "{'p': 1, 'q': ctx.priority}"];
     let (mut declaration, default, expressions) = match rng.below(8) {
-        0 | 1 => (json!({ "type": "int" }), json!(1), ["ctx.n", "has(ctx.first) ? ctx.first : 0"]),
-        2 => (json!({ "type": "int", "max": 2 }), json!(1), ["1", "ctx.n > 2 ? 3 : 0"]),
+        0 | 1 => {
+            (json!({ "type": "int" }), json!(1), ["ctx.priority", "has(ctx.first) ? ctx.first : 0"])
+        }
+        2 => (json!({ "type": "int", "max": 2 }), json!(1), ["1", "ctx.priority > 2 ? 3 : 0"]),
         3 => (json!({ "type": "string" }), json!("x"), ["ctx.text", "'x'"]),
         4 => (
             json!({ "type": "enum", "values": ["x", "y"] }),
             json!("x"),
-            ["'y'", "ctx.n > 2 ? 'z' : 'x'"],
+            ["'y'", "ctx.priority > 2 ? 'z' : 'x'"],
         ),
-        5 => (json!({ "type": "list", "items": "int" }), json!([]), ["ctx.list", "[ctx.n]"]),
+        5 => (json!({ "type": "list", "items": "int" }), json!([]), ["ctx.list", "[ctx.priority]"]),
         6 => (json!({ "type": "object", "fields": { "p": "int" } }), json!({ "p": 1 }), objects),
         _ => (
             json!({ "type": "object", "fields": { "p": "int", "q": optional } }),
@@ -192,8 +188,11 @@ impl Release<'_> {
         for source in self.sources.values_mut() {
             for contract in EVENTS.map(Contract::Payload) {
                 contract.visit(&receiver, source, &mut |side, table| {
-                    table[name] =
-                        if side == Side::Reader { declaration.clone() } else { json!("ctx.n") };
+                    table[name] = if side == Side::Reader {
+                        declaration.clone()
+                    } else {
+                        json!("ctx.priority")
+                    };
                 });
             }
         }

@@ -1,27 +1,30 @@
-//! Edits the definitions while their instances run, as a team does from one release to the next.
+//! Edits the types of definitions while their instances run, as a team does from one release to the
+//! next.
 //!
-//! Two versions that are drawn separately have little in common, so nearly all their migrations are
-//! refused. An edit changes one thing in the versions that the registry has now. It need not be wise,
-//! because finding that out is the job of `apply` and `migrate`.
+//! The [drawn versions](crate::definitions::generate) differ in their charts, but all have the same
+//! types. An edit changes a contract between machines, versions or workers in the versions that the
+//! registry has now. It need not be wise, because finding that out is the job of `apply` and `migrate`.
 
-mod chart;
+mod events;
 mod fields;
 mod invocations;
 mod streams;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_api::deployment::Deployment;
 use quorate_api::relations::{Invocation, InvocationStatus};
-use quorate_machine::{Command, DefineCommand, Definition, Hash, View};
+use quorate_machine::{Command, DefineCommand, Hash, View};
 use quorate_sim::rng::Rng;
 use serde_json::{Value, json};
 use strum::VariantArray;
 
 pub(crate) use self::fields::{EDITED_FIELDS, value_for};
 use crate::commands::Subject;
-use crate::definitions::journal::{as_list, for_each_table};
-use crate::definitions::{EVENTS, Version, compile, remove_nulls, uses_task};
+use crate::definitions::chart::EVENTS;
+use crate::definitions::extras::declare_task_inputs;
+use crate::definitions::generate::DONE;
+use crate::definitions::{Version, as_list, compile, for_each_table, remove_nulls, uses_task};
 use crate::pick;
 use crate::setup::Setup;
 
@@ -38,26 +41,10 @@ pub(crate) enum Team {
 
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
 pub(crate) enum Edit {
-    AddInvocation,
     RemoveInvocation,
-    MoveInvocation,
-    RenameInvocation,
-    ReorderInvocations,
     TaskName,
-    FailFast,
-    MaxConcurrency,
-    ForEach,
-    Input,
-    KeyOrPriority,
     CollectOutputs,
     CancelEvent,
-    /// Adds an `undo`, removes it, or names another task.
-    Undo,
-    Accumulate,
-    Compensate,
-    Commit,
-    RenameState,
-    MapState,
     AddEvent,
     RemoveEvent,
     /// Adds a field, or gives it another type.
@@ -73,47 +60,34 @@ pub(crate) enum Edit {
     GoBack,
 }
 
-impl Edit {
-    /// Returns an edit that matters only to a run in a rare situation, if `run` is in one.
-    pub(crate) fn suited_to(run: &Invocation) -> Option<Edit> {
-        let edits = [
-            (run.failed, Edit::FailFast),
-            (run.incidents, Edit::Input),
-            (run.completed, Edit::CollectOutputs),
-        ];
-        edits
-            .into_iter()
-            .find(|(items, _)| {
-                *items > 0 && run.task.is_some() && run.status == InvocationStatus::Running
-            })
-            .map(|(_, edit)| edit)
-    }
+/// Whether a run has stored outputs, to which alone [`Edit::CollectOutputs`] matters.
+pub(crate) fn has_outputs(run: &Invocation) -> bool {
+    run.completed > 0 && run.task.is_some() && run.status == InvocationStatus::Running
 }
 
 /// The edits that are drawn more often, because they have many forms or matter only at rare moments.
-const COMMON_EDITS: [Edit; 4] =
-    [Edit::DeclareField, Edit::ExtendPayloads, Edit::Input, Edit::RenameInvocation];
+const COMMON_EDITS: [Edit; 2] = [Edit::DeclareField, Edit::ExtendPayloads];
 
 /// Makes a first version fit any other such version, so that `apply` has no objection to begin with.
 pub(crate) fn prepare(version: &Version) -> Version {
     let mut source = version.source.clone();
-    EVENTS.into_iter().for_each(|event| chart::declare_event(&mut source, event));
+    EVENTS.into_iter().for_each(|event| events::declare_event(&mut source, event));
     for_each_table(&mut source, &mut |table| {
         if let Some(invoke) = table.get_mut("invoke") {
             as_list(invoke);
         }
     });
+    source["states"][DONE]["output"]["value"] = json!("ctx.priority");
+    declare_task_inputs(&mut source);
     fields::prepare(&mut source);
     remove_nulls(&mut source);
     Version::compile(source, true).expect("these changes keep a definition valid")
 }
 
-/// Whether a plan warns of more than tasks and streams, which no message or child depends on.
+/// Whether a plan warns of more than tasks, which no message or child depends on.
 pub(crate) fn warns_of_machines(plan: &Deployment) -> bool {
     plan.warnings.iter().any(|it| {
-        !it.path.as_ref().is_some_and(|path| {
-            path.starts_with("tasks.") || path.starts_with("streams.") || path == "migrate"
-        })
+        !it.path.as_ref().is_some_and(|path| path.starts_with("tasks.") || path == "migrate")
     })
 }
 
@@ -170,11 +144,9 @@ impl Editor {
         let mut edits: Vec<_> = (0..pick(rng, &[1, 1, 2])).map(|_| pick(rng, &all)).collect();
         let mut runs: Vec<_> = subject.instance.iter().flat_map(|it| &it.invocations).collect();
         runs.retain(|it| it.status == InvocationStatus::Running);
-        if let Some((edit, run)) = runs.iter().find_map(|run| Some((Edit::suited_to(run)?, *run)))
-            && rng.chance(600)
-        {
-            edits = vec![edit];
-            runs = vec![run];
+        if runs.iter().any(|run| has_outputs(run)) && rng.chance(600) {
+            edits = vec![Edit::CollectOutputs];
+            runs.retain(|run| has_outputs(run));
         }
         let mut release = Release { sources: latest.clone(), earlier, subject, runs, rng };
         for edit in &edits {
@@ -200,7 +172,7 @@ impl Editor {
     fn command(&mut self, sources: Vec<Value>, force: bool) -> Option<DefineCommand> {
         let mut definitions = Vec::new();
         for source in sources {
-            let definition = compile(&source, true).ok().filter(|it| has_distinct_names(it))?;
+            let definition = compile(&source, true).ok()?;
             self.sources.insert(definition.hash(), source);
             definitions.push(definition);
         }
@@ -219,26 +191,12 @@ impl Editor {
 /// Makes `source` the version after `latest`.
 fn finish(mut source: Value, latest: &Value) -> Option<Value> {
     source["version"] = json!(latest["version"].as_u64()? + 1);
-    if let Some(Value::Object(migrate)) = source.get_mut("migrate") {
-        migrate.entry("from").or_insert(latest["version"].clone());
-    }
     // Only tasks that are invoked may be declared.
     let text = source.to_string();
     if let Some(Value::Object(tasks)) = source.get_mut("tasks") {
         tasks.retain(|name, _| uses_task(&text, name));
     }
     Some(source)
-}
-
-/// The feed gives only the name of an invocation, so those that are active together must differ.
-fn has_distinct_names(definition: &Definition) -> bool {
-    definition.states().all(|state| {
-        let mut names = BTreeSet::new();
-        definition
-            .active_invocations(state)
-            .iter()
-            .all(|id| names.insert(&definition.invocation(*id).name))
-    })
 }
 
 /// The sources of all machines while they are edited. An edit returns `None` if it finds nothing to change.
@@ -254,32 +212,11 @@ struct Release<'a> {
 
 impl Release<'_> {
     fn edit(&mut self, edit: Edit) -> Option<()> {
-        // A release that goes back has several `migrate` tables, which no other edit handles.
-        if self.own().get("migrate").is_some_and(Value::is_array) {
-            return None;
-        }
         match edit {
-            Edit::AddInvocation => self.add_invocation(),
-            Edit::RemoveInvocation => self.take_invocation().map(drop),
-            Edit::MoveInvocation => self.move_invocation(),
-            Edit::RenameInvocation => self.rename_invocation(),
-            Edit::ReorderInvocations => self.reorder_invocations(),
+            Edit::RemoveInvocation => self.remove_invocation(),
             Edit::TaskName => self.change_task(),
-            Edit::FailFast => self.change_fan_out("failFast", &[Value::Null, json!(false)]),
-            Edit::MaxConcurrency => {
-                self.change_fan_out("maxConcurrency", &[Value::Null, json!(1), json!(3)])
-            }
-            Edit::ForEach => self.change_items(),
-            Edit::Input => self.change_input(),
-            Edit::KeyOrPriority => self.change_key_or_priority(),
             Edit::CollectOutputs => self.collect_outputs(),
             Edit::CancelEvent => self.change_cancel_event(),
-            Edit::Undo => self.change_undo(),
-            Edit::Accumulate => self.invocation(Some("undo")).map(|it| toggle(it, "accumulate")),
-            Edit::Compensate => self.change_compensation(),
-            Edit::Commit => self.toggle_commit(),
-            Edit::RenameState => self.rename_state(),
-            Edit::MapState => self.map_state(),
             Edit::AddEvent => self.add_event(),
             Edit::RemoveEvent => self.remove_event(),
             Edit::DeclareField => self.declare_field(),
@@ -313,11 +250,6 @@ impl Release<'_> {
     fn own(&mut self) -> &mut Value {
         self.sources.get_mut(self.subject.machine).expect("all machines have a source")
     }
-}
-
-/// Sets a flag that is absent, or else removes it.
-fn toggle(table: &mut Value, key: &str) {
-    table[key] = json!(table[key].is_null().then_some(true));
 }
 
 /// Returns the pointers (RFC 6901) of the objects within `value` that `selects` accepts.

@@ -1,15 +1,15 @@
 //! Edits streams.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Release;
-use crate::definitions::streams::{STREAMS, TOKENS, retentions};
+use crate::definitions::extras::{STREAMS, TOKENS, retentions};
 use crate::pick;
 
 impl Release<'_> {
     pub(super) fn declare_stream(&mut self) -> Option<()> {
         let mut fields = json!({
-            "n": { "type": "int", "default": 2, "max": pick(self.rng, &[2, 9, 9, 20]) },
+            "value": { "type": "int", "default": 2, "max": pick(self.rng, &[2, 9, 9, 20]) },
             "text": { "type": "string", "default": "" },
         });
         if self.rng.chance(300) {
@@ -26,8 +26,7 @@ impl Release<'_> {
 
     pub(super) fn change_retention(&mut self) -> Option<()> {
         let name = pick(self.rng, &STREAMS);
-        let retention =
-            if self.rng.chance(800) { pick(self.rng, &retentions()) } else { Value::Null };
+        let retention = pick(self.rng, &retentions());
         self.own().get_mut("streams")?.get_mut(name)?["retention"] = retention;
         Some(())
     }

@@ -16,22 +16,16 @@ pub(crate) enum Case {
     MessageMisfitExcused,
     ChildMisfitExcused,
     DryRunCompared,
-    ItemsCounted,
+
     /// A migration without flags has carried open items over.
     OpenRunKept,
     OpenRunRenamed,
     OpenRunMoved,
-    /// The output of a task has reached `onDone` after a migration.
-    ResultAfterMigration,
-    /// A task has started with the arguments of an older version than its instance has.
-    ArgumentsKept,
-    InputChangedByRetry,
     /// An item is undone by the task of an older version than its instance has.
     UndoneAfterMigration,
     RefusedState,
     RefusedContext,
     RefusedDataLoss,
-    RefusedStreamType,
     RefusedRoute,
     RefusedRemoved,
     RefusedAdded,
@@ -56,7 +50,6 @@ impl Case {
             Reason::NoRoute { .. } => Some(Case::RefusedRoute),
             Reason::InvalidField { .. } => Some(Case::RefusedContext),
             Reason::DataLoss { .. } => Some(Case::RefusedDataLoss),
-            Reason::StreamTypeChanged { .. } => Some(Case::RefusedStreamType),
             Reason::Hazard(hazard) => Case::of_hazard(hazard),
             _ => None,
         }

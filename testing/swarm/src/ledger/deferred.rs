@@ -9,7 +9,8 @@ use quorate_definition::Handler;
 use quorate_machine::{BulkAction, BulkCommand, Command, Reply, Trigger};
 
 use super::feed::Record;
-use super::{Account, Address, Backlog, Check, Described, machine_named, parse_address};
+use super::{Account, Address, Backlog, Check, Described, parse_address};
+use crate::definitions::machine_named;
 
 const ONCE: &str = "each deferred event is released once and in order";
 
@@ -111,14 +112,11 @@ impl DeferredEvents {
             let deferred = instances()
                 .flat_map(|it| &it.deferred)
                 .filter(|it| it.event == *event && parse_address(it.actor.as_deref()).is_none());
-            let incidents =
-                backlog.incidents.iter().filter(|it| is_own(it.kind, &it.machine, &it.name));
-            // An event that waits in a state is still among the deferred ones.
-            let waiting = backlog
-                .waiting
-                .iter()
-                .filter(|it| it.state.is_none() && is_own(it.kind, &it.machine, &it.name))
-                .count();
+            // An incident in a state is that of a parent's cancellation.
+            let incidents = (backlog.incidents.iter())
+                .filter(|it| it.state.is_none() && is_own(it.kind, &it.machine, &it.name));
+            let waiting =
+                backlog.waiting.iter().filter(|it| is_own(it.kind, &it.machine, &it.name)).count();
             let listed = (deferred.count() + incidents.count() + waiting) as u64;
             ensure!(
                 listed <= count.len,

@@ -5,15 +5,17 @@ use std::sync::Arc;
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::incident::{IncidentAction, WorkKind};
 use quorate_api::relations::EventCauseKind;
-use quorate_definition::invocation::{COMPENSATED_EVENT, FinalResult, OutcomeKind, UNDONE_EVENT};
+use quorate_definition::invocation::{COMPENSATED_EVENT, UNDONE_EVENT};
 use quorate_definition::message::SEND_REJECTED_EVENT;
 use quorate_machine::{
-    BulkAction, BulkCommand, Command, Definition, EventFilter, ImportCommand, LogPosition, StateId,
-    Trigger, View,
+    BulkAction, BulkCommand, Command, Definition, EventFilter, Import, ImportCommand, LogPosition,
+    StateId, Trigger, View,
 };
 
+use super::queues::ALWAYS;
 use super::{Account, Address, Check, Counter, Ledger, address, skips_undo};
-use crate::definitions::streams::NOTES;
+use crate::definitions::MACHINES;
+use crate::definitions::chart::STREAM;
 
 pub(super) type Record = HistoryRecord<String>;
 
@@ -53,8 +55,17 @@ fn forced_state(step: &Command) -> Option<&str> {
     if let Trigger::Force { state, .. } = trigger { Some(state) } else { None }
 }
 
+fn imports_of<'a>(steps: &'a [Command], address: &Address) -> impl Iterator<Item = &'a Import> {
+    steps.iter().filter_map(move |step| {
+        let Command::Import(ImportCommand::Instance { machine, id, import, .. }) = step else {
+            return None;
+        };
+        (machine == address.0 && *id == address.1).then_some(import)
+    })
+}
+
 impl Ledger {
-    /// Reads the events of a command, or of a timer entry.
+    /// Reads the events of a command, or of a wake entry.
     pub(super) fn follow_feed(&mut self, view: &View, command: Option<&Command>) -> Check {
         let all = &EventFilter::default();
         let Some(end) = view.feed_end() else { return Ok(()) };
@@ -69,32 +80,20 @@ impl Ledger {
             let page =
                 view.feed_after(position, all, 1_000).expect("the feed keeps its newest events");
             position = page.through.log;
-            for event in page.events {
+            for event in page.events.iter().filter(|it| MACHINES.contains(&&*it.machine)) {
                 let record = &event.record();
                 let address = &address(&event.machine, &event.id);
 
                 match &record.kind {
                     HistoryKind::Created { to } => {
-                        self.follow_creation(view, address, record, to, event.position.log)?;
-                        for step in steps {
-                            if let Command::Import(ImportCommand::Instance {
-                                machine,
-                                id,
-                                import: quorate_machine::Import { streams, .. },
-                                ..
-                            }) = step
-                                && machine == address.0
-                                && *id == address.1
-                            {
-                                self.account(address).streams.reserve(streams);
-                            }
-                        }
+                        self.follow_creation(view, address, record, to, event.position.log)?
                     }
                     HistoryKind::Committed { event, .. } => {
                         self.follow_event(view, address, record, event, command)?
                     }
                     HistoryKind::TimedOut { timer, .. } => {
-                        self.account(address).fire_timer(timer, record)?
+                        let latest_ms = self.latest_ms;
+                        self.account(address).fire_timer(timer, record, latest_ms)?
                     }
                     HistoryKind::Deleted { purged, .. } => {
                         self.follow_deletion(view, address, record, *purged)?
@@ -114,10 +113,8 @@ impl Ledger {
                     None
                 };
                 self.follow_revision(view, address, record, target)?;
-                if matches!(record.kind, HistoryKind::Migrated { .. })
-                    && matches!(&job, Some(Command::Migrate(it)) if it.allow_data_loss)
-                {
-                    self.account(address).streams.allow_misfits();
+                if matches!(record.kind, HistoryKind::Created { .. }) {
+                    imports_of(steps, address).for_each(|it| self.note_import(address, it));
                 }
             }
         }
@@ -150,11 +147,24 @@ impl Ledger {
             cancelled: Vec::new(),
             log: Vec::new(),
             is_proof_waived: false,
+            is_placed: false,
+            pools: Vec::new(),
             timers: Default::default(),
             streams: Default::default(),
         };
         self.instances.insert(address.clone(), account);
         Ok(())
+    }
+
+    /// Corrects the account of an instance that has just been created by an import.
+    fn note_import(&mut self, address: &Address, import: &Import) {
+        self.queues.excuse(address);
+        let account = self.account(address);
+        account.is_placed = true;
+        account.streams.reserve(&import.streams);
+        if import.entered_ms.is_some() {
+            account.timers.backdate();
+        }
     }
 
     /// Finds the work that an event has done. The account still has the state before it.
@@ -181,6 +191,7 @@ impl Ledger {
                 self.check_rejection_fits(record)?;
                 (Counter::MessageRejected, self.messages.note_return(address, record))
             }
+            None if event == ALWAYS => (Counter::Dequeued, Ok(())),
             None if event == UNDONE_EVENT => (Counter::RunUndone, Ok(())),
             None if event == COMPENSATED_EVENT => {
                 (Counter::Compensated, self.check_compensated(view, address))
@@ -252,7 +263,6 @@ impl Ledger {
         let commits =
             forced_path.filter(is_entered).chain(noted).any(|it| definition.node(it).commit);
         let is_final = definition.is_final(leaf);
-        let has_failed = matches!(definition.node(leaf).result, Some(FinalResult::Error { .. }));
         let change = Change {
             record,
             old_definition: std::mem::replace(&mut account.definition, definition),
@@ -261,17 +271,15 @@ impl Ledger {
             commits,
         };
         account.update_timers(&change);
+        if !matches!(&record.kind, HistoryKind::Committed { event, .. } if event == UNDONE_EVENT) {
+            account.is_placed = matches!(record.kind, HistoryKind::Forced { .. });
+        }
+        self.update_slots(address, &change);
         let first_new = self.runs.len();
         self.follow_runs(view, address, &change)?;
         self.update_log(view, address, &change, first_new)?;
         if is_final {
-            self.note_child(address, |child| {
-                child.outcomes.insert(match (child.is_cancelled, has_failed) {
-                    (true, _) => OutcomeKind::Cancelled,
-                    (false, true) => OutcomeKind::Failed,
-                    (false, false) => OutcomeKind::Completed,
-                });
-            });
+            self.note_child(address, |child| child.has_finished = true);
         }
         for sent in notes.sent {
             self.messages.send(&self.instances, address, sent);
@@ -306,20 +314,13 @@ impl Ledger {
     ) -> Check {
         self.note_child(address, |child| child.is_detached = true);
         self.deferred.note_deletion(address);
-        if let Some(cursor) = self.instances.get(address).and_then(|it| it.streams.cursor(NOTES)) {
+        if let Some(cursor) = self.instances.get(address).and_then(|it| it.streams.cursor(STREAM)) {
             self.orphaned_cursors.insert(address.clone(), cursor);
         }
         // A purge hides even the revisions that its own entry has found overdue.
         if is_purged && self.instances.get(address).is_some_and(|it| it.revision != record.revision)
         {
             self.messages.note_hidden_revisions(address);
-            self.note_child(address, |child| {
-                child.outcomes.extend([
-                    OutcomeKind::Completed,
-                    OutcomeKind::Failed,
-                    OutcomeKind::Cancelled,
-                ]);
-            });
         } else {
             self.check_log_may_be_deleted(view, address)?;
         }
@@ -332,10 +333,6 @@ impl Ledger {
                 owner.0 == address.0 && (address.1.is_empty() || owner.1 == address.1)
             };
             self.messages.excuse(|(sender, _, _)| is_erased(sender));
-            self.runs
-                .iter_mut()
-                .filter(|run| is_erased(&run.parent))
-                .for_each(|run| run.may_lack_items = true);
         }
         Ok(())
     }
@@ -350,15 +347,10 @@ impl Ledger {
         name: &str,
     ) -> Check {
         self.touched.insert(address.clone());
-        // The same entry may have left the state after the failure.
+        // The same entry may have ended the incident.
         let page = view.incidents(address.0, &Default::default(), 1, Some(&id.to_string()));
         let open = page.ok().and_then(|page| page.incidents.into_iter().find(|it| it.id == id));
         open.iter().try_for_each(|it| self.check_incident_fits(it))?;
-        if kind == WorkKind::Timer
-            && let Some(account) = self.instances.get_mut(address)
-        {
-            account.timers.set_incident(name, open.map(|it| it.id));
-        }
         if action != IncidentAction::Raised {
             self.count(Counter::IncidentRepaired);
         }

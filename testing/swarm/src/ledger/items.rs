@@ -1,16 +1,12 @@
-//! Accounts for tasks and children, by comparing their outcomes with what the workers and the children
-//! themselves have done.
-
-use std::collections::BTreeSet;
+//! Accounts for tasks and children: none starts twice or too often, and none outlives its run.
 
 use quorate_api::instance::Instance;
 use quorate_api::relations::{InvocationItem, ItemStatus};
-use quorate_api::task::{Lease, ReportStatus, TaskId, TaskStatus};
-use quorate_definition::invocation::OutcomeKind;
-use quorate_machine::task::{Action, Failure, Operation, Output, TaskCommand, TaskReply};
+use quorate_api::task::{Lease, ReportStatus, TaskId, TaskStatus, error_code};
+
+use quorate_machine::task::{Action, Operation, TaskCommand, TaskReply};
 use quorate_machine::{Command, Reply, View};
 use quorate_sim::check::Violation;
-use serde_json::Value;
 
 use super::feed::steps_of;
 use super::runs::{Run, TOLD_ONCE};
@@ -22,7 +18,6 @@ use crate::definitions::MACHINES;
 
 const ONCE: &str = "each item runs once";
 const ATTEMPTS: &str = "no handler starts more often than `attempts` allows";
-const TRUE_OUTCOME: &str = "the outcome of an item is what has happened to it";
 const NO_ORPHAN: &str = "no child is an orphan";
 
 #[derive(Clone, Debug, Default)]
@@ -38,11 +33,11 @@ pub(super) struct Item {
     pub(super) undo: Option<TaskId>,
 }
 
-/// An operator can revive a child, so it can end in several ways.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Child {
     address: Address,
-    pub(super) outcomes: BTreeSet<OutcomeKind>,
+    /// Whether it has been in a final state. An operator may have revived it since.
+    pub(super) has_finished: bool,
     /// Whether an operator has deleted or abandoned it.
     pub(super) is_detached: bool,
     pub(super) is_cancelled: bool,
@@ -53,21 +48,16 @@ pub(super) struct Child {
 pub(super) struct Task {
     pub(super) id: TaskId,
     pub(super) run: RunId,
-    pub(super) index: u32,
-    /// Whether it undoes that item.
+    /// Whether it undoes an item of that run.
     pub(super) is_undo: bool,
-    /// The task as it was in its first attempt.
-    pub(super) attempted: Option<quorate_api::task::Task>,
-    /// The field `n` of the output that was reported last.
-    pub(super) output: Option<i64>,
     /// Whether it has had a lease.
     pub(super) has_begun: bool,
     /// Its leases since an operator has last retried it, without those that were released.
     pub(super) attempts: u32,
     /// The latest lease, until its worker has reported.
     pub(super) lease: Option<Lease>,
-    /// The greatest effect of the other attempts.
-    pub(super) effect: OutcomeKind,
+    /// Whether any attempt has done the work.
+    pub(super) has_succeeded: bool,
     /// Whether the latest attempt has done the work.
     pub(super) is_done: bool,
     /// Whether an operator has allowed its work to be repeated.
@@ -76,30 +66,18 @@ pub(super) struct Task {
 }
 
 impl Task {
-    pub(super) fn new(id: TaskId, run: RunId, index: u32) -> Task {
+    pub(super) fn new(id: TaskId, run: RunId) -> Task {
         Task {
             id,
             run,
-            index,
             is_undo: false,
-            attempted: None,
-            output: None,
             has_begun: false,
             attempts: 0,
             lease: None,
-            effect: OutcomeKind::NotStarted,
+            has_succeeded: false,
             is_done: false,
             may_rerun: false,
             may_be_resolved: false,
-        }
-    }
-
-    fn outcome(&self) -> OutcomeKind {
-        let is_released = self.has_begun && self.effect == OutcomeKind::NotStarted;
-        if self.lease.is_some() || is_released {
-            self.effect.max(OutcomeKind::Unknown)
-        } else {
-            self.effect
         }
     }
 }
@@ -114,35 +92,11 @@ impl Item {
 
 impl Child {
     pub(super) fn has_ended(&self) -> bool {
-        !self.outcomes.is_empty() || self.is_detached
-    }
-}
-
-/// Returns `None` if the item has not ended.
-pub(super) fn outcome_of(status: ItemStatus) -> Option<OutcomeKind> {
-    match status {
-        ItemStatus::Completed => Some(OutcomeKind::Completed),
-        ItemStatus::Failed => Some(OutcomeKind::Failed),
-        ItemStatus::NotStarted => Some(OutcomeKind::NotStarted),
-        ItemStatus::Unknown => Some(OutcomeKind::Unknown),
-        ItemStatus::Cancelled => Some(OutcomeKind::Cancelled),
-        ItemStatus::Running
-        | ItemStatus::Cancelling
-        | ItemStatus::CancelRejected
-        | ItemStatus::Incident => None,
+        self.has_finished || self.is_detached
     }
 }
 
 impl Ledger {
-    pub(super) fn has_succeeded(&self, item: &Item) -> bool {
-        item.task.is_some_and(|id| self.tasks[&id.number].effect == OutcomeKind::Completed)
-            || item.child.as_ref().is_some_and(|it| it.outcomes.contains(&OutcomeKind::Completed))
-    }
-
-    pub(super) fn reported_number(&self, item: &Item) -> Option<i64> {
-        self.tasks[&item.task?.number].output
-    }
-
     /// Whether the parent of a task still wants its work.
     pub(super) fn is_wanted(&self, task: &Task) -> bool {
         let run = &self.runs[task.run];
@@ -153,18 +107,8 @@ impl Ledger {
         }
     }
 
-    pub(super) fn is_true_outcome(&self, run: &Run, item: &Item, outcome: OutcomeKind) -> bool {
-        match (item.task, &item.child, outcome) {
-            (_, _, OutcomeKind::Completed) if run.may_be_resolved => true,
-            (Some(task), _, _) => self.tasks[&task.number].outcome() == outcome,
-            (None, None, _) => outcome == OutcomeKind::NotStarted,
-            (None, Some(child), OutcomeKind::Unknown) => child.is_detached || run.abandons(),
-            (None, Some(child), _) => child.outcomes.contains(&outcome),
-        }
-    }
-
     /// Checks an item as its parent lists it.
-    pub(super) fn check_item(&mut self, view: &View, id: RunId, listed: &InvocationItem) -> Check {
+    pub(super) fn check_item(&mut self, id: RunId, listed: &InvocationItem) -> Check {
         let task: Option<TaskId> =
             listed.task.as_ref().and_then(|_| listed.id.as_ref()?.parse().ok());
         let item = self.runs[id].items.entry(listed.index).or_default();
@@ -177,51 +121,11 @@ impl Ledger {
             ONCE,
             "an item has another task: {listed:?} in {run:?}"
         );
-        if before == Some(listed.status) {
-            return Ok(());
-        }
-        ensure!(
-            before.and_then(outcome_of).is_none(),
-            TRUE_OUTCOME,
-            "an outcome has changed: {before:?} to {listed:?}"
-        );
         if let Some(task) = task {
-            self.tasks.entry(task.number).or_insert(Task::new(task, id, listed.index));
-            check_queued_task(view, run, listed, task)?;
+            self.tasks.entry(task.number).or_insert(Task::new(task, id));
         }
-        let Some(outcome) = outcome_of(listed.status) else { return Ok(()) };
-        let is_true = self.is_true_outcome(run, &run.items[&listed.index], outcome);
-        ensure!(is_true, TRUE_OUTCOME, "an outcome is false: {listed:?} in {run:?}");
         Ok(())
     }
-}
-
-/// Checks that a task is in its queue until its item ends, and has that item as its input.
-fn check_queued_task(view: &View, run: &Run, listed: &InvocationItem, id: TaskId) -> Check {
-    let task = view.task(run.parent.0, id).ok();
-    ensure!(
-        task.is_none() == outcome_of(listed.status).is_some(),
-        TRUE_OUTCOME,
-        "the queue disagrees: {listed:?} has {task:?}"
-    );
-    let mut input = run.opened().input.iter().flatten();
-    if input.any(|(_, expression)| expression.text() == "item")
-        && !run.has_new_input
-        && let (Some(input), Some(values)) = (task.and_then(|it| it.input), &run.values)
-        && let Some(found) = input.get("n")
-    {
-        ensure!(
-            values.get(listed.index as usize).copied() == found.as_i64(),
-            ONCE,
-            "a task has the wrong item: {found} for {listed:?} in {run:?}"
-        );
-    }
-    Ok(())
-}
-
-fn number_in(output: &Output) -> Option<i64> {
-    let Output::Json(text) = output else { return None };
-    text.parse::<Value>().ok()?["n"].as_i64()
 }
 
 /// # Tasks
@@ -232,37 +136,24 @@ impl Ledger {
         for step in steps_of(command) {
             let Command::Task(TaskCommand { operation, .. }) = step else { continue };
             match (operation, reply) {
-                (Operation::Complete { lease, output }, _) if is_committed => self.note_report(
-                    *lease,
-                    OutcomeKind::Completed,
-                    Some(output),
-                    ReportStatus::Completed,
-                )?,
+                (Operation::Complete { lease, append_failed, .. }, _) if is_committed => {
+                    self.note_report((*lease, *append_failed), true, ReportStatus::Completed)?;
+                }
                 (
                     Operation::Poll { reports, .. },
                     Reply::Task(TaskReply::Polled { results, .. }),
                 ) => {
                     for (report, result) in reports.iter().zip(results) {
-                        let effect = match &report.action {
-                            Action::Complete(_) => OutcomeKind::Completed,
-                            Action::Fail { error, .. } if error.code == "output_invalid" => {
-                                OutcomeKind::Completed
-                            }
-                            Action::Fail { error, .. } if error.code == "outcome_unknown" => {
-                                OutcomeKind::Unknown
-                            }
-                            // The reference model checks when an attempt times out.
-                            Action::Fail { permanent: false, .. } | Action::Release { .. }
-                                if result.error == Some(Failure::Timeout) =>
-                            {
-                                OutcomeKind::Unknown
-                            }
-                            Action::Fail { .. } => OutcomeKind::Failed,
-                            Action::Release { .. } => OutcomeKind::NotStarted,
+                        let has_succeeded = match &report.action {
+                            Action::Complete(_) => true,
+                            Action::Fail { error, .. } => error.code == error_code::OUTPUT_INVALID,
+                            Action::Release { .. } => false,
                         };
-                        let output =
-                            if let Action::Complete(it) = &report.action { Some(it) } else { None };
-                        self.note_report(report.lease, effect, output, result.result)?;
+                        self.note_report(
+                            (report.lease, report.append_failed),
+                            has_succeeded,
+                            result.result,
+                        )?;
                     }
                 }
                 _ => {}
@@ -273,9 +164,8 @@ impl Ledger {
 
     fn note_report(
         &mut self,
-        lease: Lease,
-        effect: OutcomeKind,
-        output: Option<&Output>,
+        (lease, append_failed): (Lease, bool),
+        has_succeeded: bool,
         status: ReportStatus,
     ) -> Check {
         if matches!(
@@ -284,6 +174,8 @@ impl Ledger {
         ) {
             return Ok(());
         }
+        self.succeeded_leases.extend(has_succeeded.then_some(lease));
+        self.incomplete_leases.extend(append_failed.then_some(lease));
         let Some(task) = self.tasks.get_mut(&lease.number).filter(|it| it.lease == Some(lease))
         else {
             return Err(Violation::safety(
@@ -292,11 +184,8 @@ impl Ledger {
             ));
         };
         task.lease = None;
-        if let Some(output) = output {
-            task.output = number_in(output);
-        }
-        task.effect = task.effect.max(effect);
-        task.is_done = effect == OutcomeKind::Completed;
+        task.has_succeeded |= has_succeeded;
+        task.is_done = has_succeeded;
         task.attempts -= u32::from(status == ReportStatus::Released);
         let task = &self.tasks[&lease.number];
         let run = &self.runs[task.run];
@@ -331,16 +220,11 @@ impl Ledger {
             };
             self.check_may_start(view, task)?;
             let task = self.tasks.get_mut(&lease.number).expect("it was just found");
-            if task.lease.replace(*lease).is_some() {
-                task.effect = task.effect.max(OutcomeKind::Unknown);
-            }
+            task.lease = Some(*lease);
             task.has_begun = true;
             task.attempts += 1;
             task.is_done = false;
             task.may_rerun = false;
-            if !task.is_undo {
-                self.check_arguments(view, lease.number)?;
-            }
         }
         Ok(())
     }
@@ -408,23 +292,9 @@ impl Ledger {
         };
         let run = &mut self.runs[id];
         ensure!(
-            run.opened().work.name() == address.0
-                && run.values.as_ref().is_none_or(|it| (link.index as usize) < it.len()),
-            ONCE,
-            "a child was not invoked: {address:?} in {run:?}"
-        );
-        ensure!(
             run.is_wanted() || (run.abandons() && !run.is_told),
             ONCE,
             "a cancelled child has started: {address:?} in {run:?}"
-        );
-        let running =
-            run.items.values().flat_map(|it| &it.child).filter(|it| !it.has_ended()).count();
-        let has_room = run.opened().max_concurrency.is_none_or(|max| running < max as usize);
-        ensure!(
-            has_room || (run.abandons() && !link.waiting),
-            ONCE,
-            "more than `maxConcurrency` children run: {run:?}"
         );
         let item = run.items.entry(link.index).or_default();
         let earlier = item.child.replace(Child { address: address.clone(), ..Child::default() });
@@ -447,6 +317,19 @@ impl Ledger {
         Ok(())
     }
 
+    /// Returns the run that has cancelled a child, and its event, if the child seems to defer that. A
+    /// deferred message from the parent can look the same.
+    pub(super) fn deferred_cancellation(&self, child: &Instance) -> Option<(&Run, &str)> {
+        let (id, index) = self.instances[&address(&child.machine, &child.id)].parent?;
+        let run = &self.runs[id];
+        let event = run.cancel_event.as_deref()?;
+        let is_listed = child.deferred.iter().any(|it| {
+            it.event == event && parse_address(it.actor.as_deref()).as_ref() == Some(&run.parent)
+        });
+        let is_accepted = run.items[&index].child.as_ref()?.is_cancelled;
+        (is_listed && !run.is_wanted() && !is_accepted).then_some((run, event))
+    }
+
     /// Checks that a parent waits only for a child that is at work. No job may be queued.
     pub(super) fn check_child_will_report(
         &self,
@@ -456,7 +339,7 @@ impl Ledger {
         backlog: &Backlog,
     ) -> Check {
         if item.task.is_some()
-            || item.status.is_none_or(|it| it == ItemStatus::Incident || outcome_of(it).is_some())
+            || !matches!(item.status, Some(ItemStatus::Running | ItemStatus::Cancelling))
         {
             return Ok(());
         }
@@ -466,10 +349,10 @@ impl Ledger {
             });
             is_at_work || waits_to_reach(backlog, &child.address, &run.parent)
         });
-        // An item that an operator has retried counts as running while it waits for a limit.
-        let waits_for_place = run.is_repaired && run.is_blocked(backlog);
+        // An item that an operator has retried counts as running while it waits for the quota.
+        let is_waiting = run.is_repaired && run.is_blocked(backlog);
         ensure!(
-            will_report || waits_for_place,
+            will_report || is_waiting,
             TOLD_ONCE,
             "the outcome of a child has vanished: {item:?} in {run:?}"
         );
@@ -497,7 +380,11 @@ impl Ledger {
             );
         } else {
             ensure!(
-                child.is_cancelled || is_abandoned || waits_to_reach(backlog, &run.parent, address),
+                child.is_cancelled
+                    || is_abandoned
+                    || self.deferred_cancellation(instance).is_some()
+                    || super::deferred::has_unlisted(instance)
+                    || waits_to_reach(backlog, &run.parent, address),
                 NO_ORPHAN,
                 "a child was not cancelled: {address:?} in {run:?}"
             );

@@ -1,9 +1,9 @@
 //! Follows a bulk job through its steps.
 
 use quorate_api::incident::WorkKind;
-use quorate_machine::{BulkJob, Command, Remedy, Reply, View};
+use quorate_machine::{BulkJob, Command, RepairAction, Reply, View};
 
-use super::{Check, Ledger, incidents};
+use super::{Case, Check, Ledger, incidents};
 use crate::checked::starts_job;
 
 /// A job, as it was after the last entry.
@@ -34,14 +34,10 @@ impl Ledger {
         self.repairable.retain(|it| repair.ids.is_empty() || repair.ids.contains(&it.id));
         for incident in self.repairable.clone() {
             match incident.kind {
-                WorkKind::Message if matches!(repair.remedy, Remedy::Retry { .. }) => {
+                WorkKind::Message if matches!(repair.action, RepairAction::Retry { .. }) => {
                     self.messages.note_retry(&incident)
                 }
-                WorkKind::Task | WorkKind::Child => self.note_repair(&incident, &repair.remedy),
-                // Resolving a failed `onDone` replaces the output of its item.
-                WorkKind::Transition if matches!(repair.remedy, Remedy::Resolve(_)) => {
-                    self.note_repair(&incident, &repair.remedy)
-                }
+                WorkKind::Task | WorkKind::Child => self.note_repair(&incident, &repair.action),
                 WorkKind::Message
                 | WorkKind::Timer
                 | WorkKind::DeferredEvent
@@ -68,13 +64,9 @@ impl Ledger {
         job.record = record.clone();
     }
 
-    /// Checks the job against the feed, and forgets it if it has ended.
-    pub(super) fn check_job(&mut self) -> Check {
-        let Some(job) = self.job.take() else { return Ok(()) };
-        if let Command::Migrate(migrate) = &job.command {
-            self.check_migrated(migrate, &job.record)?;
-        }
-        self.job = job.record.is_running().then_some(job);
-        Ok(())
+    pub(super) fn forget_ended_job(&mut self) {
+        let Some(job) = self.job.take_if(|job| !job.record.is_running()) else { return };
+        let refusals = job.record.groups.iter().filter_map(|group| group.outcome.as_ref().err());
+        refusals.filter_map(|(_, it)| Case::of_refusal(it)).for_each(|case| self.count_case(case));
     }
 }

@@ -19,7 +19,7 @@ use crate::definitions::journal::Sent;
 const ONCE: &str = "each message is delivered once and in order";
 
 /// The sender, the receiver and the event.
-type Route = (Address, Address, String);
+pub(super) type Route = (Address, Address, String);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Messages {
@@ -170,10 +170,14 @@ impl Messages {
     /// Excuses the messages, and the rejections, that an instance ignores in its new state.
     pub(super) fn note_state(&mut self, address: &Address, account: &Account) {
         let definition = &account.definition;
-        let handler =
-            definition.event(SEND_REJECTED_EVENT).and_then(|it| definition.root().handler(it));
+        // These handlers apply even after the instance has ended.
+        let states = definition.ancestors(account.leaf).map(|it| definition.node(it));
+        let mut handlers = states
+            .chain([definition.root()])
+            .filter_map(|state| state.handler(definition.event(SEND_REJECTED_EVENT)?));
+        let ignores_rejections = handlers.any(|it| *it == Handler::Ignore || it.ignores_rest());
         self.excuse(|(from, to, event)| {
-            (handler == Some(&Handler::Ignore) && from == address)
+            (ignores_rejections && from == address)
                 || (to == address && account.may(&Handler::Ignore, event))
         });
     }
@@ -190,7 +194,13 @@ impl Messages {
     }
 
     /// Checks that each undelivered message is deferred, waiting or an incident, and is so only once.
-    pub(super) fn balance(&mut self, described: &Described, backlog: &Backlog) -> Check {
+    /// On the routes in `cancellations`, one of the deferred events may not be a message.
+    pub(super) fn balance(
+        &mut self,
+        described: &Described,
+        backlog: &Backlog,
+        cancellations: &BTreeSet<Route>,
+    ) -> Check {
         let mut listed: BTreeMap<Route, usize> = BTreeMap::new();
         let mut held: BTreeMap<(Address, Address), u64> = BTreeMap::new();
         for incident in backlog.incidents.iter().filter(|it| it.kind == WorkKind::Message) {
@@ -218,7 +228,9 @@ impl Messages {
             let (from, to, _) = route;
             let listed = listed.get(route).copied().unwrap_or(0);
             ensure!(
-                listed + open.ended <= open.messages.len() || self.hidden.contains(from),
+                listed + open.ended
+                    <= open.messages.len() + usize::from(cancellations.contains(route))
+                    || self.hidden.contains(from),
                 ONCE,
                 "a message is listed too often: {listed} of {route:?} {open:?}"
             );

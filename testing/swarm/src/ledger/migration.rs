@@ -5,43 +5,23 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_api::migration::MigrationCounts;
-use quorate_api::relations::{InvocationStatus, ItemStatus};
+use quorate_api::relations::ItemStatus;
 use quorate_definition::invocation::{Invocation, InvocationId};
 use quorate_definition::meter::Meter;
-use quorate_machine::{BulkJob, Definition, MigrateCommand, View};
+use quorate_machine::{Definition, MigrateCommand, View};
 
 use super::feed::Change;
-use super::items::outcome_of;
+
 use super::runs::{Run, path_of};
 use super::{Address, Case, Check, Ledger, RunId, describe};
-use crate::dry_run::EXACT;
 
 const KEEPS_WORK: &str = "a migration repeats or drops no work unless told to";
 
-/// The current migration, and what it has been seen to do.
+/// The flags of the latest migration.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Migration {
     restart: bool,
     force: bool,
-    moved: u64,
-    items: MigrationCounts,
-    /// Whether the ledger could not count the items of some run.
-    is_incomplete: bool,
-    /// Whether the job has continued in a timer entry. Such an entry can end an item before it migrates
-    /// the instance, and the ledger learns of that only afterwards.
-    has_continued: bool,
-}
-
-impl Migration {
-    fn open_items(&mut self, run: &Run) -> u64 {
-        if run.is_told || run.is_stopping {
-            return 0;
-        }
-        self.is_incomplete |= run.values.is_none();
-        let ended = run.items.values().filter_map(|it| outcome_of(it.status?)).count();
-        run.values.as_ref().map_or(0, |values| values.len() - ended) as u64
-    }
 }
 
 /// The `migrate` sections on the way from one version to another.
@@ -118,15 +98,6 @@ impl Ledger {
                     && !self.has_restarted(view, &self.runs[id], declared)
             });
             if let Some(successor) = successor {
-                // A later revision of the same entry can close a restarted run before it is seen.
-                let run = &self.runs[id];
-                if self.migration.restart {
-                    let instance = describe(view, address);
-                    self.migration.is_incomplete |= instance.revision > change.record.revision
-                        && instance.invocations.iter().all(|it| {
-                            Some(it.number) != run.number || it.status != InvocationStatus::Running
-                        });
-                }
                 self.continue_run(id, &new, *successor);
             }
         }
@@ -135,19 +106,17 @@ impl Ledger {
 
         let opened = &self.runs[first_new..];
         let closed = || before.iter().map(|id| &self.runs[*id]).filter(|it| it.closed_at.is_some());
-        let migration = &mut self.migration;
+        let migration = &self.migration;
         for run in closed() {
             let has_output = run.items.values().any(|it| it.status == Some(ItemStatus::Completed));
             let is_allowed = migration.restart && (migration.force || !has_output);
             ensure!(has_moved_on || is_allowed, KEEPS_WORK, "a run is dropped: {run:?}");
-            migration.items.cancelled += migration.open_items(run);
         }
         for run in opened {
             let is_allowed = migration.restart || !change.entered.is_empty();
             ensure!(is_allowed, KEEPS_WORK, "a run is started: {run:?}");
-            migration.items.started += migration.open_items(run);
         }
-        migration.moved += 1;
+
         self.may_misfit |= migration.force;
         Ok(())
     }
@@ -195,10 +164,7 @@ impl Ledger {
         let is_moved = run.state() != path_of(new, declared);
         run.definition = Arc::clone(new);
         run.id = successor;
-        run.is_migrated = true;
-        let open = self.migration.open_items(run);
-        self.migration.items.kept += open;
-        if open == 0 || self.migration.restart || self.migration.force {
+        if !run.is_wanted() || self.migration.restart || self.migration.force {
             return;
         }
         self.count_case(Case::OpenRunKept);
@@ -208,41 +174,5 @@ impl Ledger {
         if is_moved {
             self.count_case(Case::OpenRunMoved);
         }
-    }
-
-    /// Compares the counts of a migration with what the feed and the instances show.
-    pub(super) fn check_migrated(&mut self, command: &MigrateCommand, reply: &BulkJob) -> Check {
-        let seen = self.migration.clone();
-        self.migration.has_continued = true;
-        ensure!(
-            reply.counts.changed == seen.moved
-                && command.limit.is_none_or(|limit| seen.moved <= limit),
-            EXACT,
-            "a migration miscounts instances: {reply:?}, not {seen:?}"
-        );
-        let mut items = MigrationCounts::default();
-        for group in &reply.groups {
-            items += group.items;
-            if let Some(case) =
-                group.outcome.as_ref().err().and_then(|(_, it)| Case::of_refusal(it))
-            {
-                self.count_case(case);
-            }
-        }
-        if seen.is_incomplete {
-            return Ok(());
-        }
-        let agree = |counted, open| counted == open || (seen.has_continued && counted < open);
-        ensure!(
-            agree(items.kept, seen.items.kept)
-                && agree(items.cancelled, seen.items.cancelled)
-                && items.started == seen.items.started,
-            EXACT,
-            "a migration miscounts items: {reply:?}, not {seen:?}"
-        );
-        if items != MigrationCounts::default() {
-            self.count_case(Case::ItemsCounted);
-        }
-        Ok(())
     }
 }

@@ -2,7 +2,8 @@
 //! reason, or an incident (ADR 99).
 //!
 //! The ledger sees what a client sees: commands, replies, the feed and queries. It works out from the
-//! definitions what each revision has caused, and then looks for that work.
+//! definitions what each revision has caused, and then looks for that work. It predicts no result: outcomes,
+//! arguments, counts and refusals are left to the reference model.
 //!
 //! | file | contents |
 //! |---|---|
@@ -11,17 +12,17 @@
 //! | `undo` | compensation |
 //! | `timers` | timers |
 //! | `messages`, `deferred` | messages, and the deferred events of callers |
+//! | `queues` | limits, and the instances that wait for them |
 //! | `jobs` | the steps of a bulk job |
 //! | `streams` | the records of streams, as a reader gets them |
 //! | `rest` | the reasons for waiting |
-//! | `migration`, `arguments` | what a migration does to runs; the inputs of their tasks |
+//! | `migration` | what a migration does to runs |
 //! | `types` | the promise of a deployment without a warning |
 //! | `cases` | the situations of deployments that count for the coverage |
 //!
 //! Some endings leave no trace, such as that of an ignored message. Work that may have ended in such a
 //! way is *excused*: it need not be found, but must still not be done twice.
 
-mod arguments;
 mod cases;
 mod deferred;
 mod feed;
@@ -29,6 +30,7 @@ mod items;
 mod jobs;
 mod messages;
 mod migration;
+mod queues;
 mod rest;
 mod runs;
 mod streams;
@@ -49,11 +51,10 @@ use quorate_replica::state_machine::Context;
 use quorate_sim::check::Violation;
 use strum::{IntoStaticStr, VariantArray};
 
-pub(crate) use self::arguments::GIVEN_INPUT;
 pub(crate) use self::cases::Case;
 pub(crate) use self::undo::skips_undo;
 use crate::checked::starts_job;
-use crate::definitions::{MACHINES, journal};
+use crate::definitions::{MACHINES, journal, machine_named};
 
 type Check = Result<(), Violation>;
 
@@ -83,6 +84,10 @@ pub(crate) enum Counter {
     Compensated,
     IncidentRepaired,
     WaitExplained,
+    Dequeued,
+    /// An instance takes a slot for which others still wait.
+    ServedBeforeOthers,
+    CancelDeferred,
     ItemRead,
     AttemptEnded,
     RecordExpired,
@@ -95,7 +100,7 @@ pub(crate) struct Ledger {
     now_ms: u64,
     /// The latest log time so far. It is later than `now_ms` if a restore has set the time back.
     latest_ms: u64,
-    /// The number of commands and timer entries so far.
+    /// The number of commands and wake entries so far.
     step: u64,
     instances: BTreeMap<Address, Account>,
     /// The instances that the current step has changed.
@@ -113,15 +118,16 @@ pub(crate) struct Ledger {
     tasks: BTreeMap<u64, items::Task>,
     messages: messages::Messages,
     deferred: deferred::DeferredEvents,
+    queues: queues::Queues,
     migration: migration::Migration,
     /// Where the reader of each deleted instance has stopped.
     orphaned_cursors: BTreeMap<Address, StreamCursor>,
-    /// The attempts that were appending at the last restore, which may have undone some of their items.
-    restored_leases: Vec<Lease>,
+    /// The attempts whose handlers have succeeded.
+    succeeded_leases: BTreeSet<Lease>,
+    /// The attempts that have reported a failed append, or that were appending at a restore.
+    incomplete_leases: BTreeSet<Lease>,
     /// Whether an operator has overridden a refusal or a warning, so that work may fail on its types.
     may_misfit: bool,
-    /// Whether a deployment has had any warning, even one that concerns only workers.
-    has_had_warning: bool,
 
     pub(crate) counters: BTreeMap<Counter, u64>,
     pub(crate) cases: BTreeMap<Case, u64>,
@@ -146,6 +152,10 @@ struct Account {
     log: Vec<RunId>,
     /// Whether an operator has overridden the proof for the runs in `log`.
     is_proof_waived: bool,
+    /// Whether an operator has forced or imported it into its state, so that it has tried no `always`.
+    is_placed: bool,
+    /// The limits that it occupies.
+    pools: Vec<queues::Pool>,
     timers: timers::Timers,
     streams: streams::Streams,
 }
@@ -227,10 +237,6 @@ fn incidents(view: &View, machine: &str, filter: &IncidentFilter) -> Vec<Inciden
     })
 }
 
-fn machine_named(name: &str) -> &'static str {
-    MACHINES.into_iter().find(|it| *it == name).expect("there are no other machines")
-}
-
 fn address(machine: &str, id: &str) -> Address {
     (machine_named(machine), id.to_owned())
 }
@@ -243,7 +249,6 @@ fn parse_address(text: Option<&str>) -> Option<Address> {
 impl Ledger {
     pub(crate) fn before_command(&mut self, view: &View, command: &Command) -> Check {
         if starts_job(command) {
-            self.migration = migration::Migration::default();
             self.before_job_step(view, command)
         } else if matches!(command, Command::Clock(_)) {
             self.before_wake(view)
@@ -271,13 +276,15 @@ impl Ledger {
         self.may_misfit |= matches!(command, Command::Drop { force: true, .. })
             && !matches!(reply, Reply::Rejected(_));
         self.follow_feed(view, Some(command))?;
+        self.follow_queues(view)?;
         self.note_appends(command, reply);
         self.follow_streams(view)?;
         self.follow_undo_tasks(view)?;
 
         self.check_leases(view, command, reply)?;
         self.check_touched(view)?;
-        self.check_job()
+        self.forget_ended_job();
+        Ok(())
     }
 
     pub(crate) fn after_wake(&mut self, view: &View, entry: &Context) -> Check {
@@ -285,11 +292,13 @@ impl Ledger {
         self.read_job(view);
         let job = self.job.as_ref().map(|job| job.command.clone());
         self.follow_feed(view, job.as_ref().filter(|it| matches!(it, Command::Bulk(_))))?;
+        self.follow_queues(view)?;
         self.follow_streams(view)?;
         self.follow_undo_tasks(view)?;
 
         self.check_touched(view)?;
-        self.check_job()
+        self.forget_ended_job();
+        Ok(())
     }
 
     fn count(&mut self, counter: Counter) {
@@ -340,16 +349,22 @@ impl Ledger {
             self.identify_runs(address, instance)?;
             self.check_runs(view, address, instance, 0)?;
             self.instances[address].check_timers(address, instance, backlog)?;
+            self.instances[address].check_is_not_stuck(address, instance, backlog)?;
         }
         if !self.may_misfit {
             backlog.incidents.iter().try_for_each(|it| self.check_incident_fits(it))?;
-            self.check_cancellations_fit(backlog)?;
         }
         self.reread_streams(view)?;
-        self.messages.balance(&described, backlog)?;
+        let cancellations = described.iter().filter_map(|(child, instance)| {
+            let (run, event) = self.deferred_cancellation(instance)?;
+            Some((run.parent.clone(), child.clone(), event.to_owned()))
+        });
+        let cancellations = cancellations.collect();
+        self.messages.balance(&described, backlog, &cancellations)?;
         self.deferred.balance(&self.instances, &described, backlog)?;
         if backlog.busy.is_empty() {
             self.check_progress(view, &described, backlog)?;
+            self.check_no_slot_is_free(&described)?;
         }
         Ok(described)
     }

@@ -1,13 +1,13 @@
 //! Checks that work waits only for causes outside itself.
 
 use quorate_api::incident::{WaitReason, WaitingWork, WorkKind};
+use quorate_api::instance::Instance;
 use quorate_definition::Handler;
-use quorate_machine::{
-    Command, Expect, ProposeCommand, Registry, Reply, Trigger, View, is_within_path,
-};
+use quorate_machine::{Command, Expect, ProposeCommand, Registry, Reply, Trigger};
 use quorate_replica::state_machine::{Context, StateMachine};
 
-use super::{Address, Backlog, Check, Counter, Described, Ledger, address, parse_address};
+use super::types::MISFIT_CODES;
+use super::{Account, Address, Backlog, Check, Counter, Described, Ledger, address};
 use crate::definitions::MACHINES;
 
 const TRUE_REASON: &str = "at rest, each reason for waiting is true";
@@ -30,20 +30,14 @@ impl Ledger {
         for work in &backlog.waiting {
             self.count(Counter::WaitExplained);
             let owner = address(&work.machine, &work.instance);
-            let target = parse_address(work.target.as_deref()).unwrap_or(owner.clone());
             let is_true = match work.reason {
                 WaitReason::Quota => {
                     let usage = registry.storage_usage();
                     usage.watermark_reached || usage.used_bytes >= usage.settings.quota_bytes
                 }
-                WaitReason::Limit => MACHINES.iter().any(|it| {
-                    (work.kind == WorkKind::Child || [owner.0, target.0].contains(it))
-                        && has_full_state(registry, described, it, work)
-                }),
-                WaitReason::Suspended => false,
-                WaitReason::Busy => waits_to_release(backlog, &target),
+                // An instance in the queue of a limit is not among the waiting work of its machine.
+                WaitReason::Limit | WaitReason::Suspended | WaitReason::Busy => false,
                 WaitReason::Invocation => has_unfinished_items(described, backlog, &owner, work),
-                WaitReason::CancelRejected => self.rejects_cancellation(registry, entry, &target),
             };
             ensure!(is_true, TRUE_REASON, "{:?} is false: {work:?}", work.reason);
         }
@@ -54,59 +48,64 @@ impl Ledger {
                 TRUE_REASON,
                 "a timer is overdue: {instance:?}"
             );
+            let cancellation = self.deferred_cancellation(instance).map(|(_, event)| event);
+            let may_stay =
+                |event| account.may(&Handler::Defer, event) || cancellation == Some(event);
             ensure!(
-                instance.deferred.iter().all(|it| account.may(&Handler::Defer, &it.event))
-                    || waits_to_release(backlog, address),
+                instance.deferred.iter().all(|it| may_stay(&it.event)),
                 TRUE_REASON,
                 "an event is not released: {instance:?}"
             );
             self.check_compensation_proceeds(registry, entry, instance, backlog)?;
         }
-        Ok(())
+        described
+            .values()
+            .try_for_each(|it| self.check_cancellation_stays(registry, entry, it, backlog))
     }
 
-    /// Proposes the event that cancels a child to a copy of the registry.
-    fn rejects_cancellation(&self, registry: &Registry, entry: &Context, child: &Address) -> bool {
-        let parent = self.instances.get(child).and_then(|it| it.parent);
-        let Some(event) = parent.and_then(|(id, _)| self.runs[id].cancel_event.as_ref()) else {
-            return false;
+    /// Proposes the deferred cancellation of a child to a copy of the registry. It must not be accepted.
+    fn check_cancellation_stays(
+        &mut self,
+        registry: &Registry,
+        entry: &Context,
+        child: &Instance,
+        backlog: &Backlog,
+    ) -> Check {
+        let is_awaited = child.parent.as_ref().is_some_and(|it| it.waiting);
+        let Some((run, event)) = self.deferred_cancellation(child).filter(|_| is_awaited) else {
+            return Ok(());
         };
         let proposal = ProposeCommand {
-            machine: child.0.to_owned(),
-            id: child.1.clone(),
-            trigger: Trigger::Event(event.to_string()),
+            machine: child.machine.clone(),
+            id: child.id.clone(),
+            trigger: Trigger::Event(event.to_owned()),
             data: None,
             expect: Expect::default(),
             roles: Some(Vec::new()),
             create: None,
         };
-        !matches!(registry.clone().apply(entry, Command::Propose(proposal)), Reply::Committed(_))
+        let reply = registry.clone().apply(entry, Command::Propose(proposal));
+        let address = &address(&child.machine, &child.id);
+        let Account { definition, leaf, .. } = &self.instances[address];
+        // An append makes no revision, so it does not offer the event again.
+        let is_excused = backlog.has(address, event)
+            || (definition.transitions(*leaf, event).filter_map(|it| it.guard.as_ref()))
+                .any(|guard| guard.text().contains("streams."));
+        ensure!(
+            is_excused || !matches!(reply, Reply::Committed(_)),
+            TRUE_REASON,
+            "a child would accept its cancellation: {child:?}"
+        );
+        // A child need not handle a cancellation that only an operator can cause.
+        if let Reply::Rejected(rejected) = &reply
+            && MISFIT_CODES.contains(&rejected.reason.code().as_str())
+            && !run.is_closed_by_operator
+        {
+            self.note_misfit(WorkKind::DeferredEvent, rejected)?;
+        }
+        self.count(Counter::CancelDeferred);
+        Ok(())
     }
-}
-
-/// Whether a state that the message of `work` names is at the limit that some version gives it.
-fn has_full_state(view: &View, described: &Described, machine: &str, work: &WaitingWork) -> bool {
-    (1..).map_while(|version| view.definition(machine, Some(version)).ok()).any(|definition| {
-        definition.states().any(|state| {
-            let path = definition.state_name(state);
-            let occupants = described
-                .values()
-                .filter(|it| it.machine == machine && is_within_path(&it.state, path));
-            definition.declared_limit(state).is_some_and(|(max, _)| {
-                work.message.contains(path) && occupants.count() as u64 >= max
-            })
-        })
-    })
-}
-
-/// Whether a deferred event of an instance waits for a place.
-fn waits_to_release(backlog: &Backlog, (machine, id): &Address) -> bool {
-    backlog.waiting.iter().any(|it| {
-        it.kind == WorkKind::DeferredEvent
-            && it.reason == WaitReason::Limit
-            && it.machine == *machine
-            && it.instance == *id
-    })
 }
 
 /// Whether an instance has items that wait for anything but another of its invocations. If it has none,

@@ -4,22 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use quorate_api::incident::{Incident, WorkKind};
+use quorate_api::incident::Incident;
 use quorate_api::instance::Instance;
-use quorate_api::relations::{InvocationStatus, ItemStatus};
+use quorate_api::relations::InvocationStatus;
 use quorate_api::task::TaskId;
 use quorate_definition::invocation::{Invocation, InvocationId};
-use quorate_machine::{Definition, LogPosition, Remedy, View};
+use quorate_machine::{Definition, LogPosition, RepairAction, View};
 use quorate_sim::check::Violation;
 
-use super::arguments::Arguments;
 use super::feed::{Change, Record};
 use super::items::Item;
-use super::messages::data_of;
-use super::{Address, Backlog, Case, Check, Described, Ledger, address, all_pages};
-use crate::definitions::items_of;
 
-pub(super) const TOLD_ONCE: &str = "each parent is told once, and truly, how its items have ended";
+use super::{Address, Backlog, Check, Described, Ledger, address, all_pages};
+
+pub(super) const TOLD_ONCE: &str = "each parent is told once that its items have ended";
 const ONE_RUN: &str = "each stay in a state runs its invocations once";
 const NO_WAIT: &str = "no parent waits without a reason";
 
@@ -37,11 +35,9 @@ pub(super) struct Run {
     /// The declaration with which it was opened.
     pub(super) origin: (Arc<Definition>, InvocationId),
     pub(super) cancel_event: Option<Arc<str>>,
-    pub(super) arguments: Arguments,
+
     /// The registry's number. It stays unknown if one step opens and closes the run.
     pub(super) number: Option<u64>,
-    /// The value of each item, unless that is not known.
-    pub(super) values: Option<Vec<i64>>,
     pub(super) items: BTreeMap<u32, Item>,
     /// Whether the parent has taken `onDone` or `onError`.
     pub(super) is_told: bool,
@@ -50,13 +46,9 @@ pub(super) struct Run {
     pub(super) is_closed_by_operator: bool,
     /// Whether it has been seen to stop.
     pub(super) is_stopping: bool,
-    pub(super) is_migrated: bool,
+
     pub(super) is_repaired: bool,
-    /// Whether an operator may have replaced the input of an item.
-    pub(super) has_new_input: bool,
     pub(super) may_be_resolved: bool,
-    /// Whether an operator may have ended items that were never created.
-    pub(super) may_lack_items: bool,
     /// The revisions that have left its parent in a `compensate` state which selects it.
     pub(super) undo_requests: BTreeSet<u64>,
     pub(super) is_committed: bool,
@@ -64,12 +56,8 @@ pub(super) struct Run {
 
 impl fmt::Debug for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Run { parent, number, values, items, .. } = self;
-        write!(
-            f,
-            "run {number:?} of {} in {parent:?} over {values:?} with {items:?}",
-            self.declared().name
-        )
+        let Run { parent, number, items, .. } = self;
+        write!(f, "run {number:?} of {} in {parent:?}  with {items:?}", self.declared().name)
     }
 }
 
@@ -133,11 +121,6 @@ impl Run {
                     || item.child.as_ref().is_some_and(|it| !it.has_ended())
             })
     }
-
-    /// Whether the failure of an item can only become an incident.
-    pub(super) fn cannot_fail(&self) -> bool {
-        self.declared().fail_fast && self.declared().on_error.is_empty() && !self.is_migrated
-    }
 }
 
 impl Ledger {
@@ -155,12 +138,6 @@ impl Ledger {
                 account.active.push(closed.remove(index));
                 continue;
             }
-            let values = match &declared.for_each {
-                None => Some(vec![0]),
-                Some(it) => {
-                    change.record.context.as_ref().and_then(|context| items_of(it.text(), context))
-                }
-            };
             account.active.push(self.runs.len());
             self.runs.push(Run {
                 parent: address.clone(),
@@ -170,19 +147,16 @@ impl Ledger {
                 names: vec![declared.name.clone()],
                 cancel_event: cancel_event_of(declared),
                 origin: (Arc::clone(&definition), id),
-                arguments: Arguments::new(declared, change.record),
-                has_new_input: false,
                 number: None,
-                values,
                 items: BTreeMap::new(),
                 is_told: false,
                 closed_at: None,
                 is_closed_by_operator: false,
                 is_stopping: false,
-                is_migrated: false,
+
                 is_repaired: false,
                 may_be_resolved: false,
-                may_lack_items: false,
+
                 undo_requests: BTreeSet::new(),
                 is_committed: false,
             });
@@ -220,39 +194,6 @@ impl Ledger {
         }
         let run = &self.runs[id];
         ensure!(!run.is_at_work(view), TOLD_ONCE, "an item is still at work: {run:?}");
-        let Some(total) = run.values.as_ref().map(|it| it.len() as u64) else { return Ok(()) };
-        let data = data_of(record);
-        let completed = data["completed"].as_u64().unwrap_or(1);
-        let failed = data["failed"].as_u64().unwrap_or(0);
-        let listed = data["outcomes"].as_array().map_or(total, |it| it.len() as u64);
-        ensure!(
-            completed + failed == total
-                && listed == total
-                && (failed == 0 || !run.declared().fail_fast),
-            TOLD_ONCE,
-            "`onDone` miscounts its items: {data} for {run:?}"
-        );
-        let succeeded = run.items.values().filter(|it| self.has_succeeded(it)).count() as u64;
-        ensure!(
-            completed <= succeeded || run.may_be_resolved,
-            TOLD_ONCE,
-            "`onDone` reports work that nobody did: {data} for {run:?}"
-        );
-        let reported = run
-            .items
-            .get(&0)
-            .and_then(|it| self.reported_number(it))
-            .filter(|_| !run.may_be_resolved);
-        if let (Some(reported), Some(received)) = (reported, data["output"]["n"].as_i64()) {
-            ensure!(
-                received == reported,
-                TOLD_ONCE,
-                "`onDone` has another result: {data}, not {reported} for {run:?}"
-            );
-            if run.is_migrated {
-                self.count_case(Case::ResultAfterMigration);
-            }
-        }
         Ok(())
     }
 
@@ -303,7 +244,7 @@ impl Ledger {
                 .map(|it| (it.items, it.cursor))
         }) {
             if let Some(&id) = self.runs_by_number.get(&item.invocation) {
-                self.check_item(view, id, &item)?;
+                self.check_item(id, &item)?;
             }
         }
         for listed in &instance.invocations {
@@ -314,30 +255,21 @@ impl Ledger {
                 ONE_RUN,
                 "a run has outlived its state: {listed:?} in {instance:?}"
             );
-            let Some(id) = id else { continue };
-            let run = &mut self.runs[id];
-            run.is_stopping |= listed.status == InvocationStatus::Stopping;
-            // A run can be cancelled before its items are counted.
-            ensure!(
-                listed.total == 0
-                    || run.values.as_ref().is_none_or(|it| it.len() == listed.total as usize),
-                ONE_RUN,
-                "a run has the wrong number of items: {listed:?} for {run:?}"
-            );
-            let is_within_limit = listed.machine.is_some()
-                || run.opened().max_concurrency.is_none_or(|max| listed.running <= max);
-            ensure!(is_within_limit, ONE_RUN, "more than `maxConcurrency` tasks run: {listed:?}");
+            if let Some(id) = id {
+                self.runs[id].is_stopping |= listed.status == InvocationStatus::Stopping;
+            }
         }
         Ok(())
     }
 
     /// Notes what an operator may be about to do to a task or a child.
-    pub(super) fn note_repair(&mut self, incident: &Incident, remedy: &Remedy) {
-        let reruns = matches!(remedy, Remedy::Retry { rerun: true } | Remedy::RetryWith { .. });
+    pub(super) fn note_repair(&mut self, incident: &Incident, remedy: &RepairAction) {
+        let reruns =
+            matches!(remedy, RepairAction::Retry { rerun: true } | RepairAction::RetryWith { .. });
         if let Some(task) = task_of(incident).and_then(|it| self.tasks.get_mut(&it.number)) {
             task.may_rerun |= reruns;
-            task.may_be_resolved |= matches!(remedy, Remedy::Resolve(_));
-            if matches!(remedy, Remedy::Retry { .. } | Remedy::RetryWith { .. }) {
+            task.may_be_resolved |= matches!(remedy, RepairAction::Resolve(_));
+            if matches!(remedy, RepairAction::Retry { .. } | RepairAction::RetryWith { .. }) {
                 task.attempts = 0;
             }
         }
@@ -346,9 +278,7 @@ impl Ledger {
             self.runs.iter_mut().filter(|it| it.parent == parent && it.was_called(&incident.name))
         {
             run.is_repaired = true;
-            run.has_new_input |= matches!(remedy, Remedy::RetryWith { .. });
-            run.may_be_resolved |= matches!(remedy, Remedy::Resolve(_));
-            run.may_lack_items |= matches!(remedy, Remedy::Resolve(_) | Remedy::Discard);
+            run.may_be_resolved |= matches!(remedy, RepairAction::Resolve(_));
             for item in run.items.values_mut().filter(|it| it.incident == Some(incident.id)) {
                 item.may_rerun |= reruns;
             }
@@ -398,42 +328,10 @@ impl Ledger {
                     "an item does not start: {listed:?} in {instance:?}"
                 );
                 for item in run.items.values() {
-                    let is_listed = item.status != Some(ItemStatus::Incident)
-                        || backlog.incidents.iter().any(|it| Some(it.id) == item.incident);
-                    ensure!(is_listed, NO_WAIT, "an incident is not listed: {run:?}");
                     self.check_child_will_report(run, item, described, backlog)?;
                 }
             }
             self.check_is_no_orphan(address, instance, backlog)?;
-        }
-        for run in self.runs.iter().filter(|it| {
-            it.number.is_some()
-                && !it.may_lack_items
-                && it.abandons()
-                && !it.is_open()
-                && it.cannot_fail()
-        }) {
-            let created = run.items.values().filter(|it| it.child.is_some()).count();
-            ensure!(
-                run.values.as_ref().is_none_or(|it| it.len() == created) || run.is_blocked(backlog),
-                ONE_RUN,
-                "an abandoned child was not created: {run:?}"
-            );
-        }
-        for incident in backlog.incidents.iter().filter(|it| it.kind == WorkKind::Task) {
-            let mut active = self
-                .instances
-                .get(&address(&incident.machine, &incident.instance))
-                .into_iter()
-                .flat_map(|it| &it.active)
-                .map(|id| &self.runs[*id]);
-            let task = task_of(incident).and_then(|it| self.tasks.get(&it.number));
-            ensure!(
-                task.is_some_and(|it| self.is_wanted(it))
-                    || active.any(|run| run.is_open() && run.was_called(&incident.name)),
-                "cancelled work ends",
-                "an incident is left: {incident:?}"
-            );
         }
         self.check_tasks_are_wanted(view)
     }

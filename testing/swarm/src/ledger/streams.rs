@@ -5,12 +5,12 @@
 //! which comes from the journal.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use quorate_api::stream::{
-    Appended, AttemptEnd, StreamCursor, StreamEndReason, StreamExtent, StreamPage, StreamRecord,
+    Appended, AttemptEnd, StreamCursor, StreamExtent, StreamPage, StreamRecord,
 };
 use quorate_api::task::{Lease, TaskStatus};
-use quorate_definition::invocation::OutcomeKind;
 use quorate_definition::meter::Meter;
 use quorate_machine::{AppendCommand, Command, Definition, QueryError, Reply, StreamStart, View};
 use quorate_sim::check::Violation;
@@ -19,14 +19,14 @@ use serde_json::Value;
 use super::feed::steps_of;
 use super::{Address, Check, Counter, Ledger, address};
 use crate::commands::imported_item;
-use crate::definitions::streams::NOTES;
+use crate::definitions::chart::STREAM;
 
 const ONCE: &str = "a reader gets each item once and in order";
 const FENCED: &str = "an append needs the lease";
 const ATTEMPTS_END: &str = "a reader learns how each attempt has ended";
 const TRUE_END: &str = "the end of a stream says why";
 const RETAINED: &str = "a stream keeps what its retention says";
-const FITS: &str = "without a flag, old items fit their stream";
+const FITS: &str = "unless a deployment is forced, old items fit their stream";
 
 /// Pages are small, so that the reader needs its cursor.
 const PAGE_RECORDS: usize = 16;
@@ -60,8 +60,9 @@ struct Stream {
     /// The retentions that it has had since the last read. The last is the present one.
     retentions: Vec<Retention>,
     has_changed: bool,
-    /// Whether it has had items in a migration that allowed the loss of data.
-    may_misfit: bool,
+    /// Whether it was created or has received items since the last read. It then has the newest
+    /// retention of its machine.
+    has_grown: bool,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -78,6 +79,7 @@ impl Streams {
             stream.length = extent.length;
             stream.imported_end = extent.next_offset;
             stream.first_offset = extent.next_offset;
+            stream.has_grown = true;
         }
     }
 
@@ -85,11 +87,9 @@ impl Streams {
     pub(super) fn note_revision(&mut self, definition: &Definition, tags: &[String]) {
         for declared in definition.streams() {
             let stream = self.0.entry(declared.name.to_string()).or_default();
-            stream
-                .retentions
-                .push(Retention { max_items: declared.max_items, max_age_ms: declared.max_age_ms });
-            if *declared.name == *NOTES {
+            if *declared.name == *STREAM {
                 stream.length += tags.len() as u64;
+                stream.has_grown |= !tags.is_empty();
                 stream.tags.extend(tags.iter().cloned());
             }
         }
@@ -98,10 +98,6 @@ impl Streams {
 
     pub(super) fn note_time_reset(&mut self) {
         self.0.values_mut().for_each(|it| it.undated_end = it.next_offset());
-    }
-
-    pub(super) fn allow_misfits(&mut self) {
-        self.0.values_mut().for_each(|it| it.may_misfit |= it.length > 0);
     }
 
     pub(super) fn cursor(&self, name: &str) -> Option<StreamCursor> {
@@ -137,6 +133,14 @@ impl Stream {
         self.retentions.drain(..self.retentions.len().saturating_sub(1));
         Ok(has_expired)
     }
+}
+
+/// The newest version of a machine that declares a stream.
+fn declaring(view: &View, machine: &str, stream: &str) -> Arc<Definition> {
+    let summary = view.machines().into_iter().find(|it| it.machine == machine);
+    let versions = summary.into_iter().flat_map(|it| it.versions).rev();
+    let mut definitions = versions.filter_map(|it| view.definition(machine, Some(it)).ok());
+    definitions.find(|it| it.stream(stream).is_some()).expect("a stream stays declared")
 }
 
 /// Reads all records from `start` on, or from the oldest if that has expired, as one page.
@@ -192,23 +196,20 @@ impl Ledger {
                     && self.runs[it.run].parent == address(&append.machine, &append.id)
             });
             ensure!(is_valid, FENCED, "an append was accepted without it: {append:?}");
-            ensure!(
-                !self.restored_leases.contains(&lease),
-                FENCED,
-                "an attempt goes on after a restore: {append:?}"
-            );
         }
         Ok(())
     }
 
     pub(super) fn note_appends(&mut self, command: &Command, reply: &Reply) {
         if matches!(command, Command::PauseCluster) {
-            self.restored_leases =
-                self.all_streams().flat_map(|(_, _, it)| it.attempts.keys().copied()).collect();
+            let open = self.all_streams().flat_map(|(_, _, it)| it.attempts.keys().copied());
+            let running: Vec<_> = open.filter(|it| !self.succeeded_leases.contains(it)).collect();
+            self.incomplete_leases.extend(running);
         }
         for (append, appended) in accepted_appends(command, reply) {
             let account = self.account(&address(&append.machine, &append.id));
-            let stream = account.streams.0.get_mut(&append.stream).expect("it is declared");
+            let stream = account.streams.0.entry(append.stream.clone()).or_default();
+            stream.has_grown = true;
             stream.has_changed = true;
             stream.length += append.items.len() as u64;
             for (offset, item) in (appended.offset..).zip(&append.items) {
@@ -243,11 +244,16 @@ impl Ledger {
         for (address, name) in selected {
             let account = self.account(&address);
             let mut stream = account.streams.0.remove(&name).expect("it was selected");
-            // An instance need not keep an empty stream that its version does not declare.
-            if stream.length > 0 || account.definition.stream(&name).is_some() {
-                self.read_stream(view, &address, &name, &mut stream)?;
-                self.account(&address).streams.0.insert(name, stream);
+            if std::mem::take(&mut stream.has_grown) {
+                let definition = declaring(view, address.0, &name);
+                stream.retentions.extend(
+                    definition
+                        .stream(&name)
+                        .map(|it| Retention { max_items: it.max_items, max_age_ms: it.max_age_ms }),
+                );
             }
+            self.read_stream(view, &address, &name, &mut stream)?;
+            self.account(&address).streams.0.insert(name, stream);
         }
         Ok(())
     }
@@ -285,7 +291,7 @@ impl Ledger {
             "an item has vanished: {address:?} has {page:?} for {stream:?}"
         );
         self.check_attempts(view, address, stream, &page.records, has_missed_records)?;
-        self.check_end(address, name, stream, &page)?;
+        self.check_end(address, stream, &page)?;
 
         stream.appended.clear();
         stream.tags.clear();
@@ -332,25 +338,32 @@ impl Ledger {
         let mut ends = 0;
         for (lease, first_offset) in stream.attempts.clone() {
             let task = &self.tasks[&lease.number];
-            let held = view.task(machine, task.id).ok().filter(|it| it.lease == Some(lease));
+            let held = view.task(machine, task.id).ok();
             let last = records.iter().rfind(|record| {
                 record.attempt.as_ref().is_some_and(|it| it.first_offset == first_offset)
             });
-            let is_running = held.as_ref().is_some_and(|it| it.status == TaskStatus::Running);
+            let has_succeeded = self.succeeded_leases.contains(&lease);
+            // An attempt with an invalid output stays open until its repair.
+            let is_open = held.as_ref().is_some_and(|it| {
+                (it.status == TaskStatus::Running && it.lease == Some(lease))
+                    || (it.status == TaskStatus::Failed && has_succeeded)
+            });
             let Some(end) = last.and_then(|it| it.ended) else {
                 ensure!(
-                    is_running || (has_missed_records && last.is_none()),
+                    is_open || (has_missed_records && last.is_none()),
                     ATTEMPTS_END,
                     "an attempt has no end: {lease} with {held:?} in {stream:?}"
                 );
-                if !is_running {
+                if !is_open {
                     stream.attempts.remove(&lease);
                 }
                 continue;
             };
             ensure!(
-                !is_running
-                    && (end != AttemptEnd::Completed || task.effect == OutcomeKind::Completed),
+                !is_open
+                    && (end != AttemptEnd::Incomplete || has_succeeded)
+                    && (end != AttemptEnd::Completed
+                        || (has_succeeded && !self.incomplete_leases.contains(&lease))),
                 ATTEMPTS_END,
                 "an end is false: {last:?} for {task:?}"
             );
@@ -366,25 +379,12 @@ impl Ledger {
         Ok(())
     }
 
-    fn check_end(
-        &self,
-        address: &Address,
-        name: &str,
-        stream: &Stream,
-        page: &StreamPage,
-    ) -> Check {
+    fn check_end(&self, address: &Address, stream: &Stream, page: &StreamPage) -> Check {
         let account = &self.instances[address];
-        let definition = &account.definition;
-        let reason = if !stream.attempts.is_empty() {
-            None
-        } else if definition.stream(name).is_none() {
-            Some(StreamEndReason::Removed)
-        } else {
-            definition.is_final(account.leaf).then_some(StreamEndReason::Final)
-        };
-        let expected = reason.map(|it| (it, definition.state_name(account.leaf)));
+        let has_ended = stream.attempts.is_empty() && account.definition.is_final(account.leaf);
+        let expected = has_ended.then(|| account.definition.state_name(account.leaf));
         ensure!(
-            page.end.as_ref().map(|it| (it.reason, it.state.as_str())) == expected,
+            page.end.as_ref().map(|it| it.state.as_str()) == expected,
             TRUE_END,
             "an end is wrong: {address:?} has {page:?}, not {expected:?}"
         );
@@ -402,15 +402,17 @@ impl Ledger {
                 "a record has changed: {address:?} has {page:?} for {stream:?}"
             );
             check_imported(view, address, name, stream)?;
-            let declared = self.instances[address].definition.stream(name);
-            let Some(declared) = declared.filter(|_| !stream.may_misfit) else { continue };
+            let definition = declaring(view, address.0, name);
+            let Some(declared) = definition.stream(name).filter(|_| !self.may_misfit) else {
+                continue;
+            };
             for item in stream.records.iter().filter_map(|it| it.item.as_ref()) {
                 let read = declared.read_item(&item.to_string(), &Meter::new(usize::MAX));
                 ensure!(read.is_ok(), FITS, "an item does not fit: {item} of {address:?}");
             }
         }
         for ((machine, id), cursor) in &self.orphaned_cursors {
-            let page = view.read_stream(machine, id, NOTES, StreamStart::After(*cursor), 1);
+            let page = view.read_stream(machine, id, STREAM, StreamStart::After(*cursor), 1);
             ensure!(page.is_err(), ONCE, "a reader continues in another instance: {page:?}");
         }
         Ok(())

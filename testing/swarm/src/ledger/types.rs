@@ -3,18 +3,20 @@
 use std::fmt::Debug;
 
 use quorate_api::deployment::Deployment;
-use quorate_api::incident::{Incident, WaitReason, WorkKind};
+use quorate_api::incident::{Incident, WorkKind};
 use quorate_machine::{DefineOutcome, Defined};
 
 use super::feed::Record;
 use super::messages::data_of;
-use super::{Address, Backlog, Case, Check, Ledger, parse_address};
+use super::{Address, Case, Check, Ledger};
+use crate::definitions::data::Field;
 use crate::edits::warns_of_machines;
 
 const FITS: &str = "without a flag or a warning, no work fails on its types";
 
 /// The codes with which a receiver rejects an event or a creation that it does not understand.
-const MISFIT_CODES: [&str; 3] = ["payload_invalid", "unknown_event", "machine_not_found"];
+pub(super) const MISFIT_CODES: [&str; 3] =
+    ["payload_invalid", "unknown_event", "machine_not_found"];
 
 impl Ledger {
     pub(crate) fn note_deployment(&mut self, defined: &Defined, plan: &Deployment) {
@@ -24,7 +26,7 @@ impl Ledger {
         if defined.outcome != DefineOutcome::New {
             return;
         }
-        self.has_had_warning |= defined.warnings > 0;
+
         self.may_misfit |= defined.breaks > 0 || warns_of_machines(plan);
         let mut versions = plan.machines.iter().flat_map(|it| &it.in_use);
         if !self.may_misfit && versions.any(|it| it.instances > 0) {
@@ -37,7 +39,7 @@ impl Ledger {
         }
     }
 
-    fn note_misfit(&mut self, kind: WorkKind, evidence: &dyn Debug) -> Check {
+    pub(super) fn note_misfit(&mut self, kind: WorkKind, evidence: &dyn Debug) -> Check {
         ensure!(self.may_misfit, FITS, "a {} does not fit: {evidence:?}", kind.as_str());
         if kind == WorkKind::Message {
             self.count_case(Case::MessageMisfitExcused);
@@ -50,6 +52,11 @@ impl Ledger {
     pub(super) fn check_incident_fits(&mut self, incident: &Incident) -> Check {
         // A failing expression has the same code as a value that does not fit, but names no field.
         let message = &incident.error.message;
+        // The expressions of a chart fail on these fields on purpose.
+        if [Field::Account, Field::Spent, Field::Tries].iter().any(|it| message.contains(it.name()))
+        {
+            return Ok(());
+        }
         let is_misfit = match incident.kind {
             // A caller's event that has failed for another reason is no longer deferred. It stays an
             // incident, and does not hold up the migration of its instance.
@@ -65,20 +72,6 @@ impl Ledger {
             WorkKind::Timer => false,
         };
         if is_misfit { self.note_misfit(incident.kind, incident) } else { Ok(()) }
-    }
-
-    pub(super) fn check_cancellations_fit(&mut self, backlog: &Backlog) -> Check {
-        for work in backlog.waiting.iter().filter(|it| it.reason == WaitReason::CancelRejected) {
-            // A child need not handle a cancellation that only an operator can cause.
-            let parent = parse_address(work.target.as_deref())
-                .and_then(|it| self.instances.get(&it)?.parent);
-            if parent.is_some_and(|(id, _)| !self.runs[id].is_closed_by_operator)
-                && MISFIT_CODES.iter().any(|code| work.message.contains(code))
-            {
-                self.note_misfit(work.kind, work)?;
-            }
-        }
-        Ok(())
     }
 
     /// Checks the `send.rejected` that a sender has handled.

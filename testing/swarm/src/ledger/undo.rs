@@ -7,7 +7,7 @@
 use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
 use quorate_api::task::Task as ListedTask;
-use quorate_definition::invocation::{COMPENSATED_EVENT, Compensate, OutcomeKind};
+use quorate_definition::invocation::{COMPENSATED_EVENT, Compensate};
 use quorate_machine::{BulkAction, Command, Registry, Trigger, View};
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
@@ -15,12 +15,13 @@ use quorate_sim::check::Violation;
 use super::feed::{Change, steps_of};
 use super::items::{Item, Task};
 use super::runs::Run;
-use super::{Account, Address, Backlog, Case, Check, Counter, Ledger, RunId, address, all_pages};
+use super::{
+    Account, Address, Backlog, Case, Check, Counter, Ledger, RunId, address, all_pages, describe,
+};
 
 const KEPT_OR_UNDONE: &str = "each effect is either kept or undone once";
 const WAITS: &str = "undoing never overtakes doing";
 const NEWEST_FIRST: &str = "newer runs are undone before older ones";
-const TRUE_INPUT: &str = "an undo task learns what has happened to its item";
 const PROGRESS: &str = "at rest, a `compensate` state has open work or an incident";
 
 /// The longest pause that slows a loop down.
@@ -58,7 +59,7 @@ impl Ledger {
         };
         let is_undone = |item: &Item| {
             item.undo.map(|it| &self.tasks[&it.number]).is_some_and(|task| {
-                (task.effect == OutcomeKind::Completed || task.may_be_resolved)
+                (task.has_succeeded || task.may_be_resolved)
                     && view.task(run.parent.0, task.id).is_err()
             })
         };
@@ -233,7 +234,13 @@ impl Ledger {
     }
 
     fn add_undo_task(&mut self, view: &View, parent: &Address, task: &ListedTask) -> Check {
-        let (id, index) = self.find_undone_item(view, parent, task)?;
+        let Some((id, index)) = self.find_undone_item(view, parent, task) else {
+            return Err(Violation::safety(
+                KEPT_OR_UNDONE,
+                format!("an unknown item is undone: {task:?}"),
+            ));
+        };
+        self.check_may_be_undone(view, id, &self.runs[id].items[&index], task)?;
         let run = &mut self.runs[id];
         run.items.get_mut(&index).expect("it was just found").undo = Some(task.id);
         let is_child = run.opened().work.child().is_some();
@@ -245,35 +252,23 @@ impl Ledger {
         if is_migrated {
             self.count_case(Case::UndoneAfterMigration);
         }
-        self.tasks.insert(task.id.number, Task { is_undo: true, ..Task::new(task.id, id, index) });
+        self.tasks.insert(task.id.number, Task { is_undo: true, ..Task::new(task.id, id) });
         self.count(if is_child { Counter::ChildUndone } else { Counter::TaskUndone });
         Ok(())
     }
 
-    /// Finds the item that a new undo task names. Children that are created one after the other can
-    /// have the same id, so the task must be right for any one item with that id.
+    /// Finds the item that a new undo task names. The children of several runs can have the same id,
+    /// so this looks only at the run that the parent lists as being undone.
     fn find_undone_item(
         &self,
         view: &View,
         parent: &Address,
         task: &ListedTask,
-    ) -> Result<(RunId, u32), Violation> {
-        let named = task.input.as_ref().and_then(|it| it.get("id")?.as_str()).unwrap_or_default();
-        let mut violation = None;
-        for (id, run) in self.runs.iter().enumerate().rev().filter(|(_, it)| it.parent == *parent) {
-            for (index, item) in run.items.iter().filter(|(_, item)| item.id() == named) {
-                let result = self
-                    .check_may_be_undone(view, id, item, task)
-                    .and_then(|()| self.check_undo_input(run, *index, task));
-                match result {
-                    Ok(()) => return Ok((id, *index)),
-                    Err(found) => violation = violation.or(Some(found)),
-                }
-            }
-        }
-        Err(violation.unwrap_or_else(|| {
-            Violation::safety(KEPT_OR_UNDONE, format!("an unknown item is undone: {task:?}"))
-        }))
+    ) -> Option<(RunId, u32)> {
+        let named = task.input.as_ref()?.get("id")?.as_str()?;
+        let id = *self.runs_by_number.get(&describe(view, parent).undo_log.first()?.invocation)?;
+        let items = self.runs[id].items.iter().filter(|(_, item)| item.id() == named);
+        items.min_by_key(|(_, item)| item.undo.is_some()).map(|(index, _)| (id, *index))
     }
 
     fn check_may_be_undone(&self, view: &View, id: RunId, item: &Item, task: &ListedTask) -> Check {
@@ -299,49 +294,6 @@ impl Ledger {
             other > id && run.undo_requests.is_subset(&it.undo_requests)
         });
         ensure!(newer.is_none(), NEWEST_FIRST, "a run is overtaken: {newer:?} by {run:?}");
-        Ok(())
-    }
-
-    fn check_undo_input(&self, run: &Run, index: u32, task: &ListedTask) -> Check {
-        let item = &run.items[&index];
-        let declared = run.opened().undo.as_ref().map(|it| &*it.name);
-        ensure!(
-            declared == Some(&task.task) && task.version == run.origin.0.version(),
-            TRUE_INPUT,
-            "another version supplies the task: {task:?} for {run:?}"
-        );
-        let fields = serde_json::Value::from(task.input.clone());
-        let outcome = match fields["outcome"].as_str() {
-            Some("completed") => Some(OutcomeKind::Completed),
-            Some("failed") => Some(OutcomeKind::Failed),
-            Some("unknown") => Some(OutcomeKind::Unknown),
-            Some("cancelled") => Some(OutcomeKind::Cancelled),
-            _ => None,
-        };
-        ensure!(
-            outcome.is_some_and(|it| self.is_true_outcome(run, item, it)),
-            TRUE_INPUT,
-            "the outcome is false: {task:?} for {run:?}"
-        );
-        let reported = self.reported_number(item).filter(|_| !run.may_be_resolved);
-        let output = fields["output"]["n"].as_i64();
-        ensure!(
-            fields["output"].is_null() != fields["error"].is_null()
-                && output.zip(reported).is_none_or(|(output, reported)| output == reported),
-            TRUE_INPUT,
-            "the result is false: {task:?} for {run:?}"
-        );
-        let attempted = item.task.and_then(|it| self.tasks[&it.number].attempted.as_ref());
-        let has_arguments = attempted.is_none_or(|it| {
-            (&it.key, it.priority, it.input.as_ref())
-                == (&task.key, task.priority, fields["input"].as_object())
-        });
-        let number = run.input_number(index).zip(fields["input"]["n"].as_i64());
-        ensure!(
-            run.has_new_input || (has_arguments && number.is_none_or(|(own, found)| own == found)),
-            TRUE_INPUT,
-            "the arguments are not those of the item: {task:?} for {attempted:?} in {run:?}"
-        );
         Ok(())
     }
 }

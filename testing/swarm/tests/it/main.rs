@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use quorate_machine::JSON_SCHEMA;
-use quorate_sim::runner::profile::Profile;
+use quorate_sim::runner::profile::{Profile, SECOND_US};
 use quorate_sim::world::trace::TraceMode;
 use quorate_swarm::run::{Cost, Runner};
-use quorate_swarm::setup::{Scale, Setup};
+use quorate_swarm::setup::{Scope, Setup};
 use quorate_swarm::{cluster, shrink};
 use serde_json::Value;
 
@@ -31,12 +31,48 @@ fn large_definitions_and_data_keep_an_entry_bounded() {
 }
 
 #[test]
-fn the_generator_runs_in_the_simulator() {
-    let profile = Profile::standard(1).lasting(4_000_000);
-    let report = cluster::world(1, profile, TraceMode::Off).run().unwrap();
+fn all_commands_run_in_the_simulator() {
+    let profile = Profile::standard(1).lasting(4 * SECOND_US);
+    let setup = Setup::draw(1, Scope::Small);
+    let report = cluster::world(1, setup, profile, TraceMode::Off).run().unwrap();
     for counter in cluster::COUNTERS {
         assert!(report.counters[counter] > 0, "{counter}");
     }
+}
+
+#[test]
+fn machines_match_the_model_in_the_simulator() {
+    let profile = Profile::standard(1).lasting(4 * SECOND_US);
+    let mut world = cluster::world(1, Setup::draw(1, Scope::Modelled), profile, TraceMode::Keep);
+    world.run().unwrap();
+    for reply in [", defined", ", created", ", moved to S", ", leased [l-"] {
+        let lines = world.trace().lines();
+        assert!(lines.iter().any(|line| line.contains(reply)), "no reply contains {reply:?}");
+    }
+}
+
+/// Seeds that hit the rarest counters. If a change makes them miss, the test only takes longer,
+/// and its output shows which seeds to list instead.
+const RARE_SEEDS: [u64; 0] = [];
+/// Where the search for the missing counters gives up.
+const MAX_SEED: u64 = 400;
+
+#[test]
+fn every_counter_of_the_model_is_hit() {
+    let mut runner = Runner::new(|work| {
+        work();
+        Cost::default()
+    });
+    for seed in RARE_SEEDS.into_iter().chain(1..=MAX_SEED) {
+        let missing = runner.coverage.model_gaps();
+        if missing.is_empty() {
+            return;
+        }
+        println!("missing before seed {seed}: {missing:?}");
+        let result = runner.run(seed, Setup::draw(seed, Scope::Modelled));
+        result.unwrap_or_else(|failure| panic!("seed {seed}: {}", failure.violation));
+    }
+    assert_eq!(runner.coverage.model_gaps(), [""; 0]);
 }
 
 #[test]
@@ -46,7 +82,7 @@ fn a_failure_shrinks_to_what_it_needs() {
         let allocations = allocation_counter::measure(work).count_total;
         Cost { peak_bytes: if allocations > 100 { u64::MAX } else { 0 }, allocated_bytes: 0 }
     }
-    let failure = Runner::new(exaggerate).run(1, Scale::Small).unwrap_err();
+    let failure = Runner::new(exaggerate).run(1, Setup::draw(1, Scope::Small)).unwrap_err();
     let text = shrink::explain(*failure, exaggerate);
     let [.., definition, step, violation] = text.lines().collect::<Vec<_>>()[..] else {
         panic!("{text}")
@@ -100,7 +136,7 @@ fn every_key_of_the_schema_is_generated() {
     assert!(unused.contains("invoke.forEach"), "the layout of the schema has changed");
 
     for seed in 1..=40 {
-        for version in Setup::draw(seed, Scale::Small).machines.values().flatten() {
+        for version in Setup::draw(seed, Scope::Small).machines.values().flatten() {
             mark_keys(&root, "machine", &root, &version.source, &mut unused);
         }
     }

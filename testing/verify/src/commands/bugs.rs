@@ -161,7 +161,7 @@ fn find_seed(binary: &Path, patch: &BugPatch, max_seed: u64) -> anyhow::Result<O
     let catches = |seed| {
         let arguments = match patch.checker {
             Checker::Simulator => format!("sweep --no-corpus --seeds 1 --from {seed}"),
-            Checker::Swarm => format!("--keep-going --from {seed}"),
+            Checker::Swarm => format!("--no-model --keep-going --from {seed}"),
             Checker::Store => return crash_test_fails_with(binary, seed, &patch.check),
         };
         fails_with(binary, &arguments, &patch.check)

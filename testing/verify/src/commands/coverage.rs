@@ -5,17 +5,14 @@ use std::collections::BTreeMap;
 
 use quorate_sim::runner::coverage;
 use quorate_sim::world::Report;
-use quorate_verify::declared;
+use quorate_swarm::cluster;
 use quorate_verify::run_config::RunConfig;
 
 /// The counters that must be hit at least once over many runs like `config`.
 pub(super) fn expected(config: &RunConfig) -> Vec<&'static str> {
-    if config.swarm {
-        // The runs of the other workload show that the faults are covered.
-        quorate_swarm::cluster::expected_counters()
-    } else {
-        coverage::expected().into_iter().chain(declared::COUNTERS).collect()
-    }
+    // The modelled runs show that the faults are covered.
+    let of_faults = coverage::expected().into_iter().filter(|_| !config.swarm);
+    of_faults.chain(cluster::expected_counters(config.scope())).collect()
 }
 
 #[derive(Default)]

@@ -5,7 +5,7 @@ mod calm;
 mod cli;
 mod corpus;
 mod damage;
-mod declared;
+
 mod explore;
 mod failover;
 mod run_config;

@@ -1,10 +1,12 @@
 """The operations that need more than a generated method."""
 
 import builtins
+import math
 import os
 import tempfile
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from pathlib import Path
+from time import monotonic
 from typing import Any, Literal, cast
 
 from .. import types
@@ -35,7 +37,7 @@ from .._transport.request import (
     random_id,
 )
 from .._transport.retry import Call
-from .._transport.sharing import Read, Write, read_item
+from .._transport.sharing import Read, Write, add_fields, read_item
 from .._transport.waits import Wait
 from .._typing import NoInfer
 from .._worker.appends import WRITERS
@@ -232,8 +234,9 @@ class AsyncOperations(AsyncGenerated):
     ) -> WriteAndWaitOutcome[StateT, ContextT, Proposed]:
         """Proposes an event, and waits until the instance is in one of `states`, or a final state.
 
-        The arguments are those of `propose` and `wait`. The wait begins with the write, so it
-        misses no state, and a call with the same `key` attaches to the same write.
+        The arguments are those of `propose` and `wait`. The wait starts when the event is
+        processed, which is later if it is deferred, and ignores earlier incidents. It misses no
+        state, and a call with the same `key` attaches to the same write.
 
         Returns:
             The outcome of `wait`. Its field `write` has that of `propose`.
@@ -266,9 +269,24 @@ class AsyncOperations(AsyncGenerated):
     async def _wait_after(
         self, write: Written, machine: AnyMachine, id: str, goal: bytes, limit: float | None
     ) -> Any:
-        wait = Wait(name_of(machine), id, goal, write["etag"], limit, self._timeout)
+        until = monotonic() + (math.inf if limit is None else limit)
+
+        async def wait(etag: str, field: str) -> Any:
+            item = add_fields(goal, field)
+            time_left = max(until - monotonic(), 0)
+            return await self._sharing.wait(
+                Wait(name_of(machine), id, item, etag, time_left, self._timeout)
+            )
+
+        start: Mapping[str, Any] = write
         try:
-            return {**await self._sharing.wait(wait), "write": write}
+            if write["outcome"] == "deferred":
+                result = await wait(write["etag"], f'"deferred":{write["sequence"]}')
+                if result["outcome"] != "reached":
+                    return {**result, "write": write}
+                start = result["processed"]
+            result = await wait(start["etag"], f'"incidents_from":{start["index"]}')
+            return {**result, "write": write}
         except QuorateError as error:
             raise type(error)({**error.body, "applied": "yes", "write": write}) from None
 
@@ -327,26 +345,29 @@ class AsyncOperations(AsyncGenerated):
     ) -> types.TransactionOutcomeCommitted:
         """Applies all steps or none. A step looks like a line of `propose_all`.
 
-        The step `{"machine", "complete": {"lease", "output"?}}` completes a task. Without `key`,
-        such a transaction waits for as long as a machine is suspended or an instance is busy.
-        It first waits for the appends of that attempt, and raises the error of one that fails.
+        The step `{"machine", "complete": {"lease", "output"?}}` completes a task. Such a
+        transaction waits for as long as a machine is suspended or an instance is busy.
+        It first waits for the appends of that attempt.
 
         Raises:
             LeaseLostError: The lease of a task has ended.
             RejectedError: A step was rejected. `step` says which.
         """
         body = {"steps": [_named(step) for step in steps]}
-        for step in body["steps"]:
-            if (complete := step.get("complete")) and (writer := WRITERS.get(complete["lease"])):
-                await run_blocking(writer.flush)
-        # An error would fail an attempt whose work is done. A caller's key keeps its rejection.
-        may_wait = key is None and any(step.get("complete") for step in body["steps"])
+        for position, step in enumerate(body["steps"]):
+            complete = step.get("complete")
+            writer = WRITERS.get(complete["lease"]) if complete else None
+            if complete and writer and await run_blocking(writer.flush):
+                body["steps"][position] = {**step, "complete": {**complete, "append_failed": True}}
+        # An error would fail an attempt whose work is done.
+        may_wait = any(step.get("complete") for step in body["steps"])
         while True:
             try:
                 result = await self._write("POST", path("transactions"), body, key)
                 return cast(types.TransactionOutcomeCommitted, result)
             except QuorateError as error:
-                if not may_wait or error.code not in ("instance_busy", "machine_suspended"):
+                is_transient = error.code in ("instance_busy", "machine_suspended")
+                if not (may_wait and is_transient and error.applied == "no"):
                     raise
             await sleep(_COMPLETION_PAUSE)
 
@@ -531,7 +552,7 @@ class AsyncOperations(AsyncGenerated):
         Args:
             machine: The machine of the instance.
             id: The id of the instance.
-            states: The states. By default, any final state.
+            states: The states. By default, any final state without `error`.
             wait: The most seconds to wait. By default there is no limit.
             position: A position in the feed, or a UTC time, from which earlier changes count too.
                 With the `etag` of a write, that change counts, and all later ones.
@@ -539,7 +560,8 @@ class AsyncOperations(AsyncGenerated):
 
         Returns:
             The outcome "reached"; "ended" for another final state; "deleted"; "timed_out"; or
-            "incident", with the `incidents` of the instance and its descendants.
+            "incident", with the `incidents` of the instance and its descendants. In a final state,
+            it has the `output` or the `error` that the state declares.
 
         Raises:
             NotFoundError: The instance does not exist.

@@ -215,7 +215,7 @@ class BaseTransport:
         if attempt.response.status == 429:
             with contextlib.suppress(ValueError, OverflowError):
                 call.not_before = monotonic() + int(attempt.response.headers.get(b"retry-after", 0))
-        if failure.code == "overloaded":
+        if failure.code in ("instance_busy", "overloaded"):
             # Back off: the other nodes would forward the call to the same leader.
             call.tried.update(range(len(self.endpoints)))
         else:

@@ -1,6 +1,5 @@
 """Sends the appends of handlers. See "The rules for streams" in clients/README.md."""
 
-import math
 import random
 import threading
 import time
@@ -17,15 +16,12 @@ from .._errors import QuorateError, WorkerError, error_of, is_failure, is_tempor
 from .._stream import item_list
 from .._task import Task
 from .._transport.batch import Line, batch_size
-from .._transport.request import decode
 from .._transport.retry import BaseTransport
 from .._transport.settings import MAX_QUEUED_BYTES
 from .problems import warn
 from .settings import Settings
 from .threads import Threads
 
-#: The rejections that end without anybody changing the append.
-_PASSING = ("instance_busy", "machine_suspended", "quota_exceeded")
 #: The most seconds before an append is sent again.
 _RETRY_PAUSE = 0.5
 #: While all appends pause, the seconds between two looks for a new one.
@@ -40,7 +36,7 @@ class _Append:
 
 
 class Writer:
-    """The appends of one attempt. The lock of `Appends` guards its fields."""
+    """The appends of one attempt. The lock of `Appends` guards its queue."""
 
     def __init__(self, task: Task) -> None:
         # The task refers to its writer. A cycle would keep its input until a garbage collection.
@@ -48,10 +44,10 @@ class Writer:
         self.cancellation = task.cancellation
         #: Only the first is sent, so that a retry cannot change their order.
         self.queue: deque[_Append] = deque()
-        #: The first error. A later item would hide the gap, so all later appends fail with it.
-        self.failure: BaseException | None = None
-        #: When an append was refused with `lease_lost`, by `monotonic`.
-        self.lease_refused_at = math.inf
+        #: Whether an append has failed. The report of the attempt says so.
+        self.has_failed = False
+        #: Whether the cluster has said that the lease has ended.
+        self.has_ended = False
         self.last: Future[int | None] | None = None
 
     def after_all(self, callback: Callable[[], None]) -> None:
@@ -61,12 +57,11 @@ class Writer:
         else:
             callback()
 
-    def flush(self) -> None:
-        """Blocks until each append so far is stored, or raises the error of one."""
+    def flush(self) -> bool:
+        """Blocks until each append so far has ended, and returns whether one has failed."""
         if self.last:
-            self.last.result()
-        if self.failure:
-            raise self.failure
+            self.last.exception()
+        return self.has_failed
 
 
 #: The attempts that have appended, by lease. A handler may complete its task through any client.
@@ -98,9 +93,8 @@ class Appends:
         try:
             items = item_list(items)
             append = _Append(Line({**writer.fields, "stream": stream, "items": items}))
-        except Exception as error:
-            with self._lock:
-                writer.failure = writer.failure or error
+        except Exception:
+            writer.has_failed = True
             raise
         if not items:
             append.offset.set_result(None)
@@ -109,11 +103,10 @@ class Appends:
         append.offset.set_running_or_notify_cancel()
         with self._lock:
             if self._is_closed:
-                writer.failure = writer.failure or WorkerError("the worker has stopped")
+                raise WorkerError("the worker has stopped")
             if self._queued_bytes + len(append.line.json) > MAX_QUEUED_BYTES:
-                writer.failure = writer.failure or queue_full("appends")
-            if writer.failure:
-                raise writer.failure
+                writer.has_failed = True
+                raise queue_full("appends")
             self._queued_bytes += len(append.line.json)
             writer.queue.append(append)
             writer.last = append.offset
@@ -163,37 +156,34 @@ class Appends:
         append = writer.queue[0]
         result = append.line.result()
         if not is_failure(result):
-            self._remove(writer, 1)
-            append.offset.set_result(result["offset"])
+            self._pop(writer).offset.set_result(result["offset"])
             return
         if result["code"] == "lease_lost":
             # This can overtake the news of the cancellation.
             writer.cancellation.set()
-            writer.lease_refused_at = monotonic()
-        is_passing = result["outcome"] == "rejected" and result["code"] in _PASSING
-        if writer.cancellation.is_set() or not (is_passing or is_temporary(result)):
+        # Waiting for the quota could make the attempt time out, so that rejection is not retried.
+        may_retry = result["code"] == "machine_suspended" or is_temporary(result)
+        if writer.cancellation.is_set() or not may_retry:
             self._fail(writer, error_of(result))
             return
-        if is_passing:
-            if result["code"] == "quota_exceeded" and not append.not_before:
-                warn(self._settings, writer.fields["machine"], error_of(result))
-            # The same key would only bring the same rejection.
-            append.line = Line({**decode(append.line.json), "key": None})
         append.line.pending = True
         append.line.has_response = False
         append.not_before = retry_at
 
     def _fail(self, writer: Writer, error: BaseException) -> None:
-        with self._lock:
-            writer.failure = writer.failure or error
-        for append in self._remove(writer, len(writer.queue)):
-            append.offset.set_exception(error)
+        writer.has_failed = True
+        offset = self._pop(writer).offset
+        # A cancelled handler may still succeed, and an error would turn that into a failure.
+        if writer.cancellation.is_set() and not writer.has_ended:
+            offset.set_result(None)
+        else:
+            offset.set_exception(error)
 
-    def _remove(self, writer: Writer, count: int) -> list[_Append]:
+    def _pop(self, writer: Writer) -> _Append:
         with self._lock:
-            appends = [writer.queue.popleft() for _ in range(count)]
-            self._queued_bytes -= sum(len(append.line.json) for append in appends)
+            append = writer.queue.popleft()
+            self._queued_bytes -= len(append.line.json)
             del self._writers[writer]
             if writer.queue:
                 self._writers[writer] = None
-        return appends
+        return append

@@ -147,7 +147,9 @@ class Calls:
         except QuorateError as error:
             if error.code not in _REFUSED:
                 raise
-            failure = of_invalid_output(report.lease, error)
+            failure = of_invalid_output(report.lease, error).with_append_failed(
+                report.append_failed
+            )
             response = self._send("report", _with_reports({}, [failure]))
         return response.body["results"][0]
 

@@ -60,7 +60,6 @@ class Execution:
         self.start_by = response.time + left
         self.renewal_due = response.sent + min(self.lease_seconds, left) / 3
         self.timeout_at = monotonic() + leased["timeout_ms"] / 1000
-        self._earliest_timeout = response.sent + leased["timeout_ms"] / 1000
         #: When the cluster said that the lease had ended. The local clock cannot tell, because all
         #: leases get their time again after an outage.
         self.ended = math.inf
@@ -72,9 +71,10 @@ class Execution:
     def is_held(self) -> bool:
         return self.ended == math.inf
 
-    def was_refused_before_timeout(self) -> bool:
-        """Whether an append has shown that the task is cancelled, or that the lease has ended."""
-        return self.writer.lease_refused_at < self._earliest_timeout
+    def note_end(self) -> None:
+        """Records that the cluster has ended the lease."""
+        self.ended = min(self.ended, monotonic())
+        self.writer.has_ended = True
 
     def is_hanging(self, now: float) -> bool:
         """Whether the handler has had a whole lease length to follow the loss of its task."""

@@ -204,20 +204,9 @@ class MachineRun:
     def _on_handler_end(self, execution: Execution, result: object) -> None:
         """Runs where the handler did, so that the output is encoded before it can change."""
         report = self._report_of(execution, result)
-        on_appended = partial(
-            self._on_appended, execution, report, isinstance(result, BaseException)
+        execution.writer.after_all(
+            partial(self._shared.post, partial(self._finish, execution, report))
         )
-        execution.writer.after_all(on_appended)
-
-    def _on_appended(self, execution: Execution, report: Report | None, has_raised: bool) -> None:
-        # Readers take the items of a completed attempt for all that it meant to append. But they
-        # know of a cancellation, and the machine may then need the output to undo the work.
-        is_cancelled = (
-            execution.task.lease in self._cancelled or execution.was_refused_before_timeout()
-        )
-        if execution.writer.failure and not has_raised and not is_cancelled:
-            report = self._report_of(execution, execution.writer.failure)
-        self._shared.post(partial(self._finish, execution, report))
 
     def _report_of(self, execution: Execution, result: object) -> Report | None:
         lease = execution.task.lease
@@ -245,16 +234,12 @@ class MachineRun:
         # Raising is the usual way to follow a cancellation.
         if not execution.task.cancelled:
             warn(self._shared.settings, self._machine, result, execution.task)
-        if result is execution.writer.failure:
-            failure = TaskError("append_failed")
-            failure.__cause__ = result
-            return of_exception(lease, failure)
         return of_exception(lease, result)
 
     def _finish(self, execution: Execution, report: Report | None) -> None:
         self._running.discard(execution)
         if report:
-            self._reports[execution] = report
+            self._reports[execution] = report.with_append_failed(execution.writer.has_failed)
             if execution.must_save_progress_before(report):
                 execution.renewal_due = -math.inf
 
@@ -280,7 +265,7 @@ class MachineRun:
         self._shared.runner.interrupt(execution)
 
     def _on_lease_lost(self, execution: Execution) -> None:
-        execution.ended = min(execution.ended, monotonic())
+        execution.note_end()
         if execution in self._running:
             self._warn(execution, "the lease has ended")
             self._interrupt(execution)
@@ -305,7 +290,7 @@ class MachineRun:
                     self._on_lease_lost(execution)
                     continue
                 if result["status"] == "completed":
-                    execution.ended = monotonic()
+                    execution.note_end()
                     continue
                 execution.start_by = response.sent + result["expires_in_ms"] / 1000
                 execution.renewal_due = now + execution.lease_seconds / 3

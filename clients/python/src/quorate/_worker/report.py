@@ -23,6 +23,13 @@ class Report:
     lease: str
     action: _Action
     json: bytes
+    append_failed: bool = False
+
+    def with_append_failed(self, has_failed: bool) -> "Report":
+        """Adds whether an append has failed, which is known only after the output is encoded."""
+        if not has_failed or self.action == "release":
+            return self
+        return Report(self.lease, self.action, self.json[:-1] + b',"append_failed":true}', True)
 
 
 def of_output(lease: str, output: object) -> Report:

@@ -228,7 +228,8 @@ async fn assemble<S: StateMachine>(
         replica_config(id, &config, members.clone(), features, incarnation)?;
     let raft_config = RaftConfig { checkpoints: state != StateStorage::InMemory, ..raft_config };
     let mut replica = Replica::new(replica_config, Raft::new(raft_config.clone(), stored))
-        .with_command_type::<S::Command>();
+        .with_command_type::<S::Command>()
+        .with_replies_of::<S>();
     if config.retain_log {
         replica.step(Input::RetainLog(Some(Index(0))));
     }

@@ -24,7 +24,7 @@ impl SkippedEntry {
         SkippedEntry { id, checksum: mix_bytes(CHECKSUM_SEED, command), work: None }
     }
 
-    /// All timer entries have the same body, so this checksum covers the entry's index and time.
+    /// All wake entries have the same body, so this checksum covers the entry's index and time.
     pub(crate) fn suspension(id: EntryId, timestamp_ms: u64, work: &str) -> SkippedEntry {
         let seed = mix(mix(CHECKSUM_SEED, id.index.0), timestamp_ms);
         SkippedEntry { id, checksum: mix_bytes(seed, work.as_bytes()), work: Some(work.to_owned()) }

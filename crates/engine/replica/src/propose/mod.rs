@@ -311,6 +311,7 @@ impl Replica {
         let proposal =
             self.proposals.get_mut(number).filter(|proposal| proposal.sent_to.contains(&from));
         let was_resent = proposal.as_ref().is_some_and(|proposal| proposal.resent);
+        let may_be_repeated = proposal.as_ref().is_some_and(|proposal| proposal.may_be_repeated());
         // A late rejection is ignored if the proposal has since been sent elsewhere.
         let (was_asked, is_at_sender) = proposal
             .map_or((false, false), |proposal| (true, proposal.stage == Stage::Forwarded(from)));
@@ -322,7 +323,13 @@ impl Replica {
             }) if was_resent => {
                 self.complete(number, ProposalResponse::failed(ProposeError::TimedOut))
             }
-            // All copies of a proposal have the same outcome, so accept it from any node that was
+            // A transient reply is not cached, so another copy may still be applied.
+            ForwardResponse::Proposal(ProposalResponse { outcome: Ok(reply), .. })
+                if may_be_repeated && (self.is_transient)(&reply) =>
+            {
+                self.complete(number, ProposalResponse::failed(ProposeError::TimedOut))
+            }
+            // Otherwise all copies have the same outcome, so accept it from any node that was
             // sent one.
             ForwardResponse::Proposal(response) if was_asked => self.complete(number, response),
             ForwardResponse::ReadIndex { index, time_ms } if is_read => {
@@ -413,12 +420,14 @@ impl Replica {
         let Origin::Local(ticket) = caller.origin else {
             caller.request.stage = Stage::Dispatched(entry);
             caller.deadline = u64::MAX;
-            return Some(Waiter { index, ticket: Ticket(number), forwarded: true, trace: None });
+            let ticket = Ticket(number);
+            return Some(Waiter { index, ticket, forwarded: true, resent: false, trace: None });
         };
+        let resent = caller.request.may_be_repeated();
         let PendingProposal { admitted_us, trace, .. } = self.proposals.remove(number)?.request;
         self.metrics.proposals_applied_here += 1;
         self.metrics.commit_latency_us.observe(self.now.monotonic_us.saturating_sub(admitted_us));
-        Some(Waiter { index, ticket, forwarded: false, trace })
+        Some(Waiter { index, ticket, forwarded: false, resent, trace })
     }
 
     pub(crate) fn expire_proposals(&mut self) {

@@ -49,6 +49,13 @@ pub(crate) struct PendingProposal {
     pub(crate) trace: Option<Box<Trace>>,
 }
 
+impl PendingProposal {
+    /// Whether several copies were sent under a caller's id, which keeps no transient reply.
+    pub(crate) fn may_be_repeated(&self) -> bool {
+        self.resent && matches!(self.command, ProposalCommand::Encoded { own: None, .. })
+    }
+}
+
 #[derive(Debug)]
 pub(crate) enum ProposalCommand {
     /// Waiting for an id from the node's own session.

@@ -88,6 +88,11 @@ pub trait SerdeStateMachine: Serialize + DeserializeOwned + Clone + Send + 'stat
         Ok(())
     }
 
+    /// See [`StateMachine::is_transient`].
+    fn is_transient(_reply: &Self::Reply) -> bool {
+        false
+    }
+
     /// See [`StateMachine::is_entry_full`].
     fn is_entry_full(&self) -> bool {
         false
@@ -158,6 +163,10 @@ impl<S: SerdeStateMachine> StateMachine for S {
 
     fn check(command: &Self::Command) -> Result<(), BoxError> {
         <S as SerdeStateMachine>::check(command)
+    }
+
+    fn is_transient(reply: &Self::Reply) -> bool {
+        <S as SerdeStateMachine>::is_transient(reply)
     }
 
     fn is_entry_full(&self) -> bool {

@@ -137,7 +137,8 @@ impl Script {
         if matches!(ask, Bad(..)) {
             self.applier.skip(vec![SkippedEntry::new(entry.id, &Bytes::from_static(b"bad"))]);
         }
-        let waiting = vec![Waiter { index, ticket: Ticket(7), forwarded: false, trace: None }];
+        let waiting =
+            vec![Waiter { index, ticket: Ticket(7), forwarded: false, resent: false, trace: None }];
         let mut applied = self.applier.apply(ApplyBatch { entries: vec![entry], waiters: waiting });
         assert_eq!(applied.responses.len(), 1, "each waiter gets one response");
         applied.responses.remove(0).outcome

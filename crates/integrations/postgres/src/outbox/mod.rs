@@ -10,10 +10,11 @@
 //! original outcomes, or says that it may have evicted the keys. There is no cursor, because
 //! transactions commit out of the order of their ids; a row is found by its status.
 //!
-//! A temporary rejection is no outcome. The row is *postponed*: it goes back to before step 1, and
-//! its instance gets no turn for a while. Its next key follows from the previous one. So if a
-//! failover of the database loses the last commits, the row goes through the same keys again, and
-//! meets the one that has applied it.
+//! Neither a transient rejection nor `forbidden` is an outcome. The row is *postponed*: it goes back
+//! to before step 1, and its instance gets no turn for a while. The cluster stores `forbidden` under
+//! the key, so the row then needs a new key, which follows from the previous one. If a failover of
+//! the database loses the last commits, the row goes through the same keys again, and meets the one
+//! that has applied it.
 //!
 //! A failover or a restore can also lose step 1. So when the database has a new incarnation, all
 //! pending rows are *in doubt*: their age counts from the last moment of which it has a full record.

@@ -12,8 +12,9 @@ use tokio_postgres::Row;
 /// More than the cluster accepts, and little enough for the body limits of proxies.
 pub(super) const MAX_ROW_BYTES: i64 = 512 << 10;
 
-const CAUSES_TO_WAIT: [(ProblemCode, &str); 3] = [
+const CAUSES_TO_WAIT: [(ProblemCode, &str); 4] = [
     (ProblemCode::Forbidden, "forbidden"),
+    (ProblemCode::InstanceBusy, "instance_busy"),
     (ProblemCode::QuotaExceeded, "quota_exceeded"),
     (ProblemCode::RequestIdExpired, "request_id_expired"),
 ];
@@ -109,13 +110,13 @@ pub(super) fn judge(
         Err(error) => error,
     };
     if let Some(rejection) = error.rejection() {
-        if rejection.code.is_temporary() || rejection.code == RejectionCode::Forbidden {
-            // The key is looked up only once the command is in the log.
-            let is_logged = rejection.index.is_some();
+        if rejection.code.is_transient() || rejection.code == RejectionCode::Forbidden {
+            // Only a stored rejection has an index, and is also the outcome of earlier attempts.
+            let is_stored = rejection.index.is_some();
             return Ok(Verdict::Wait(Wait {
                 cause: rejection.code.as_str(),
-                needs_new_key: is_logged,
-                may_be_applied: is_retry && !is_logged,
+                needs_new_key: is_stored,
+                may_be_applied: is_retry && !is_stored,
             }));
         }
         let outcome = serde_json::to_value(Outcome::Rejected(rejection.clone()))?;
@@ -146,7 +147,7 @@ mod tests {
     #[test]
     fn a_deferred_event_does_not_count_as_applied() {
         let deferred = json!({
-            "event": "pay", "state": "Draft", "revision": 1, "version": 1, "index": 5, "term": 1,
+            "event": "pay", "sequence": 0, "state": "Draft", "revision": 1, "version": 1, "index": 5, "term": 1,
             "etag": "e-00000000000000ab-1099511627776.2",
         });
         let accepted = Accepted::Deferred(serde_json::from_value(deferred).unwrap());
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_waits_for_a_role_and_keeps_its_key_unless_the_rejection_was_logged() {
+    fn a_row_waits_for_a_role_and_keeps_its_key_unless_the_rejection_was_stored() {
         let rejected = |index| {
             let mut rejection = Rejection::new(RejectionCode::Forbidden, String::new());
             rejection.index = index;

@@ -275,10 +275,10 @@ fn each_row_is_applied_once_in_production() {
     insert_third(&setup, 0);
     let written = setup.sql("SELECT pg_current_wal_lsn()");
     setup.wait_for(&format!("SELECT flush_lsn >= '{written}' FROM pg_stat_replication"), "t");
-    // From here on the standby misses everything: new keys, outcomes, and the mirror's progress.
+    // From here on the standby misses everything: postponements, outcomes, and the mirror's progress.
     standby.crash().unwrap();
-    let retries = setup.sql("SELECT sum(retries) FROM quorate.outbox");
-    setup.wait_for(&format!("SELECT sum(retries) > {retries} FROM quorate.outbox"), "t");
+    let now = setup.sql("SELECT now()");
+    setup.wait_for(&format!("SELECT max(retry_at) > '{now}' FROM quorate.outbox"), "t");
     wait_until("the lag grows", || copies.iter().any(|it| it.metric("outbox_lag_seconds") > 1.0))
         .unwrap();
     assert_eq!(setup.sql("SELECT DISTINCT status FROM quorate.outbox"), "pending");

@@ -226,7 +226,7 @@ fn the_backlog_of_one_instance_does_not_hold_up_another() {
 
 #[test]
 #[ignore = "needs PostgreSQL"]
-fn rows_wait_in_order_until_the_cause_of_a_temporary_rejection_has_passed() {
+fn rows_wait_in_order_until_the_cause_of_a_transient_rejection_has_passed() {
     let setup = Setup::start(1);
     let connector = setup.connector(&["--no-mirror"]).ready();
     let large = "json_build_object('note', repeat('x', 5000))";
@@ -280,7 +280,9 @@ fn only_a_few_rows_are_retried_while_there_is_no_space() {
     setup.wait_for(STATUSES, "applied|created");
     setup.cli(&["storage", "set", "--quota", "1KiB"]);
     setup.sql("INSERT INTO quorate.outbox (machine, instance_id) SELECT 'counter', generate_series(1, 500)");
-    let retried = "SELECT count(*) BETWEEN 20 AND 499 FROM quorate.outbox WHERE retries > 1";
+    setup.wait_for("SELECT count(postponed_for) FROM quorate.outbox", "500");
+    setup.sql("CREATE TABLE first_round AS SELECT max(retry_at) AS ends_at FROM quorate.outbox");
+    let retried = "SELECT count(*) BETWEEN 20 AND 499 FROM quorate.outbox, first_round WHERE retry_at > ends_at";
     setup.wait_for(retried, "t");
     setup.cli(&["storage", "set", "--quota", "1GiB"]);
     setup.wait_for("SELECT DISTINCT status FROM quorate.outbox", "applied");

@@ -508,7 +508,7 @@ on.stop = { guard = "ctx.n > 2", target = "B" }
 
 [states.B]
 after.retry = { at = "ctx.due", transitions = [{ guard = "ctx.n > 1", target = "A" }, {}] }
-after.soon = { delay = 500, target = "A" }
+after.soon = { delay = 500, transitions = ["A", "End"] }
 timeout = "backoff(ctx.n, '1s', '1h')"
 onTimeout = "End"
 

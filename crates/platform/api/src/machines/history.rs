@@ -105,6 +105,9 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     /// If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deferred_ms: Option<u64>,
+    /// If the event was deferred, the `sequence` in the outcome of its proposal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deferred_sequence: Option<u64>,
 }
 
 /// The kind of a record in the history of an instance.
@@ -122,6 +125,7 @@ pub enum HistoryKind {
     Committed {
         /// The name of the event. If the proposal named a target state, the event that was chosen
         /// for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
+        /// `(always)` if the instance has received a slot for which it was queued.
         event: String,
         /// The state before the transition.
         from: String,
@@ -234,6 +238,7 @@ impl<D> HistoryRecord<D> {
             tasks,
             cause,
             deferred_ms,
+            deferred_sequence,
         } = self;
         let data = data.map(convert).transpose()?;
         Ok(HistoryRecord {
@@ -252,6 +257,7 @@ impl<D> HistoryRecord<D> {
             tasks,
             cause,
             deferred_ms,
+            deferred_sequence,
         })
     }
 }

@@ -29,7 +29,7 @@ pub enum WorkKind {
     Message,
     /// An event that an instance has deferred.
     DeferredEvent,
-    /// The transition for `onDone` or `onError`.
+    /// The transition for `onDone` or `onError`, or the `always` of a queued instance.
     Transition,
 }
 
@@ -261,7 +261,8 @@ impl IncidentAction {
 pub enum WaitReason {
     /// The storage quota is exceeded, or the disks are almost full.
     Quota,
-    /// A state is at its `limit`.
+    /// The instance is in the queue of a state that is at its `limit`. Only the instance itself shows
+    /// this, and not the list of its machine.
     Limit,
     /// A machine is suspended.
     Suspended,
@@ -269,8 +270,6 @@ pub enum WaitReason {
     Busy,
     /// The items of an invocation have yet to start or to end.
     Invocation,
-    /// A child does not take its cancellation in its present state.
-    CancelRejected,
 }
 
 impl WaitReason {
@@ -282,7 +281,6 @@ impl WaitReason {
             WaitReason::Suspended => "suspended",
             WaitReason::Busy => "busy",
             WaitReason::Invocation => "invocation",
-            WaitReason::CancelRejected => "cancel_rejected",
         }
     }
 }

@@ -134,8 +134,6 @@ pub enum ItemStatus {
     Running,
     /// It was cancelled, and has not ended yet.
     Cancelling,
-    /// It is a child that has rejected the event that cancels it.
-    CancelRejected,
     /// It has succeeded.
     Completed,
     /// It has ended with a failure.

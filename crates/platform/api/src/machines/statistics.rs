@@ -69,7 +69,8 @@ pub struct EdgeStatistics {
     /// The number of transitions, including those of instances that were deleted since.
     pub count: u64,
     /// `count` by trigger: an event or the wildcard that matched it, `(create)`, `(force)`,
-    /// `(timeout)` or `(after NAME)`. Triggers after the first 16 are summed up as `(other)`.
+    /// `(timeout)`, `(after NAME)` or `(always)`. Triggers after the first 16 are summed up as
+    /// `(other)`.
     pub triggers: BTreeMap<String, u64>,
     /// The median duration in milliseconds, within 1.6 %. Absent if no duration is known, as for
     /// creations.

@@ -9,6 +9,8 @@ use crate::header::TraceContext;
 use crate::incident::Incident;
 use crate::problem::Problem;
 use crate::status_codes::{Exit, StatusCodes, of};
+use crate::task::TaskError;
+use crate::token::Etag;
 
 /// The most waits in one request.
 pub const MAX_WAITS: usize = 1_000;
@@ -31,7 +33,7 @@ pub struct InstanceWait {
     pub machine: String,
     /// The instance id.
     pub id: String,
-    /// At most 64 states. By default, any final state.
+    /// At most 64 states. By default, any final state that has no `error`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub states: Vec<String>,
     /// Makes earlier changes count too: those after a position in the feed, those since a UTC time,
@@ -41,6 +43,13 @@ pub struct InstanceWait {
     /// Whether to keep waiting although the instance or a descendant has an incident.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_incidents: bool,
+    /// Ignores the incidents that were raised before this log index, such as the `index` of a write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incidents_from: Option<u64>,
+    /// Waits for the transition of the deferred event with this `sequence` instead of for `states`,
+    /// and ignores incidents. `from` is at first the `etag` of its proposal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deferred: Option<u64>,
     /// The trace of this call, if it is not that of the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<Box<TraceContext>>,
@@ -77,11 +86,11 @@ pub struct WaitUpdate {
 #[serde(tag = "outcome", rename_all = "snake_case")]
 #[must_use = "the instance may not have reached the state"]
 pub enum WaitOutcome<S = String, A = Arrival> {
-    /// The instance has reached one of the states, or a final state if none was named. It may have
-    /// moved on since.
+    /// The instance has reached one of the states, or a final state without `error` if none was
+    /// named. It may have moved on since.
     #[cfg_attr(feature = "openapi", schema(value_type = Arrival))]
     Reached(A),
-    /// The instance has reached a final state other than those that were named.
+    /// The instance has reached another final state. If it has failed, `error` is set.
     #[cfg_attr(feature = "openapi", schema(value_type = Arrival))]
     Ended(A),
     /// The instance was deleted first.
@@ -123,6 +132,27 @@ pub struct Arrival<S = String, C = Map<String, Value>> {
     /// The instance's context at that revision.
     #[cfg_attr(feature = "openapi", schema(value_type = Map<String, Value>))]
     pub context: C,
+    /// The `output` of the final state, if it declares one. It is also absent if it reads `created`
+    /// or `streams`, and the instance has been deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Map<String, Value>>,
+    /// The `error` of the final state, or why its `output` cannot be computed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<Box<TaskError>>,
+    /// In a wait with `deferred`, the transition of that event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub processed: Option<Processed>,
+}
+
+/// The transition of a deferred event. The wait for its result starts here, as after a write.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Processed {
+    /// The value for `from`.
+    pub etag: Etag,
+    /// The log index, which is the value for `incidents_from`.
+    pub index: u64,
 }
 
 impl<S, A> WaitOutcome<S, A> {

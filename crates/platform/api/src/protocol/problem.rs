@@ -118,6 +118,8 @@ pub enum ProblemCode {
     InvalidDefinition,
     /// The node is overloaded, and one of its queues is full: retry later.
     Overloaded,
+    /// The instance must first process its overdue timers and deferred events: retry later.
+    InstanceBusy,
     /// The disk of this node is full: another node may accept the request.
     DiskFull,
     /// The node was removed from the cluster: try another node.
@@ -200,7 +202,7 @@ impl ProblemCode {
             ProblemCode::UnknownHost => of(421, Exit::Usage),
             ProblemCode::UnsupportedMediaType => of(415, Exit::Usage),
             ProblemCode::InvalidDefinition => of(422, Exit::Error),
-            ProblemCode::Overloaded => of(429, Exit::Unavailable),
+            ProblemCode::Overloaded | ProblemCode::InstanceBusy => of(429, Exit::Unavailable),
             ProblemCode::NotSupported => of(501, Exit::Error),
             ProblemCode::NoLeader
             | ProblemCode::DiskFull

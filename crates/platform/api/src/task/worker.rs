@@ -129,6 +129,9 @@ pub enum Report {
         /// output, this must be an object or `null`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         output: Option<Value>,
+        /// Whether an append of this attempt has failed. Its records then end as `incomplete`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        append_failed: bool,
     },
     /// The handler failed.
     Fail {
@@ -142,6 +145,9 @@ pub enum Report {
         /// The milliseconds until the next attempt, instead of the delay of the retry policy.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         delay_ms: Option<u64>,
+        /// As for a completion. It matters only with the code `output_invalid`.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        append_failed: bool,
     },
     /// The worker gives the task back, without using up an attempt.
     Release {
@@ -322,4 +328,7 @@ pub struct CompleteTask {
     /// What the handler returned, as in a report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Value>,
+    /// Whether an append of this attempt has failed, as in a report. The clients set it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub append_failed: bool,
 }

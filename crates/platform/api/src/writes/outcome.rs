@@ -48,6 +48,7 @@ pub(crate) struct ResponseFields {
     index: Option<u64>,
     term: Option<u64>,
     etag: Option<Etag>,
+    sequence: Option<u64>,
     offset: Option<u64>,
     length: Option<u64>,
     #[serde(default)]
@@ -112,6 +113,7 @@ impl ResponseFields {
             }),
             OutcomeKind::Deferred => Outcome::Deferred(Deferred {
                 event: event?,
+                sequence: self.sequence?,
                 state: state?,
                 created: self.created,
                 revision: revision?,
@@ -238,6 +240,8 @@ pub struct Ignored {
 pub struct Deferred {
     /// The name of the deferred event.
     pub event: String,
+    /// Numbers the deferred events of the instance, from 0. A wait takes it as `deferred`.
+    pub sequence: u64,
     /// The instance's state, unchanged.
     pub state: String,
     /// The instance's revision, unchanged.
@@ -255,8 +259,9 @@ pub struct Deferred {
     pub etag: Etag,
 }
 
-/// A rejected proposal or creation. `index`, `term` and `state` are absent if the server rejected
-/// the command before it reached the log.
+/// A rejected proposal or creation. `index` and `term` are absent if the rejection is not stored
+/// under the idempotency key, because it is transient or the command has not reached the log. It then
+/// says nothing about other attempts with that key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -348,7 +353,8 @@ pub enum RejectionCode {
     /// The state defers the event, but a step of a transaction and a proposal with `expect` cannot
     /// wait.
     WouldDefer,
-    /// The instance must first work off its overdue timers and deferred events.
+    /// The instance must first process its overdue timers and deferred events. The response to a
+    /// write has the error with this code instead, which clients retry.
     InstanceBusy,
     /// The instance's version declares no stream with this name.
     StreamNotFound,
@@ -385,9 +391,9 @@ impl RejectionCode {
         (RejectionCode::StreamNotFound, "stream_not_found", of(404, Exit::NotFound)),
     ];
 
-    /// Whether the cause passes, and says nothing about the request itself. Send such a request
-    /// again later, with a new idempotency key: the old one keeps its rejection.
-    pub const fn is_temporary(self) -> bool {
+    /// Returns whether the rejection says nothing about the request itself. It is never stored under
+    /// an idempotency key, so send the request again later, with the same key.
+    pub const fn is_transient(self) -> bool {
         matches!(
             self,
             RejectionCode::QuotaExceeded

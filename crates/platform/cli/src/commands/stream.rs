@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use quorate_api::outcome::Outcome;
 use quorate_api::status_codes::Exit;
-use quorate_api::stream::{
-    MAX_APPEND_BYTES, StreamCursor, StreamEnd, StreamEndReason, StreamPage, StreamRecord,
-};
+use quorate_api::stream::{MAX_APPEND_BYTES, StreamCursor, StreamEnd, StreamPage, StreamRecord};
 use quorate_api::strict::{check_json, json_error_message};
 use quorate_api::task::Lease;
 use quorate_api::text::escape;
@@ -226,13 +224,9 @@ pub(crate) fn describe_content(record: &StreamRecord) -> String {
 }
 
 fn describe_end(end: &StreamEnd) -> String {
-    match (end.reason, &end.error) {
-        (StreamEndReason::Removed, _) => {
-            "the stream has ended, because the version of the instance does not declare it"
-                .to_owned()
-        }
-        (_, Some(error)) => format!("the stream has ended in {} with the error {error}", end.state),
-        (_, None) => format!("the stream has ended in {}", end.state),
+    match &end.error {
+        Some(error) => format!("the stream has ended in {} with the error {error}", end.state),
+        None => format!("the stream has ended in {}", end.state),
     }
 }
 

@@ -216,10 +216,8 @@ pub(crate) async fn send_file(
     let what = format!("stopped with {remaining} remaining: {detail}");
     let remedy = if code == RejectionCode::QuotaExceeded {
         "raise the quota with `quorate storage set --quota SIZE`, or delete other instances"
-    } else if code == RejectionCode::MachineSuspended {
-        "wait until it is resumed"
     } else {
-        "wait a moment"
+        "wait until it is resumed"
     };
     let hint =
         format!("{remedy}; then run the same command again to resume; no row is applied twice");
@@ -255,7 +253,7 @@ fn suggest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// The last pass over the file: proposes all rows. It fills in `report` even if it fails. Returns
-/// the temporary rejection that has stopped the import, if any.
+/// the transient rejection that has stopped the import, if any.
 async fn propose_all(
     args: &FileArgs,
     source: &Source,

@@ -41,7 +41,7 @@ pub(crate) struct Report {
     pub(crate) rows: u64,
     #[serde(flatten)]
     pub(crate) counts: Counts,
-    /// The rows without an outcome, because the import has stopped at a temporary rejection.
+    /// The rows without an outcome, because the import has stopped at a transient rejection.
     pub(crate) remaining: u64,
     /// The file of the rejected rows, if there are any.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -24,7 +24,7 @@ use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, RejectedRow};
 use crate::import::report::Counts;
 use crate::import::row::Row;
-use crate::import::session::{Session, temporary_rejection};
+use crate::import::session::{Session, transient_rejection};
 use crate::import::source::Source;
 use crate::import::window::Window;
 
@@ -54,7 +54,7 @@ pub(crate) struct Runner<'a> {
     /// The rows for the next batch: at most one of each id.
     ready: VecDeque<Row>,
     running: JoinSet<Result<CompletedBatch, CliError>>,
-    /// The first temporary rejection. No batch is started after it.
+    /// The first transient rejection. No batch is started after it.
     pub(crate) stopped_by: Option<Rejection>,
 }
 
@@ -172,9 +172,8 @@ impl<'a> Runner<'a> {
                 rows.push(row);
             }
             let session = Arc::clone(&self.session);
-            let start_index = self.start_index;
             self.running.spawn(async move {
-                session.propose(&rows, lines, start_index).await.map(|outcomes| (rows, outcomes))
+                session.send_batch(&rows, &lines).await.map(|outcomes| (rows, outcomes))
             });
         }
     }
@@ -182,9 +181,8 @@ impl<'a> Runner<'a> {
     /// Records the outcome of a request for one row of the imported file. Then queues the next
     /// request for the same instance, if there is one.
     fn settle(&mut self, mut row: Row, outcome: Option<Outcome>) -> Result<(), CliError> {
-        if let Some(rejection) = temporary_rejection(outcome.as_ref()) {
-            // The row stays incomplete, so that no later row of its instance overtakes it, and the
-            // cluster keeps the reply for the next run.
+        if let Some(rejection) = transient_rejection(outcome.as_ref()) {
+            // The row stays incomplete, so that no later row of its instance overtakes it.
             self.stopped_by.get_or_insert_with(|| rejection.clone());
             return Ok(());
         }

@@ -1,11 +1,6 @@
 //! Builds and sends the requests of an import: one creation for each instance id, and one proposal
 //! for each row. Request ids are derived from the file's content, the machine and the row number,
 //! so a retried request is applied only once.
-//!
-//! The cluster replays a temporary rejection, as by the quota, even after its cause has passed, so
-//! each request has a range of sequence numbers. The import moves on to the next number only if the
-//! current one has that rejection as its stored reply. At most one of them is therefore applied,
-//! however often the import is interrupted and repeated.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -29,21 +24,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// timeout has almost expired.
 const MIN_CALL_TIME: Duration = Duration::from_secs(1);
 
-/// The number of sequence numbers that are reserved for each request. Each run of an import uses at
-/// most one of them for a request that is still rejected.
-const SEQUENCES_PER_REQUEST: u64 = 1 << 16;
-
-/// One line of a batch, with its request id.
-#[derive(Clone, Debug)]
-pub(crate) struct Request {
-    id: SessionRequest,
-    mutation: Mutation,
-}
-
-/// Returns the rejection in `outcome`, if its cause will pass.
-pub(crate) fn temporary_rejection(outcome: Option<&Outcome>) -> Option<&Rejection> {
+/// Returns the rejection in `outcome`, if it is transient. The next run then sends its row again.
+pub(crate) fn transient_rejection(outcome: Option<&Outcome>) -> Option<&Rejection> {
     let Outcome::Rejected(rejection) = outcome? else { return None };
-    rejection.code.is_temporary().then_some(rejection)
+    rejection.code.is_transient().then_some(rejection)
 }
 
 /// State shared by all requests of an import.
@@ -71,58 +55,19 @@ impl Session {
     /// Takes the next request out of `row`: its creation if it `creates`, or else its proposal.
     /// The cluster may drop its stored replies to the first `acknowledged` requests; each row has
     /// two.
-    pub(crate) fn request(&self, row: &mut Row, acknowledged: u64) -> Request {
+    pub(crate) fn request(&self, row: &mut Row, acknowledged: u64) -> Mutation {
         let (line, requests_before) = match row.creates {
             true => (row.take_creation(), 2 * row.number - 2),
             false => (row.take_proposal(), 2 * row.number - 1),
         };
-        let id = SessionRequest {
-            session: self.id,
-            sequence: requests_before * SEQUENCES_PER_REQUEST + 1,
-            acknowledged: acknowledged * SEQUENCES_PER_REQUEST,
-        };
+        let id = SessionRequest { session: self.id, sequence: requests_before + 1, acknowledged };
         let machine = self.machine.clone();
-        Request { id, mutation: Mutation { machine, request: Some(id.to_string()), ..line } }
-    }
-
-    /// Sends one request for each of `rows`, and returns the outcomes like
-    /// [`send_batch`](Self::send_batch). Requests with a temporary rejection from an earlier run, up
-    /// to the log index `start_index`, are sent again under new ids.
-    ///
-    /// These go one by one, and only until one is rejected anew. Otherwise, a script that
-    /// keeps repeating the import would fill the session with rejections, and evict the replies
-    /// that say which rows are missing.
-    pub(crate) async fn propose(
-        &self,
-        rows: &[Row],
-        requests: Vec<Request>,
-        start_index: u64,
-    ) -> Result<Vec<Option<Outcome>>, CliError> {
-        let (ids, mut lines): (Vec<_>, Vec<_>) =
-            requests.into_iter().map(|request| (request.id, request.mutation)).unzip();
-        let mut outcomes = self.send_batch(rows, &lines).await?;
-        for (place, mut id) in ids.into_iter().enumerate() {
-            while let Some(rejection) = temporary_rejection(outcomes[place].as_ref()) {
-                if rejection.index.is_none_or(|index| index > start_index) {
-                    return Ok(outcomes);
-                }
-                if id.sequence.is_multiple_of(SEQUENCES_PER_REQUEST) {
-                    let what = "this row has been rejected too often";
-                    let error = CliError::new(Exit::Error, what);
-                    return Err(error.context(format_args!("line {}", rows[place].line)));
-                }
-                id.sequence += 1;
-                lines[place].request = Some(id.to_string());
-                let again = self.send_batch(&rows[place..=place], &lines[place..=place]).await?;
-                outcomes[place] = again.into_iter().next().flatten();
-            }
-        }
-        Ok(outcomes)
+        Mutation { machine, request: Some(id.to_string()), ..line }
     }
 
     /// Sends `lines`, one for each of `rows`, and retries until all have a response. An outcome is
     /// `None` if an earlier import sent the line and its reply has expired.
-    async fn send_batch(
+    pub(crate) async fn send_batch(
         &self,
         rows: &[Row],
         lines: &[Mutation],
@@ -351,7 +296,7 @@ mod tests {
             Session { client, machine: "m".to_owned(), id: 1, watchdog: Watchdog::new(timeout) };
         let fields = Mutation { id: "a".to_owned(), ..Mutation::default() };
         let mut row = Row { number: 1, line: 1, creates: true, fields, cells: Vec::new() };
-        let lines = vec![session.request(&mut row, 0).mutation; 2];
+        let lines = vec![session.request(&mut row, 0); 2];
         session.send_batch(&[row.clone(), row], &lines).await
     }
 
@@ -375,13 +320,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_temporary_rejection_leaves_its_row_for_the_next_run() {
+    fn only_a_transient_rejection_leaves_its_row_for_the_next_run() {
         for (code, is_left) in
-            [("machine_suspended", true), ("instance_busy", true), ("cost_exceeded", false)]
+            [("machine_suspended", true), ("quota_exceeded", true), ("cost_exceeded", false)]
         {
             let rejected = serde_json::json!({ "outcome": "rejected", "code": code, "detail": "" });
             let outcome = serde_json::from_value(rejected).unwrap();
-            assert_eq!(temporary_rejection(Some(&outcome)).is_some(), is_left, "{code}");
+            assert_eq!(transient_rejection(Some(&outcome)).is_some(), is_left, "{code}");
         }
     }
 

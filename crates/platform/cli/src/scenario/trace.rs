@@ -110,7 +110,7 @@ impl Trace {
         Ok(())
     }
 
-    /// Adds a row for an action, or for a timer entry that has changed the instance since `latest`.
+    /// Adds a row for an action, or for a wake entry that has changed the instance since `latest`.
     fn observe(
         &mut self,
         simulation: &Simulation,

@@ -122,3 +122,20 @@ fn counts_and_hints_name_nested_states() {
     run(&dev, "propose job/1 xyz").check(3, &["err:close, is seen, touch"]);
     run(&dev, "propose job/1 --to Xyz").check(3, &["err:Closed, Open, Open.New, Open.Seen"]);
 }
+
+#[test]
+fn a_wait_prints_the_output_and_exits_with_4_if_the_instance_has_failed() {
+    const PAYMENT: &str = r#"
+        format = 1
+        machine = "payment"
+        version = 1
+        initial = "Open"
+        states.Open.on = { pay = "Paid", decline = "Declined" }
+        states.Paid = { type = "final", output.receipt = "'r-' + id" }
+        states.Declined = { type = "final", error = "card_declined" }
+    "#;
+    let (dir, dev) = start();
+    dev.run(&["apply", &write(dir.path(), "payment.toml", PAYMENT)]).check(0, &[]);
+    run(&dev, "propose payment/1 pay --create --wait").check(0, &[r#"out:{"receipt":"r-1"}"#]);
+    run(&dev, "propose payment/2 decline --create --wait").check(4, &["err:card_declined"]);
+}

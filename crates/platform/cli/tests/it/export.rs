@@ -267,7 +267,7 @@ spawn = "Spawning"
 hold = "Holding"
 sleep = "Sleeping"
 late = "defer"
-knock.send = { machine = "room", id = "'outside'", event = "enter" }
+knock = { target = "Knocking", send = { machine = "room", id = "'second'", event = "enter" } }
 stray.send = { machine = "room", id = "'missing'", event = "enter" }
 
 [states]
@@ -277,6 +277,11 @@ Spawning = { invoke = { machine = "room", id = "id" }, on.stop = "Idle" }
 Holding.invoke = { task = "hold", undo = "release", forEach = "2", input.n = "item", onDone = "Held" }
 Held.on.undo = "Undoing"
 Undoing = { compensate = true, onDone = "Idle" }
+
+# The messages wait for the second child, which starts only when the first has ended.
+[states.Knocking]
+invoke = { machine = "room", forEach = "['first', 'second']", id = "item", maxConcurrency = 1 }
+on.knock.send = { machine = "room", id = "'second'", event = "enter" }
 
 [states.Sleeping]
 initial = "Light"
@@ -288,7 +293,7 @@ const ROOM: &str = r#"
 machine = "room"
 initial = "Out"
 states.Out.on = { enter = "In", cancel = "ignore" }
-states.In = { limit.max = 1, on.cancel = "Gone" }
+states.In.on.cancel = "Gone"
 states.Gone.type = "final"
 "#;
 
@@ -302,8 +307,7 @@ fn open_work_is_neither_left_out_nor_repeated_without_a_flag() {
     }
     sh("set -e
         quorate apply busy.toml room.toml
-        for id in room/inside room/outside busy/idle busy/stop; do quorate create $id; done
-        quorate propose room/inside enter
+        for id in busy/idle busy/stop; do quorate create $id; done
         quorate propose busy/stop spawn
         for event in work spawn hold sleep late knock; do
             quorate create busy/$event
@@ -323,12 +327,11 @@ fn open_work_is_neither_left_out_nor_repeated_without_a_flag() {
         ("busy", "work", "tasks: 2, unstarted_items: 3"),
         ("busy", "spawn", "children: 1"),
         ("room", "spawn", "waiting_parents: 1"),
-        ("busy", "stop", "cancelled_items: 1, waiting_work: 1"),
+        ("busy", "stop", "cancelled_items: 1"),
         ("busy", "hold", "undo_entries: 2"),
         ("busy", "sleep", "fired_timers: 1, timers: 1"),
         ("busy", "late", "deferred_events: 1"),
-        ("busy", "knock", "messages: 2, waiting_work: 1"),
-        ("room", "outside", "messages: 2"),
+        ("busy", "knock", "children: 1, messages: 2, unstarted_items: 1, waiting_work: 1"),
         ("busy", "stray", "incidents: 1"),
     ] {
         let run = dev.run(&["export", machine, "--where", &format!("id == '{id}'")]);
@@ -339,7 +342,7 @@ fn open_work_is_neither_left_out_nor_repeated_without_a_flag() {
     sh("quorate export busy --state Working --leave-out tasks").check(3, &[]);
     sh("quorate export busy --state Working --leave-out tasks,unstarted_items")
         .check(0, &["out:work,Working", "err:tasks: 2"]);
-    sh("quorate export busy --history").check(0, &["out:(create)", "err:children: 1"]);
+    sh("quorate export busy --history").check(0, &["out:(create)", "err:children: 2"]);
 
     sh("quorate delete busy/stray --force --reason test").check(0, &[]);
     assert_eq!(sh("quorate export busy --format jsonl").check(3, &["err:incidents: 1"]).stdout, "");

@@ -15,8 +15,14 @@ initial = "Open"
 [states]
 Open.on.ship = "Shipping"
 Open.on.book = { send = { machine = "parcel", id = "id", event = "load" } }
+Open.on.split = "Splitting"
 Shipping.invoke = { machine = "parcel", id = "id", onDone = "Done" }
 Done.type = "final"
+
+# The message waits for the second parcel, which starts only when the first has ended.
+[states.Splitting]
+invoke = { machine = "parcel", forEach = 2, id = "index", maxConcurrency = 1, onDone = "Done" }
+entry.send = { machine = "parcel", id = "1", event = "load" }
 "#;
 
 const PARCEL: &str = r#"
@@ -27,7 +33,8 @@ initial = "Packing"
 on.cancel = "Done"
 tasks.pack.output.grams = { type = "int" }
 [states]
-Packing = { invoke = { task = "pack", onDone = "Done" }, on.load = "Loading" }
+Packing = { invoke = { task = "pack", onDone = "Done" }, on.load = "Queued" }
+Queued.always = "Loading"
 Loading.limit.max = 1
 Done.type = "final"
 "#;
@@ -85,7 +92,7 @@ fn a_parent_shows_the_incident_of_its_child() {
 }
 
 #[test]
-fn a_message_is_an_incident_or_waits() {
+fn a_rejected_message_is_an_incident() {
     let shop = Shop::start();
     for id in ["1", "2", "3"] {
         shop.start_order(id, "book");
@@ -110,13 +117,34 @@ fn a_message_is_an_incident_or_waits() {
     assert!(!watch.output().unwrap().contains("created"));
 
     shop.run("incident retry order --kind message").check(0, &[]);
+    shop.run("wait parcel/1 --state Loading --max-wait 2m").check(0, &[]);
+}
+
+#[test]
+fn a_waiting_message_is_shown_with_its_sender() {
+    let shop = Shop::start();
+    shop.start_order("1", "split");
+    shop.run("create order/2").check(0, &[]);
+    // The jobs of a machine run in order, so the message waits before this incident is raised.
+    shop.start_order("9", "book");
+    shop.run("wait order/9 --max-wait 2m").check(11, &[]);
+
     shop.run("incident list --waiting | tr -s ' '").check(0, &["out:\norder 1\n"]);
-    for view in ["incident list order --waiting", "get order/2", "children order/2 --tree"] {
-        shop.run(view).check(0, &["out:message load to parcel/2", "out:limit: "]);
+    for view in ["incident list order --waiting", "get order/1", "children order/1 --tree"] {
+        shop.run(view).check(0, &["out:message load to parcel/1", "out:invocation: "]);
     }
-    assert_eq!(shop.run("incident list order/1 --waiting -o jsonl").check(0, &[]).stdout, "");
+    assert_eq!(shop.run("incident list order/2 --waiting -o jsonl").check(0, &[]).stdout, "");
+}
+
+#[test]
+fn a_queued_instance_shows_its_limit_and_receives_the_next_slot() {
+    let shop = Shop::start();
+    shop.run("propose parcel/1 load --create").check(0, &["out:Loading"]);
+    shop.run("propose parcel/2 load --create").check(0, &["out:Queued"]);
+    shop.run("get parcel/2").check(0, &["out:limit: state \"Loading\""]);
     shop.run("propose parcel/1 cancel").check(0, &[]);
     shop.run("wait parcel/2 --state Loading --max-wait 2m").check(0, &[]);
+    shop.run("history parcel/2").check(0, &["out:(always)"]);
 }
 
 #[test]
@@ -143,9 +171,7 @@ fn a_scenario_repairs_incidents_and_notices_those_of_other_instances() {
     test(repairs).check(0, &[]);
 
     let elsewhere = r#"
-        { machine = "parcel", id = "2", create = {}, startIn = "Loading" },
-        { machine = "parcel", create = {} },
-        { event = "book", expect.waiting.load = "limit" },
-        { machine = "parcel", event = "cancel" },"#;
+        { event = "split", expect.waiting.load = "invocation" },
+        { machine = "parcel", id = "1", create = {}, startIn = "Done" },"#;
     test(elsewhere).check(1, &["err:unexpected incident", "err:of order/1: message load"]);
 }

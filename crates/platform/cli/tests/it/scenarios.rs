@@ -102,13 +102,14 @@ fn a_long_output_can_be_stored_indexed_and_limited() {
         context.answer = { type = "string", default = "" }
         tasks.ask.output.text = { type = "string" }
         states.Asking.invoke.task = "ask"
-        states.Asking.invoke.onDone = { target = "Done", assign.answer = "event.output.text" }
+        states.Asking.invoke.onDone = { target = "Queued", assign.answer = "event.output.text" }
+        states.Queued.always = "Done"
         states.Done = { type = "final", limit = { max = 1, per = "ctx.answer" } }"#;
     let complete = format!("complete = 'ask', output.text = '{}'", "x".repeat(250_000));
     let steps = format!(
         "{{ {complete}, expect.where = 'size(ctx.answer) == 250000' }},
          {{ id = 'b', create = {{}} }},
-         {{ id = 'b', {complete}, expect.waiting.ask = 'limit' }},"
+         {{ id = 'b', {complete}, expect.state = 'Queued' }},"
     );
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path(), "chat.toml", definition);

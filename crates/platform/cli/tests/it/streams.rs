@@ -186,25 +186,37 @@ fn a_stream_is_appended_to_read_and_followed_to_its_end() {
 }
 
 #[test]
-fn a_program_completes_its_task_only_if_all_its_items_are_stored() {
+fn a_program_appends_more_than_fits_into_a_pipe_an_append_or_a_page() {
     let chat = Fixture::start();
-    // The program is stopped, and nothing is appended after the gap.
-    chat.work("echo ::append tokens 1; echo ::append typo 2; echo ::append tokens 3; sleep 600")
-        .check(0, &["err:cannot append [2] to `typo`"]);
-    chat.work("echo ::append tokens 4; echo ::append tokens five")
-        .check(0, &["err:expected a line"]);
-    chat.work("printf building; echo ::append tokens 5").check(0, &["err:lacks a line feed"]);
-    chat.work("echo ::append tokens 6; sleep 600 &").check(0, &["err:could still append"]);
-    chat.work("printf '::append tokens 7'; quorate stream append chat/1 tokens 8")
-        .check(0, &["err:would name no attempt"]);
-    assert_eq!(chat.contents("chat/1 tokens"), json!([1, "failed", 4, "failed", 6, "failed"]));
-
-    // More than fits into a pipe, an append or a page.
     chat.work(r#"seq -f '::append tokens %g' 3999; echo '{"n":9}'; printf '::append tokens 4000'"#)
-        .check(0, &["err:attempt 6 succeeded"]);
+        .check(0, &["err:attempt 1 succeeded"]);
     let expected: Value = (1..=4000).map(Value::from).chain([json!("completed")]).collect();
-    assert_eq!(chat.contents("chat/1 tokens --from 6"), expected);
+    assert_eq!(chat.contents("chat/1 tokens"), expected);
     chat.sh("quorate get chat/1").check(0, &[r#"out:{"n":9}"#]);
+}
+
+#[test]
+fn a_program_that_loses_items_succeeds_and_its_records_are_incomplete() {
+    let chat = Fixture::start();
+    let faults = [
+        ("echo ::append typo 2", "err:cannot append [2] to `typo`"),
+        ("echo ::append tokens five", "err:expected a line"),
+        ("printf building; echo ::append tokens 5", "err:lacks a line feed"),
+        ("sleep 600 &", "err:could still append"),
+    ];
+    for (id, (fault, warning)) in (1..).zip(faults) {
+        chat.work(&format!("echo ::append tokens 1\n{fault}\necho ::append tokens 3"))
+            .check(0, &[warning, "err:attempt 1 succeeded"]);
+        assert_eq!(chat.contents(&format!("chat/{id} tokens")), json!([1, 3, "incomplete"]));
+        chat.sh(&format!("quorate create chat/{}", id + 1)).check(0, &[]);
+    }
+}
+
+#[test]
+fn a_program_cannot_append_to_its_instance_without_its_lease() {
+    let chat = Fixture::start();
+    chat.work("quorate stream append chat/1 tokens 8").check(0, &["err:would name no attempt"]);
+    assert_eq!(chat.contents("chat/1 tokens"), json!([]));
 }
 
 #[test]
@@ -221,11 +233,7 @@ fn an_export_has_the_streams_and_an_import_needs_all_their_records() {
     chat.sh("quorate export chat --leave-out all").check(3, &["err:--leave-out streams"]);
     chat.sh("quorate export chat --leave-out all,streams").check(0, &["out:1,Closed"]);
     chat.sh("quorate export chat --leave-out all --format jsonl > all.jsonl").check(0, &[]);
-    // The copy no longer declares one of the streams.
-    chat.sh(
-        "sed 's/chat/copy/; /streams.notes/d' chat.toml > copy.toml && quorate apply copy.toml",
-    )
-    .check(0, &[]);
+    chat.sh("sed 's/chat/copy/' chat.toml > copy.toml && quorate apply copy.toml").check(0, &[]);
     let import = "quorate import --machine copy --tasks start";
     for (edit, message) in [
         ("$d", "err:lacks its records from offset 0"),

@@ -296,6 +296,7 @@ pub(crate) fn is_transient(problem: &Problem) -> bool {
         && matches!(
             problem.code,
             ProblemCode::Overloaded
+                | ProblemCode::InstanceBusy
                 | ProblemCode::NoLeader
                 | ProblemCode::DiskFull
                 | ProblemCode::Stopping

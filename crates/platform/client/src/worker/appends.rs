@@ -1,33 +1,36 @@
 //! The appends of one attempt.
 //!
 //! Readers trust the items of a completed attempt to be whole and in order. So an attempt sends one
-//! append at a time, and after one has failed it can neither append nor complete.
+//! append at a time, and its report says whether one has failed.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock, Mutex, Weak};
 use std::time::Duration;
 
+use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::WasApplied;
 use quorate_api::stream::Appended;
 use quorate_api::task::Lease;
+use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
+use super::back_off;
 use super::leases::HeldLease;
-use super::{MachineRun, TaskError, back_off};
-use crate::ClientError;
 use crate::http::lock;
 use crate::operations::draft::random_key;
 use crate::request::Append;
+use crate::{ClientError, ErrorKind};
 
 /// The attempts that have appended. It is global, because a handler may complete its task through
 /// another client than that of its worker, whose role need not allow transactions.
 static APPENDING: LazyLock<Mutex<HashMap<Lease, Weak<HeldLease>>>> = LazyLock::new(Mutex::default);
 
-/// Waits for the appends that a handler in this process has begun with `lease`, and fails if one has.
-pub(crate) async fn settle_appends(lease: Lease) -> Result<(), ClientError> {
+/// Waits for the appends that a handler in this process has begun with `lease`, and returns whether
+/// one has failed.
+pub(crate) async fn settle_appends(lease: Lease) -> bool {
     let held = lock(&APPENDING).get(&lease).and_then(Weak::upgrade);
-    let Some(held) = held else { return Ok(()) };
-    held.append_failure.lock().await.clone().map_or(Ok(()), Err)
+    let Some(held) = held else { return false };
+    *held.append_failed.lock().await
 }
 
 impl Drop for HeldLease {
@@ -37,23 +40,37 @@ impl Drop for HeldLease {
 }
 
 impl HeldLease {
-    pub(super) async fn append(self: Arc<Self>, request: Append) -> Result<Appended, ClientError> {
-        lock(&APPENDING).insert(self.lease, Arc::downgrade(&self));
-        let mut failure = self.append_failure.lock().await;
-        if let Some(error) = &*failure {
-            return Err(error.clone());
+    pub(super) async fn append(
+        self: Arc<Self>,
+        request: Append,
+    ) -> Result<Option<Appended>, ClientError> {
+        let mut has_failed = self.lock_appends().await;
+        // The flag stays set if the handler drops this future.
+        let had_failed = std::mem::replace(&mut *has_failed, true);
+        let error = match self.send_append(request.lease(self.lease)).await {
+            Ok(appended) => {
+                *has_failed = had_failed;
+                return Ok(Some(appended));
+            }
+            Err(error) => error,
+        };
+        if error.kind() == ErrorKind::LeaseLost {
+            // This rejection can overtake the notice of the cancellation.
+            self.cancellation.cancel();
         }
-        // This stays if the handler drops the future.
-        let detail = "an append of this attempt was dropped before its outcome was known";
-        *failure = Some(ClientError::InvalidArgument(detail.to_owned()));
-        let result = self.send_append(request.lease(self.lease)).await;
-        *failure = result.as_ref().err().cloned();
-        result
+        // A cancelled handler may still succeed, and an error would turn that into a failure.
+        if self.cancellation.is_cancelled() && !self.has_ended() { Ok(None) } else { Err(error) }
+    }
+
+    /// Waits for the earlier appends, and returns the flag that says whether one has failed.
+    pub(super) async fn lock_appends(self: &Arc<Self>) -> MutexGuard<'_, bool> {
+        lock(&APPENDING).insert(self.lease, Arc::downgrade(self));
+        self.append_failed.lock().await
     }
 
     /// Keeps trying while the cause of a failure may pass, because the lease outlasts an outage too.
     async fn send_append(&self, request: Append) -> Result<Appended, ClientError> {
-        let mut key = random_key();
+        let key = random_key();
         let mut in_doubt_since: Option<Instant> = None;
         let mut failures = 0;
         loop {
@@ -63,16 +80,15 @@ impl HeldLease {
                 Ok(appended) => return Ok(appended),
                 Err(error) => error,
             };
-            if error.rejection().is_some_and(|rejection| rejection.code.is_temporary()) {
-                // A key keeps its rejection.
-                key = random_key();
-                in_doubt_since = None;
-            } else if !matches!(
-                error,
-                ClientError::NotAccepted { .. } | ClientError::Unknown { .. }
-            ) {
+            // Waiting for the quota could make the attempt time out.
+            let code = error.rejection().map(|rejection| rejection.code);
+            let is_transient = code
+                .is_some_and(|it| it.is_transient() && it != RejectionCode::QuotaExceeded)
+                || matches!(error, ClientError::NotAccepted { .. } | ClientError::Unknown { .. });
+            if !is_transient {
                 return Err(error);
-            } else if error.applied() != WasApplied::No {
+            }
+            if error.applied() != WasApplied::No {
                 in_doubt_since.get_or_insert(sent);
             }
             if self.cancellation.is_cancelled() {
@@ -80,27 +96,5 @@ impl HeldLease {
             }
             back_off(&mut failures).await;
         }
-    }
-}
-
-impl MachineRun {
-    /// Waits for the appends of a handler that has succeeded, and fails if one of them has.
-    pub(super) async fn finish_appends(&self, held: &HeldLease) -> Result<(), TaskError> {
-        let Some(error) = held.append_failure.lock().await.clone() else { return Ok(()) };
-        // Readers already know of a cancellation, and the machine may need the output to undo the
-        // work. The signal may not have arrived yet, so ask.
-        // A renewal would not do, because it also says `cancelled` after a timeout.
-        let request =
-            self.worker.client.wait_for_cancellations(&self.machine, &self.id, &[], Duration::ZERO);
-        let is_cancelled = match request.await {
-            Ok(leases) => leases.contains(&held.lease),
-            // A timeout and a stop give the same signal.
-            Err(_) => {
-                held.cancellation.is_cancelled()
-                    && Instant::now() < held.timeout_at
-                    && !self.interrupted.is_cancelled()
-            }
-        };
-        if is_cancelled { Ok(()) } else { Err(TaskError::unexpected("append_failed", error)) }
     }
 }

@@ -25,7 +25,13 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    pub(super) fn new(held: Arc<HeldLease>, report: Report) -> Outcome {
+    pub(super) fn new(held: Arc<HeldLease>, mut report: Report) -> Outcome {
+        if let Report::Complete { append_failed, .. } | Report::Fail { append_failed, .. } =
+            &mut report
+        {
+            // An append that still holds the lock will come too late.
+            *append_failed = held.append_failed.try_lock().ok().is_none_or(|failed| *failed);
+        }
         let bytes = json_bytes(&report);
         if bytes > MAX_REPORT_BYTES {
             let reason =
@@ -72,7 +78,7 @@ pub(super) async fn attempt(
         }
     };
     let report = match result {
-        Ok(output) => Report::Complete { lease, output: Some(output) },
+        Ok(output) => Report::Complete { lease, output: Some(output), append_failed: false },
         Err(mut error) => {
             if Instant::now() >= held.timeout_at {
                 error = error.after_timeout();
@@ -105,9 +111,8 @@ async fn call_handler(
     match run.handlers.get(&task.task) {
         Some(handler) => {
             let result = handler(&run, task, Arc::clone(&held)).await;
-            if result.as_ref().err().is_none_or(TaskError::is_work_done) {
-                run.finish_appends(&held).await?;
-            }
+            // The outcome waits for the appends that the handler has spawned.
+            drop(held.append_failed.lock().await);
             result
         }
         None => Err(TaskError::unexpected(

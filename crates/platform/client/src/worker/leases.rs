@@ -58,7 +58,7 @@ impl Leases {
             id: task.id,
             instance: task.instance.clone(),
             cancellation: CancellationToken::new(),
-            append_failure: tokio::sync::Mutex::new(None),
+            append_failed: tokio::sync::Mutex::new(false),
             validity: watch::Sender::new(validity),
             unsent_progress: Mutex::new(None),
             next_renewal: self.next_renewal.clone(),
@@ -101,7 +101,7 @@ pub(super) struct HeldLease {
     pub(super) instance: String,
     pub(super) cancellation: CancellationToken,
     /// Locked during an append. The lock is fair, which keeps the appends in order.
-    pub(super) append_failure: tokio::sync::Mutex<Option<ClientError>>,
+    pub(super) append_failed: tokio::sync::Mutex<bool>,
     validity: watch::Sender<Validity>,
     unsent_progress: Mutex<Option<Value>>,
     next_renewal: Alarm,
@@ -149,6 +149,11 @@ impl HeldLease {
         let fresh_until = held_until.min(now + self.length / 3);
         self.validity.send_replace(Validity { fresh_until, has_ended: false });
         self.next_renewal.ring_by(renew_at);
+    }
+
+    /// Whether the cluster has said that the lease has ended.
+    pub(super) fn has_ended(&self) -> bool {
+        self.validity.borrow().has_ended
     }
 
     fn end(&self) {
@@ -242,7 +247,7 @@ impl MachineRun {
     /// Renews all leases, in as few requests as their progress allows.
     async fn renew_all(&self) -> Result<(), ClientError> {
         let mut leases: Vec<_> = lock(&self.leases.table).held.values().cloned().collect();
-        leases.retain(|held| !held.validity.borrow().has_ended);
+        leases.retain(|held| !held.has_ended());
         let mut rest = leases.as_slice();
         while !rest.is_empty() {
             let renewals = first_renewals(rest);
@@ -347,7 +352,7 @@ mod tests {
                 id: TaskId { number: 1, epoch: 1 },
                 instance: "a".to_owned(),
                 cancellation: CancellationToken::new(),
-                append_failure: tokio::sync::Mutex::new(None),
+                append_failed: tokio::sync::Mutex::new(false),
                 validity: watch::Sender::new(Validity { fresh_until: sent_at, has_ended: false }),
                 unsent_progress: Mutex::new(None),
                 next_renewal: Alarm::default(),

@@ -76,24 +76,31 @@ impl<I> Task<I> {
     }
 
     /// Appends items to a stream of the task's instance. They name this attempt, and readers learn
-    /// how it ends. Appends are stored once, in the order in which they are awaited. During an outage
-    /// or above the quota, they keep trying until the attempt is cancelled.
+    /// how it ends. Appends are stored once, in the order in which they are awaited. During an
+    /// outage, they are retried until the attempt is cancelled.
+    ///
+    /// Returns `None` if the items were dropped because the attempt is [cancelled](Self::cancelled).
+    /// That is not an error, so the handler can still return its output.
     ///
     /// # Errors
     ///
-    /// Those of [`Client::append`]; `lease_lost` if the attempt has ended, has timed out or was
-    /// cancelled. Once an append has failed, or was dropped in flight, the attempt's items have a gap.
-    /// So later appends fail too, and if the handler still succeeds, the attempt fails with the code
-    /// `append_failed`. Only a cancelled task then reports its output.
+    /// Those of [`Client::append`]. A handler that ignores the error can continue and succeed. Its
+    /// records then end as `incomplete`, as they do if it drops an append in flight.
     #[must_use = "an append does nothing until it is awaited"]
     pub fn append(
         &self,
         stream: &str,
         items: impl IntoIterator<Item = impl Serialize>,
-    ) -> ResponseFuture<Appended> {
+    ) -> ResponseFuture<Option<Appended>> {
         let request = self.client.append(&self.machine, &self.instance, stream, items);
         let held = Arc::clone(&self.held);
         Box::pin(held.append(request))
+    }
+
+    /// Makes the records of this attempt end as `incomplete` if it succeeds. Call it if the handler
+    /// has lost items before it could append them.
+    pub async fn mark_incomplete(&self) {
+        *self.held.lock_appends().await = true;
     }
 
     /// Whether the attempt is [cancelled](Self::cancelled). Check this in blocking work.
@@ -200,11 +207,6 @@ impl TaskError {
         TaskError::failure(error_code::OUTPUT_INVALID, message, true)
     }
 
-    /// Whether the cluster may take this for a completion.
-    pub(super) fn is_work_done(&self) -> bool {
-        matches!(&self.kind, Kind::Failure { error, .. } if error.code == error_code::OUTPUT_INVALID)
-    }
-
     /// The error of a handler that has ended after its timeout. It is then most likely a reaction to
     /// the signal, unless it is permanent.
     pub(super) fn after_timeout(self) -> TaskError {
@@ -238,7 +240,7 @@ impl TaskError {
         let delay_ms = self.delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
         match self.kind {
             Kind::Failure { error, permanent } => {
-                Report::Fail { lease, error, permanent, delay_ms }
+                Report::Fail { lease, error, permanent, delay_ms, append_failed: false }
             }
             Kind::Release => Report::Release { lease, delay_ms },
         }

@@ -6,7 +6,7 @@ use quorate_api::cluster::NodeId;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_client::api::migration::Migrate;
 use quorate_client::{
-    AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint, Write,
+    AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint, RetryPolicy, Write,
 };
 
 use crate::fake::{FakeServer, Step, closed_port};
@@ -498,10 +498,11 @@ async fn a_transaction_that_completes_a_task_waits_for_its_instance() {
     let rejected = |code| {
         reply(409, &format!(r#"{{"outcome":"rejected","step":0,"code":"{code}","detail":""}}"#))
     };
-    let script = ["machine_suspended", "instance_busy", "lease_lost"].map(rejected);
-    let fake = FakeServer::start(script.into()).await;
-    let client = Client::new(config_of(&[fake.address])).unwrap();
+    let busy = reply(429, &problem("instance_busy", "no"));
+    let fake =
+        FakeServer::start(vec![rejected("machine_suspended"), busy, rejected("lease_lost")]).await;
+    let client = Client::new(config_of(&[fake.address]).with_retry(RetryPolicy::never())).unwrap();
     let lease = "l-5be0cd19137e2179-815.1".parse().unwrap();
-    let error = client.transact([Write::complete_task("m", lease, ())]).await.unwrap_err();
+    let error = client.transact([Write::complete_task("m", lease, ())]).key("k").await.unwrap_err();
     assert_eq!(error.rejection().unwrap().code.as_str(), "lease_lost");
 }

@@ -1,11 +1,9 @@
 //! Appending to streams, from callers and from handlers, and following them.
 
-use std::time::Duration;
-
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use quorate_api::storage::StorageChange;
-use quorate_client::{Client, Task, TaskError, TestCluster, Write};
+use quorate_client::{Client, Task, TestCluster, Worker, Write};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -64,7 +62,7 @@ async fn a_reader_outlasts_more_failures_than_a_single_call() {
     let cursor = "s-00000000000000ab-9-00000000000000cd-4";
     let page = json!({
         "records": [], "cursor": cursor, "more": false, "first_offset": 0, "next_offset": 4,
-        "length": 4, "end": { "reason": "final", "state": "Closed" },
+        "length": 4, "end": { "state": "Closed" },
     });
     let mut script = vec![reply(503, &problem("no_leader", "no")); 4];
     script.push(reply(200, &page.to_string()));
@@ -74,58 +72,84 @@ async fn a_reader_outlasts_more_failures_than_a_single_call() {
     assert!(fake.seen().iter().all(|request| request.contains(cursor)));
 }
 
-/// Ignores a refused append in its first attempt, and drops one in its second. Then it tries each
-/// way to complete.
-async fn careless_handler(client: Client, task: Task) -> Result<Value, TaskError> {
-    try_join_all((0..3).map(|token| task.append("tokens", [token]))).await?;
-    match task.attempt {
-        1 => drop(task.append("tokens", ["not a number"]).await),
-        2 => drop(task.append("tokens", ["not a number"]).now_or_never()),
-        _ => {}
-    }
-    drop(task.append("tokens", [3]).await);
-    drop(client.transact([Write::complete_task("chat", task.lease, ())]).await);
-    if task.attempt == 1 { Err(TaskError::output_invalid("no reason")) } else { Ok(Value::Null) }
-}
-
-#[tokio::test]
-async fn an_attempt_completes_only_with_all_its_items_in_order() {
-    let cluster = start().await;
-    let client = cluster.client();
-    let other = Client::new(cluster.config()).unwrap();
-    let worker =
-        client.worker("chat").task("reply", move |task| careless_handler(other.clone(), task));
+/// Runs `worker` until the stream ends, and returns its items and the ends of its attempts.
+async fn follow(client: &Client, worker: Worker) -> Value {
     let read = async {
         let mut reader = client.read_stream("chat", "1", "tokens").follow();
         let mut seen = Vec::new();
-        while let Some(record) = reader.next().await.unwrap() {
+        while let Some(record) = reader.next().await.expect("the stream exists") {
             seen.push(record.item.unwrap_or(json!(record.ended)));
         }
         seen
     };
-    let seen = tokio::select! {
-        seen = timeout(DEADLINE, read) => seen.unwrap(),
+    tokio::select! {
+        seen = timeout(DEADLINE, read) => json!(seen.expect("the stream ends")),
         result = worker.run() => panic!("the worker has stopped: {result:?}"),
-    };
-    let expected = json!([0, 1, 2, "failed", 0, 1, 2, "failed", 0, 1, 2, 3, "completed"]);
-    assert_eq!(json!(seen), expected);
+    }
 }
 
 #[tokio::test]
-async fn an_append_waits_above_the_quota_and_a_cancelled_task_may_drop_it() {
+async fn concurrent_appends_of_a_handler_keep_their_order() {
+    let cluster = start().await;
+    let worker = cluster.client().worker("chat").task("reply", |task: Task| async move {
+        try_join_all((0..3).map(|token| task.append("tokens", [token]))).await?;
+        Ok(Value::Null)
+    });
+    assert_eq!(follow(cluster.client(), worker).await, json!([0, 1, 2, "completed"]));
+}
+
+#[tokio::test]
+async fn a_failed_append_marks_the_records_and_the_task_completes() {
+    let cluster = start().await;
+    let worker = cluster.client().worker("chat").task("reply", |task: Task| async move {
+        task.append("tokens", [1]).await?;
+        assert!(task.append("tokens", ["not a number"]).await.is_err());
+        task.append("tokens", [2]).await?;
+        Ok(Value::Null)
+    });
+    assert_eq!(follow(cluster.client(), worker).await, json!([1, 2, "incomplete"]));
+}
+
+#[tokio::test]
+async fn a_transaction_of_another_client_reports_an_append_that_was_dropped() {
+    let cluster = start().await;
+    let other = Client::new(cluster.config()).unwrap();
+    let worker = cluster.client().worker("chat").task("reply", move |task: Task| {
+        let other = other.clone();
+        async move {
+            task.append("tokens", [1]).await?;
+            drop(task.append("tokens", ["not a number"]).now_or_never());
+            other.transact([Write::complete_task("chat", task.lease, ())]).await?;
+            Ok(Value::Null)
+        }
+    });
+    assert_eq!(follow(cluster.client(), worker).await, json!([1, "incomplete"]));
+}
+
+#[tokio::test]
+async fn an_append_beyond_the_allowance_fails_instead_of_waiting_for_the_quota() {
     let cluster = start().await;
     let client = cluster.client();
-    client
-        .set_storage(&StorageChange { quota_bytes: Some(1), ..Default::default() })
-        .await
-        .unwrap();
+    let quota = StorageChange { quota_bytes: Some(1), ..Default::default() };
+    client.set_storage(&quota).await.unwrap();
+    let worker = client.worker("chat").task("reply", |task: Task| async move {
+        while task.append("tokens", [1; 1_000]).await.is_ok() {}
+        Ok(Value::Null)
+    });
+    let seen = follow(client, worker).await;
+    assert_eq!(seen.as_array().unwrap().last().unwrap(), "incomplete");
+}
+
+#[tokio::test]
+async fn an_append_of_a_cancelled_handler_is_dropped_and_its_success_counts() {
+    let cluster = start().await;
+    let client = cluster.client();
     let other = client.clone();
     let worker = client.worker("chat").task("reply", move |task: Task| {
         let stop = other.propose("chat", "1", "stop");
         async move {
-            let append = timeout(Duration::from_millis(300), task.append("tokens", [1])).await;
             stop.await?;
-            assert!(append.is_err(), "{append:?}");
+            assert_eq!((task.append("tokens", [1]).await?, task.is_cancelled()), (None, true));
             Ok(Value::Null)
         }
     });
@@ -134,42 +158,6 @@ async fn an_append_waits_above_the_quota_and_a_cancelled_task_may_drop_it() {
         outcome.send_replace(task.input["outcome"].clone());
         async { Ok(Value::Null) }
     });
-    let page = tokio::select! {
-        page = client.read_stream("chat", "1", "tokens").wait(DEADLINE) => page.unwrap(),
-        result = worker.run() => panic!("the worker has stopped: {result:?}"),
-    };
-    assert_eq!(page.end.unwrap().state, "Undone");
+    assert_eq!(follow(client, worker).await, json!([]));
     assert_eq!(*retracted.borrow(), "completed");
-}
-
-/// Regression test: the worker took the timeout for a cancellation, and a late completion counts.
-#[tokio::test]
-async fn an_attempt_whose_append_came_after_its_timeout_does_not_complete() {
-    let cluster = cluster().start().await.unwrap();
-    let client = cluster.client();
-    let definition = r#"
-        format = 1
-        machine = "chat"
-        version = 1
-        initial = "Open"
-        streams.tokens.items.type = "int"
-        tasks.reply = { retry.attempts = 1, timeout = "1s" }
-        states.Open.invoke = { task = "reply", onDone = "Closed", onError = "Failed" }
-        states.Closed.type = "final"
-        states.Failed.type = "final"
-    "#;
-    client.apply("chat", definition).await.unwrap();
-    client.create("chat", ()).id("1").await.unwrap();
-    let worker = client.worker("chat").task("reply", |task: Task| async move {
-        task.cancelled().await;
-        while task.append("tokens", [1]).await.is_ok() {}
-        Ok(Value::Null)
-    });
-    let mut reader = client.read_stream("chat", "1", "tokens").follow();
-    let read = async { while reader.next().await.unwrap().is_some() {} };
-    tokio::select! {
-        result = timeout(DEADLINE, read) => result.unwrap(),
-        result = worker.run() => panic!("the worker has stopped: {result:?}"),
-    }
-    assert_eq!(reader.end().unwrap().state, "Failed");
 }

@@ -217,7 +217,13 @@ async fn a_task_can_be_driven_without_a_worker() {
     assert_eq!(client.get_task("job", first.id).await.unwrap().progress, Some(json!(50)));
 
     let error = task::TaskError { code: "busy".into(), message: "later".into(), stack: None };
-    let report = Report::Fail { lease: first.lease, error, permanent: false, delay_ms: None };
+    let report = Report::Fail {
+        lease: first.lease,
+        error,
+        permanent: false,
+        delay_ms: None,
+        append_failed: false,
+    };
     let results = client.report_tasks("job", vec![report]).await.unwrap();
     assert_eq!(results[0].result, ReportStatus::Failed);
     let waited = client.wait("job", "1").max_wait(DEADLINE).await.unwrap();

@@ -263,6 +263,10 @@ impl Expression {
         zones
     }
 
+    pub(crate) fn reads_created(&self) -> bool {
+        self.root.any(&|what| matches!(what, Operation::Created))
+    }
+
     pub(crate) fn reads_actor(&self) -> bool {
         self.root.any(&|what| matches!(what, Operation::Actor))
     }

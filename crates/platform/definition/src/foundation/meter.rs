@@ -26,7 +26,7 @@ pub const COPY_BYTES_PER_UNIT: usize = 256;
 /// The list items or counters that one unit scans.
 pub const ITEMS_PER_UNIT: usize = 16;
 
-/// Counts the work of one command, one timer entry or one query.
+/// Counts the work of one command, one wake entry or one query.
 ///
 /// There are two budgets. The budget of the entry is checked only between steps (events, instances,
 /// steps of a transaction), so an entry can exceed it by one step, and the result of a step never

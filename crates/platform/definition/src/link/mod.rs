@@ -21,12 +21,12 @@
 //! # Ok::<(), &str>(())
 //! ```
 
-mod misfit;
+mod incompatibility;
 mod pair;
 mod tasks;
 mod unknown;
 
-pub use self::misfit::{Cause, Contact, Effect, Misfit};
+pub use self::incompatibility::{Cause, Contact, Effect, Incompatibility};
 pub use self::pair::{Pair, missing, renamed_outputs, withdrawn_fields};
 pub use self::tasks::{compare_tasks, renamed_ordered_tasks, replaced_tasks};
 pub use self::unknown::{Versions, without_newer_fields};
@@ -40,7 +40,7 @@ use crate::syntax::wording::join;
 
 /// Returns what [fails](Effect::Fails) where `definition` names the machine of `other`, if these two
 /// are the only versions.
-pub fn check(definition: &Definition, other: &Definition) -> Vec<Misfit> {
+pub fn check(definition: &Definition, other: &Definition) -> Vec<Incompatibility> {
     let pair = Pair {
         definition,
         other,
@@ -49,29 +49,29 @@ pub fn check(definition: &Definition, other: &Definition) -> Vec<Misfit> {
         meets: &|_| true,
         meter: &Meter::new(usize::MAX),
     };
-    let mut misfits = pair.misfits();
-    misfits.retain(|misfit| misfit.effect == Effect::Fails);
-    misfits.dedup();
-    misfits
+    let mut incompatibilities = pair.incompatibilities();
+    incompatibilities.retain(|incompatibility| incompatibility.effect == Effect::Fails);
+    incompatibilities.dedup();
+    incompatibilities
 }
 
 impl Checked {
-    /// Adds misfits as errors and as warnings. `source` is the text that was parsed.
-    pub fn add_misfits(
+    /// Adds incompatibilities as errors and as warnings. `source` is the text that was parsed.
+    pub fn add_incompatibilities(
         &mut self,
         source: &str,
         format: Format,
-        errors: &[Misfit],
-        warnings: &[Misfit],
+        errors: &[Incompatibility],
+        warnings: &[Incompatibility],
     ) {
         let root = read(source, format, &mut Report::new(format));
         let span =
             |path| root.as_ref().and_then(|root| find_key(root, "", path)).unwrap_or_default();
         let mut report = Report::new(format);
-        for Misfit { path, message, hint, .. } in errors {
+        for Incompatibility { path, message, hint, .. } in errors {
             report.error(span(path), path, message.clone(), Some(hint.clone()));
         }
-        for Misfit { path, message, hint, .. } in warnings {
+        for Incompatibility { path, message, hint, .. } in warnings {
             report.warning(span(path), path, message.clone(), Some(hint.clone()));
         }
         let (errors, warnings) = report.finish(source);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::misfit::{Contact, Effect, Misfit, field_name};
+use super::incompatibility::{Contact, Effect, Incompatibility, field_name};
 use super::unknown::{Versions, remove_optional};
 use crate::expr::Expression;
 use crate::expr::field::Field;
@@ -67,17 +67,17 @@ struct Site<'a> {
 
 /// Reports the places at which `definition` names `machine`, which does not exist. The result is
 /// incomplete if `meter` is exhausted.
-pub fn missing(definition: &Definition, machine: &str, meter: &Meter) -> BTreeSet<Misfit> {
-    let misfits = references_to(definition, machine, meter).map(|(path, reference)| {
+pub fn missing(definition: &Definition, machine: &str, meter: &Meter) -> BTreeSet<Incompatibility> {
+    let incompatibilities = references_to(definition, machine, meter).map(|(path, reference)| {
         meter.charge(MISMATCH_COST);
         let contact = match reference {
             Reference::Invoke(..) => Contact::Input,
             Reference::Send(action, _) => Contact::Message(action.event.clone()),
         };
         let hint = "apply it first, or pass both files to one `quorate apply`";
-        Misfit::new(&path, contact, format!("machine {machine:?} does not exist"), hint)
+        Incompatibility::new(&path, contact, format!("machine {machine:?} does not exist"), hint)
     });
-    misfits.collect()
+    incompatibilities.collect()
 }
 
 /// For each message to `receiver`, finds a field that it declares, and that the `new` version of the
@@ -106,8 +106,8 @@ pub fn renamed_outputs(
     old: &Definition,
     new: &Definition,
     meter: &Meter,
-) -> Vec<Misfit> {
-    let misfits = references_to(parent, new.name(), meter).filter_map(|(path, reference)| {
+) -> Vec<Incompatibility> {
+    let incompatibilities = references_to(parent, new.name(), meter).filter_map(|(path, reference)| {
         let Reference::Invoke(invocation, _) = reference else { return None };
         let [before, after] = [old, new].map(|child| returned_fields(child, invocation, meter));
         let lost = field_name(before.matches?.difference(&after.matches?).next()?);
@@ -119,12 +119,12 @@ pub fn renamed_outputs(
         );
         let hint =
             "if that is a rename, return both fields until the old parents are no longer in use";
-        Some(Misfit {
+        Some(Incompatibility {
             effect: Effect::MayFail,
-            ..Misfit::new(&path, Contact::Output, message, hint)
+            ..Incompatibility::new(&path, Contact::Output, message, hint)
         })
     });
-    misfits.collect()
+    incompatibilities.collect()
 }
 
 /// Compares the outputs of all final states of `child` with what an invocation declares.
@@ -191,30 +191,36 @@ fn key_path(state: &State, reference: &Reference<'_>) -> String {
 
 impl Pair<'_> {
     /// Checks the places at which `definition` names the machine of `other`. The result is sorted,
-    /// and has a misfit once for each invocation or message that has it.
-    pub fn misfits(&self) -> Vec<Misfit> {
+    /// and has an incompatibility once for each invocation or message that has it.
+    pub fn incompatibilities(&self) -> Vec<Incompatibility> {
         let mut all = Vec::new();
         for (path, reference) in references_to(self.definition, self.other.name(), self.meter) {
-            let mut misfits = BTreeSet::new();
+            let mut incompatibilities = BTreeSet::new();
             match reference {
                 Reference::Invoke(invocation, child) => {
-                    misfits.extend(self.check_invoke(&path, invocation, child));
+                    incompatibilities.extend(self.check_invoke(&path, invocation, child));
                 }
                 Reference::Send(action, event) => {
                     let context = self.definition.context();
                     if let Some(site) = self.site(&path, Contact::Message(action.event.clone())) {
                         let data = Given { values: &action.data, context, event };
                         let hint = "add it to the `on` of one of its states";
-                        misfits.extend(self.check_event(&site, &action.event, data, hint));
+                        incompatibilities.extend(self.check_event(
+                            &site,
+                            &action.event,
+                            data,
+                            hint,
+                        ));
                     }
                     if let Some(values) = &action.create
                         && let Some(site) = self.site(&path, Contact::Create(action.event.clone()))
                     {
-                        misfits.extend(self.check_context(&site, Given { values, context, event }));
+                        incompatibilities
+                            .extend(self.check_context(&site, Given { values, context, event }));
                     }
                 }
             }
-            all.extend(misfits);
+            all.extend(incompatibilities);
         }
         all.sort();
         all
@@ -224,13 +230,18 @@ impl Pair<'_> {
         (self.meets)(&contact).then_some(Site { path, contact })
     }
 
-    fn failure(&self, site: &Site<'_>, message: String, hint: &str) -> Misfit {
+    fn failure(&self, site: &Site<'_>, message: String, hint: &str) -> Incompatibility {
         self.meter.charge(MISMATCH_COST);
-        Misfit::new(site.path, site.contact.clone(), message, hint)
+        Incompatibility::new(site.path, site.contact.clone(), message, hint)
     }
 
-    fn check_invoke(&self, path: &str, invocation: &Invocation, child: &Child) -> Vec<Misfit> {
-        let mut misfits = Vec::new();
+    fn check_invoke(
+        &self,
+        path: &str,
+        invocation: &Invocation,
+        child: &Child,
+    ) -> Vec<Incompatibility> {
+        let mut incompatibilities = Vec::new();
         let input = Given {
             values: invocation.input.as_deref().unwrap_or_default(),
             context: self.definition.context(),
@@ -241,28 +252,46 @@ impl Pair<'_> {
         {
             let hint = "children get this event when they are cancelled; handle it, name another \
                         with `cancelEvent`, or set `abandon` to let them run on";
-            misfits = self.check_event(&site, event, Given { values: &[], ..input }, hint);
-            if !misfits.is_empty() && !self.may_cancel(invocation) {
-                misfits.iter_mut().for_each(|misfit| misfit.effect = Effect::FailsForOperators);
+            incompatibilities =
+                self.check_event(&site, event, Given { values: &[], ..input }, hint);
+            if !incompatibilities.is_empty() && !self.may_cancel(invocation) {
+                incompatibilities
+                    .iter_mut()
+                    .for_each(|incompatibility| incompatibility.effect = Effect::FailsForOperators);
             }
         }
         if let Some(site) = self.site(path, Contact::Input) {
-            misfits.extend(self.check_context(&site, input));
+            incompatibilities.extend(self.check_context(&site, input));
+            incompatibilities.extend(self.check_initial_state(&site));
         }
         if let Some(site) = self.site(path, Contact::Output) {
-            misfits.extend(self.check_outputs(&site, invocation));
+            incompatibilities.extend(self.check_outputs(&site, invocation));
         }
-        misfits
+        incompatibilities
     }
 
-    fn check_context(&self, site: &Site<'_>, given: Given<'_>) -> Vec<Misfit> {
+    fn check_context(&self, site: &Site<'_>, given: Given<'_>) -> Vec<Incompatibility> {
         let what = format!("the context of {:?}", self.other.name());
         let declared = self.other.context();
         let mismatches = self.compare(given, declared);
         mismatches.iter().map(|it| self.describe(site, &what, given, declared, it)).collect()
     }
 
-    fn check_outputs(&self, site: &Site<'_>, invocation: &Invocation) -> Vec<Misfit> {
+    /// Checks that no `limit` can reject the creation of a child.
+    fn check_initial_state(&self, site: &Site<'_>) -> Option<Incompatibility> {
+        let child = self.other;
+        let (limited, ..) = child.limits(child.initial_leaf(child.initial())).next()?;
+        let state = child.state_name(limited);
+        let message =
+            format!("the child {:?} starts in {state:?}, which has a `limit`", child.name());
+        let hint = format!(
+            "to wait for a slot, start it in a queue state with `always = {state:?}`; to go \
+             elsewhere, add a fallback there, as in [{state:?}, \"Full\"]"
+        );
+        Some(self.failure(site, message, &hint))
+    }
+
+    fn check_outputs(&self, site: &Site<'_>, invocation: &Invocation) -> Vec<Incompatibility> {
         let other = self.other;
         let name = other.name();
         self.meter.charge(other.state_count());
@@ -273,7 +302,7 @@ impl Pair<'_> {
             let hint = "a child is done when it enters a final state at the top level";
             return vec![self.failure(site, message, hint)];
         }
-        let mut misfits = Vec::new();
+        let mut incompatibilities = Vec::new();
         for state in ends.map(|state| other.node(state)) {
             let values: &[_] = match &state.result {
                 Some(FinalResult::Error { .. }) => continue,
@@ -285,10 +314,16 @@ impl Pair<'_> {
             // The parent ignores what it does not declare.
             for mismatch in mismatches.iter().filter(|(_, it)| *it != Mismatch::Unknown) {
                 let what = format!("the `output` that is expected of {name:?} in {:?}", state.path);
-                misfits.push(self.describe(site, &what, given, invocation.output(), mismatch));
+                incompatibilities.push(self.describe(
+                    site,
+                    &what,
+                    given,
+                    invocation.output(),
+                    mismatch,
+                ));
             }
         }
-        misfits
+        incompatibilities
     }
 
     /// Whether a definition can end an invocation while children are running. Cancellations by
@@ -330,7 +365,7 @@ impl Pair<'_> {
         event: &str,
         data: Given<'_>,
         hint: &str,
-    ) -> Vec<Misfit> {
+    ) -> Vec<Incompatibility> {
         let other = self.other;
         let name = other.name();
         if !other.knows_event(event) {
@@ -338,22 +373,22 @@ impl Pair<'_> {
             let message = format!("machine {name:?} does not handle the event {event:?}");
             return vec![self.failure(site, message, similar.as_deref().unwrap_or(hint))];
         }
-        let mut misfits = Vec::new();
+        let mut incompatibilities = Vec::new();
         if !self.may_permit(event) {
             let message = format!("the event {event:?} of machine {name:?} requires a role");
             let hint = "a message has only the roles in `sendRoles`; list one there";
-            misfits.push(self.failure(site, message, hint));
+            incompatibilities.push(self.failure(site, message, hint));
         }
         let payloads = other.payloads_for(event);
         if payloads.is_empty() {
             // Such an event takes any data, and reads none of it.
             let unread = self.check_payload(site, event, data, &[]);
-            misfits.extend(unread.into_iter().filter(|it| it.effect == Effect::LeftOut));
+            incompatibilities.extend(unread.into_iter().filter(|it| it.effect == Effect::LeftOut));
         }
         for payload in payloads {
-            misfits.extend(self.check_payload(site, event, data, payload));
+            incompatibilities.extend(self.check_payload(site, event, data, payload));
         }
-        misfits
+        incompatibilities
     }
 
     fn check_payload(
@@ -362,7 +397,7 @@ impl Pair<'_> {
         event: &str,
         data: Given<'_>,
         payload: &[Field],
-    ) -> Vec<Misfit> {
+    ) -> Vec<Incompatibility> {
         let mismatches = self.compare(data, payload);
         let unknown = mismatches.iter().filter(|(_, it)| *it == Mismatch::Unknown);
         let mut rejected: BTreeSet<_> = unknown.map(|(field, _)| field.clone()).collect();
@@ -371,14 +406,14 @@ impl Pair<'_> {
         }
         let what = format!("the payload of {event:?} in {:?}", self.other.name());
         let describe = |found: &(FieldPath, Mismatch)| {
-            let mut misfit = self.describe(site, &what, data, payload, found);
+            let mut incompatibility = self.describe(site, &what, data, payload, found);
             let (field, mismatch) = found;
             if *mismatch == Mismatch::Unknown && !rejected.contains(field) {
-                misfit.effect = Effect::LeftOut;
-                misfit.message.push_str(", so this optional field is left out");
-                misfit.hint = "migrate the receivers if they need it".to_owned();
+                incompatibility.effect = Effect::LeftOut;
+                incompatibility.message.push_str(", so this optional field is left out");
+                incompatibility.hint = "migrate the receivers if they need it".to_owned();
             }
-            misfit
+            incompatibility
         };
         mismatches.iter().map(describe).collect()
     }
@@ -410,20 +445,22 @@ impl Pair<'_> {
         given: Given<'_>,
         declared: &[Field],
         (field, mismatch): &(FieldPath, Mismatch),
-    ) -> Misfit {
-        let mut misfit = Misfit::of_field(site.path, site.contact.clone(), what, field, mismatch);
+    ) -> Incompatibility {
+        let mut incompatibility =
+            Incompatibility::of_field(site.path, site.contact.clone(), what, field, mismatch);
         if let ([name], Mismatch::Unknown) = (&field[..], mismatch) {
             let names = declared.iter().map(|it| it.name.as_str());
-            misfit.hint = self.suggest(name, declared.len(), names).unwrap_or(misfit.hint);
+            incompatibility.hint =
+                self.suggest(name, declared.len(), names).unwrap_or(incompatibility.hint);
         }
         // Whoever has accepted a doubt about one expression has not accepted it about another.
-        if misfit.effect == Effect::MayFail
+        if incompatibility.effect == Effect::MayFail
             && let Some((_, value)) = given.values.iter().find(|(name, _)| *name == field[0])
         {
             self.meter.charge(value.text().len() / 8);
-            misfit.cause.detail.push_str(value.text());
+            incompatibility.cause.detail.push_str(value.text());
         }
-        misfit
+        incompatibility
     }
 
     /// The cost depends only on the `count` of the candidates, so a better suggestion does not change

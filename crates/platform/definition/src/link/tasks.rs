@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::misfit::{Contact, Effect, Misfit};
+use super::incompatibility::{Contact, Effect, Incompatibility};
 use crate::expr::field::Field;
 use crate::expr::field::compare::{Comparison, FieldPath, Flow, MISMATCH_COST, Mismatch};
 use crate::expr::lexer::have_same_tokens;
@@ -17,8 +17,8 @@ const RENAME_HINT: &str = "this could break running workers; give the changed ta
 /// Finds the changes in `new` that could break a worker that was written for `old`, as
 /// [`Effect::MayFail`], and the input fields that the tasks of `old` lack, as [`Effect::LeftOut`].
 /// The result is incomplete if `meter` is exhausted.
-pub fn compare_tasks(old: &Definition, new: &Definition, meter: &Meter) -> Vec<Misfit> {
-    let mut misfits = Vec::new();
+pub fn compare_tasks(old: &Definition, new: &Definition, meter: &Meter) -> Vec<Incompatibility> {
+    let mut incompatibilities = Vec::new();
     meter.charge(new.tasks().len());
     for task in new.tasks() {
         let Some(before) = old.task(&task.name).filter(|_| !meter.is_exhausted()) else { continue };
@@ -32,9 +32,15 @@ pub fn compare_tasks(old: &Definition, new: &Definition, meter: &Meter) -> Vec<M
         outputs.fields(before.output(), task.output());
         // The cluster ignores output that is not declared.
         outputs.mismatches.retain(|(_, mismatch)| *mismatch != Mismatch::Unknown);
-        misfits.extend(renamed_field(task, "input", &old_input, &new_input, &inputs));
-        misfits.extend(renamed_field(task, "output", before.output(), task.output(), &outputs));
-        misfits.extend(changed_key(before, task, meter));
+        incompatibilities.extend(renamed_field(task, "input", &old_input, &new_input, &inputs));
+        incompatibilities.extend(renamed_field(
+            task,
+            "output",
+            before.output(),
+            task.output(),
+            &outputs,
+        ));
+        incompatibilities.extend(changed_key(before, task, meter));
 
         for (what, comparison) in [
             (format!("the input that the workers of {name:?} know"), inputs),
@@ -42,25 +48,30 @@ pub fn compare_tasks(old: &Definition, new: &Definition, meter: &Meter) -> Vec<M
         ] {
             for (field, mismatch) in &comparison.mismatches {
                 let contact = Contact::Task(name.clone());
-                let mut misfit = Misfit::of_field(&path, contact, &what, field, mismatch);
-                misfit.cause.detail.push_str(&what);
+                let mut incompatibility =
+                    Incompatibility::of_field(&path, contact, &what, field, mismatch);
+                incompatibility.cause.detail.push_str(&what);
                 let (effect, hint) = if *mismatch == Mismatch::Unknown {
                     (Effect::LeftOut, "new workers must also run the older tasks, which lack it")
                 } else {
                     (Effect::MayFail, RENAME_HINT)
                 };
-                misfits.push(Misfit { effect, hint: hint.to_owned(), ..misfit });
+                incompatibilities.push(Incompatibility {
+                    effect,
+                    hint: hint.to_owned(),
+                    ..incompatibility
+                });
             }
         }
     }
-    misfits
+    incompatibilities
 }
 
-fn warning(task: &Task, message: String, hint: &str) -> Misfit {
+fn warning(task: &Task, message: String, hint: &str) -> Incompatibility {
     let contact = Contact::Task(task.name.clone());
-    Misfit {
+    Incompatibility {
         effect: Effect::MayFail,
-        ..Misfit::new(&join("tasks", &task.name), contact, message, hint)
+        ..Incompatibility::new(&join("tasks", &task.name), contact, message, hint)
     }
 }
 
@@ -72,7 +83,7 @@ fn renamed_field(
     old: &[Field],
     new: &[Field],
     comparison: &Comparison<'_>,
-) -> Option<Misfit> {
+) -> Option<Incompatibility> {
     let reported = comparison.mismatches.iter().filter(|(_, it)| *it == Mismatch::Missing);
     let reported: BTreeSet<&FieldPath> = reported.map(|(field, _)| field).collect();
     let only_in = |one, other| {
@@ -92,7 +103,7 @@ fn renamed_field(
     Some(warning(task, message, RENAME_HINT))
 }
 
-fn changed_key(old: &Task, new: &Task, meter: &Meter) -> Option<Misfit> {
+fn changed_key(old: &Task, new: &Task, meter: &Meter) -> Option<Incompatibility> {
     let relies_on_key = |task: &Task| {
         task.ordered
             || task.concurrency.is_some_and(|it| it.per_key.is_some())
@@ -121,11 +132,11 @@ pub fn replaced_tasks(
     new: &Definition,
     bypasses: impl Fn(&str, &str) -> bool,
     meter: &Meter,
-) -> Vec<Misfit> {
+) -> Vec<Incompatibility> {
     meter.charge(old.tasks().len() + new.tasks().len());
     let added: Vec<_> = new.tasks().iter().filter(|it| old.task(&it.name).is_none()).collect();
     let dropped = old.tasks().iter().filter(|it| new.task(&it.name).is_none());
-    let misfits = dropped.take_while(|_| !meter.is_exhausted()).filter_map(|task| {
+    let incompatibilities = dropped.take_while(|_| !meter.is_exhausted()).filter_map(|task| {
         let name = &task.name;
         let other = &added.iter().find(|it| bypasses(name, &it.name))?.name;
         let message = format!(
@@ -136,32 +147,37 @@ pub fn replaced_tasks(
              resume them once they have their limits",
             new.name()
         );
-        let misfit = Misfit::new(&join("tasks", name), Contact::Task(name.clone()), message, &hint);
-        Some(Misfit { effect: Effect::MayFail, ..misfit })
+        let incompatibility = Incompatibility::new(&join("tasks", name), Contact::Task(name.clone()), message, &hint);
+        Some(Incompatibility { effect: Effect::MayFail, ..incompatibility })
     });
-    misfits.collect()
+    incompatibilities.collect()
 }
 
-/// Returns a misfit for each `ordered` task that `new` may have renamed, and that `has_open_tasks`.
+/// Returns an incompatibility for each `ordered` task that `new` may have renamed, and that `has_open_tasks`.
 /// The tasks with the new name would overtake them.
 pub fn renamed_ordered_tasks(
     old: &Definition,
     new: &Definition,
     has_open_tasks: impl Fn(&str) -> bool,
-) -> Vec<Misfit> {
+) -> Vec<Incompatibility> {
     let Some(added) = new.tasks().iter().find(|it| it.ordered && old.task(&it.name).is_none())
     else {
         return Vec::new();
     };
     let dropped = old.tasks().iter().filter(|it| it.ordered && new.task(&it.name).is_none());
-    let misfits = dropped.filter(|it| has_open_tasks(&it.name)).map(|task| {
+    let incompatibilities = dropped.filter(|it| has_open_tasks(&it.name)).map(|task| {
         let name = &task.name;
         let message =
             format!("{:?} could overtake the open tasks of the ordered {name:?}", added.name);
         let hint = "keep the name, or wait until its queue is empty";
-        Misfit::new(&join("tasks", &added.name), Contact::Task(name.clone()), message, hint)
+        Incompatibility::new(
+            &join("tasks", &added.name),
+            Contact::Task(name.clone()),
+            message,
+            hint,
+        )
     });
-    misfits.collect()
+    incompatibilities.collect()
 }
 
 fn input_of(definition: &Definition, task: &Task, meter: &Meter) -> Vec<Field> {

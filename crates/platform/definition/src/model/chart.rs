@@ -336,6 +336,17 @@ impl Tree {
         self.ancestors(self.initial_leaf(target)).take_while(move |state| Some(*state) != domain)
     }
 
+    /// The states that a transition from `source` to `target` enters and that need not be active
+    /// before, innermost first.
+    pub(crate) fn newly_entered(
+        &self,
+        source: Option<StateId>,
+        target: StateId,
+    ) -> impl Iterator<Item = StateId> {
+        let is_new = move |state: &StateId| source.is_none_or(|it| !self.is_within(it, *state));
+        self.entered(None, target).take_while(is_new)
+    }
+
     /// Finds the state that a `target` means where `source` declares it: `#A.B` is a full path,
     /// `.B` starts among the children, and `A.B` at the nearest level that has an `A`.
     pub(crate) fn resolve(&self, source: Option<StateId>, target: &str) -> Option<StateId> {

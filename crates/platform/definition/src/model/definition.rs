@@ -318,9 +318,8 @@ impl Definition {
 
     /// Returns whether an `always` or `onDone` transition may follow a transition into `leaf`.
     pub fn may_continue(&self, leaf: StateId) -> bool {
-        let is_done = self.get(leaf).is_final
-            && self.parent(leaf).is_some_and(|parent| !self.get(parent).on_done.is_empty());
-        is_done || self.active(leaf).any(|state| !state.always.is_empty())
+        !self.raised_on_done(leaf).is_empty()
+            || self.active(leaf).any(|state| !state.always.is_empty())
     }
 
     /// The full path of a state.

@@ -14,5 +14,6 @@ pub(crate) mod paths;
 pub(crate) mod proof;
 pub(crate) mod reachability;
 pub(crate) mod references;
+mod rest;
 pub mod stream;
 pub mod task;

@@ -42,6 +42,25 @@ impl Move<'_> {
         };
         definition.domain(source, target, self.transition.reenter)
     }
+
+    /// Returns the indexes of the fields that the transition assigns if it is taken in `leaf`,
+    /// including those in the `exit` and the `entry` of states.
+    pub(crate) fn assigned_fields(
+        &self,
+        definition: &Definition,
+        leaf: StateId,
+    ) -> BTreeSet<usize> {
+        let mut actions = vec![&self.transition.actions];
+        if let Some(target) = self.transition.target {
+            let domain = self.domain(definition, leaf, target);
+            let exited = definition.ancestors(leaf).take_while(|it| Some(*it) != domain);
+            actions.extend(exited.map(|state| &definition.node(state).exit));
+            let entered = definition.tree.entered(domain, target);
+            actions.extend(entered.map(|state| &definition.node(state).entry));
+        }
+        let tables = actions.into_iter().flat_map(|it| it.assign.iter());
+        tables.flatten().map(|(index, _)| *index).collect()
+    }
 }
 
 /// Returns the transitions that can be taken in `leaf`, innermost first. It leaves out those for events

@@ -27,6 +27,28 @@ fn definition(machine: &str, chart: &str) -> Arc<Definition> {
 }
 
 #[test]
+fn a_child_cannot_start_in_a_limited_state() {
+    let parent = definition("m", "states.A.invoke = { machine = 'child', abandon = true }");
+    let child = definition("child", "states.A = { limit.max = 1, initial = 'X', states.X = {} }");
+    let [incompatibility] = &link::check(&parent, &child)[..] else {
+        panic!("expected one incompatibility")
+    };
+    assert_eq!(incompatibility.message, r#"the child "child" starts in "A", which has a `limit`"#);
+    assert!(
+        incompatibility.hint.contains(r#"a queue state with `always = "A"`"#),
+        "{}",
+        incompatibility.hint
+    );
+}
+
+#[test]
+fn a_child_can_start_in_the_queue_of_a_limited_state() {
+    let parent = definition("m", "states.A.invoke = { machine = 'child', abandon = true }");
+    let child = definition("child", "states.A.always = 'B'\nstates.B.limit.max = 1");
+    assert_eq!(link::check(&parent, &child), []);
+}
+
+#[test]
 fn each_mismatch_between_two_machines_is_an_error_with_a_position() {
     let child = definition("child", CHILD);
     let invoke = |keys| {
@@ -61,7 +83,7 @@ fn each_mismatch_between_two_machines_is_an_error_with_a_position() {
     ] {
         let mut checked = check("m", &chart);
         let errors = link::check(&definition("m", &chart), &child);
-        checked.add_misfits(&source("m", &chart), Format::Toml, &errors, &[]);
+        checked.add_incompatibilities(&source("m", &chart), Format::Toml, &errors, &[]);
         match &checked.errors[..] {
             [] => assert_eq!(expected, "", "{chart}"),
             [error] => {
@@ -122,7 +144,7 @@ fn a_value_fits_or_may_fail_or_fails() {
             meter: &Meter::default(),
         };
         assert_eq!(
-            pair.misfits().iter().map(|it| it.effect).min(),
+            pair.incompatibilities().iter().map(|it| it.effect).min(),
             expected,
             "{value}: {declared}"
         );

@@ -18,6 +18,7 @@ mod fields;
 mod footprint;
 mod indexes;
 mod invocations;
+mod limits;
 mod links;
 mod object;
 mod parse;

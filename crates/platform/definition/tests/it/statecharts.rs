@@ -198,21 +198,6 @@ fn a_cycle_of_unguarded_eventless_transitions_is_an_error() {
 }
 
 #[test]
-fn the_last_transition_of_a_timeout_cannot_enter_a_limited_parent_or_child() {
-    let body = |limited: &str, target: &str| {
-        format!(
-            "initial = 'P'\nstates.{limited}.limit.max = 1\nstates.P.initial = 'A'\n\
-             states.P.states.A = {{ timeout = '1s', onTimeout = '{target}' }}\n\
-             states.P.states.B.tags = []\nstates.Q.initial = 'X'\nstates.Q.states.X.tags = []"
-        )
-    };
-    for (limited, target) in [("Q", "Q.X"), ("Q.states.X", "Q"), ("P", "P")] {
-        assert!(first_error(&body(limited, target)).contains("with a `limit`"), "{limited}");
-    }
-    valid(&body("P", "B"));
-}
-
-#[test]
 fn depth_paths_timers_wildcards_and_sources_are_bounded() {
     let nested = |depth, name: &str| {
         (0..depth).fold("{}".to_owned(), |it, _| {

@@ -1,4 +1,4 @@
-//! Who may do what: principals with their roles and keys, and the proposals that they sign.
+//! Access control: principals with their roles and keys, and the proposals that they sign.
 //!
 //! | key | value |
 //! |---|---|
@@ -18,7 +18,7 @@ pub use self::principals::{
 use self::replay::UsedSignatures;
 pub use self::signed::{MAX_SIGNED_BYTES, SignedProposal, Statement, verify_signature};
 use crate::error::{Applied, Reason, Rejected, SignatureError};
-use crate::instance::{Database, ProposeCommand};
+use crate::instance::Database;
 use crate::storage::Storage;
 use crate::storage::audit::Audit;
 
@@ -31,23 +31,22 @@ pub(crate) struct Access {
 
 /// A signed proposal that may be applied.
 pub(crate) struct Authenticated {
-    /// The proposal, with the roles of its signer.
-    pub(crate) proposal: ProposeCommand,
-    pub(crate) signer: String,
+    /// Its proposal has the roles of the signer.
+    pub(crate) statement: Statement,
     pub(crate) public_key: [u8; 32],
 }
 
 impl Access {
-    /// Verifies a signed proposal, and remembers it so that it cannot be replayed.
+    /// Verifies a signed proposal, and checks that it is no replay.
     ///
-    /// A rejection here is not recorded in the history of the instance, or anyone could fill that.
+    /// A rejection here is not recorded in the instance's history, or any caller could flood it.
     pub(crate) fn authenticate(
-        &mut self,
-        db: &mut Database,
+        &self,
+        db: &Database,
         entry: &Context,
         signed: &SignedProposal,
     ) -> Applied<Authenticated> {
-        let statement =
+        let mut statement =
             signed.parse().map_err(|error| Rejected::new(entry, "", Reason::invalid(&error)))?;
         let verify = || {
             let public_key = signed.verify(&statement, &self.principals, db.log_ms())?;
@@ -60,10 +59,14 @@ impl Access {
         let public_key = verify().map_err(|error| {
             Rejected::new(entry, &statement.proposal.machine, Reason::Signature(error))
         })?;
-        self.used_signatures.insert(db, &signed.text, &statement);
-        let mut proposal = statement.proposal;
+        let proposal = &mut statement.proposal;
         proposal.roles = Some(self.principals.roles(&statement.by, &proposal.machine));
-        Ok(Authenticated { proposal, signer: statement.by, public_key })
+        Ok(Authenticated { statement, public_key })
+    }
+
+    /// Records that a signed text was applied, so that it cannot be replayed.
+    pub(crate) fn use_signature(&mut self, db: &mut Database, text: &str, statement: &Statement) {
+        self.used_signatures.insert(db, text, statement);
     }
 
     /// Forgets some of the signatures that would be refused as expired anyway.

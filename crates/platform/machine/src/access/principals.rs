@@ -80,7 +80,8 @@ impl Principal {
         self.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
     }
 
-    /// Only an operator that never expires keeps a cluster from locking everyone out.
+    /// Whether the principal is an operator that never expires. A cluster needs one to avoid
+    /// lockout.
     fn is_permanent_operator(&self) -> bool {
         self.is_operator() && self.expires_ms.is_none()
     }
@@ -151,8 +152,8 @@ impl Principals {
         match change {
             AccessChange::Key { .. } => None,
             AccessChange::Add { name, principal } if principal.is_permanent_operator() => {
-                // The first principal ends the rights of all other certificates, so it must be the
-                // caller's certificate.
+                // Adding the first principal revokes the rights of all other certificates, so it
+                // must be the caller's own certificate.
                 let is_other = |caller: &String| caller != name || principal.token.is_some();
                 (is_open && requester.name.as_ref().is_some_and(is_other))
                     .then_some(TableOutcome::Lockout)

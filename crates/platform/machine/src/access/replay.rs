@@ -2,9 +2,9 @@
 //! replies cannot do that, because it forgets old requests.
 //!
 //! A signature is forgotten once it has expired. A restore can set log time back to before that, so
-//! the latest expiry of the forgotten ones is kept, and no signature up to it is accepted again. It
-//! is kept for each cluster id in the signed texts: a key that is created after the restore has a
-//! new id, and so is not affected.
+//! the latest forgotten expiry is kept, and signatures that expire no later are rejected. It is
+//! kept per cluster id in the signed texts: a key that is created after the restore has a new id,
+//! and so is not affected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

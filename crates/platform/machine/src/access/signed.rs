@@ -3,8 +3,8 @@
 //! keeps the text and the signature as proof.
 //!
 //! Each signature is checked twice: by the node that receives the proposal, and in `apply` on every
-//! node. Only `apply` checks for expiry and replays. A retry gets the stored reply without reaching
-//! `apply`, even after the signature has expired.
+//! node. Only `apply` checks for expiry and replays. A retry receives the stored reply without
+//! reaching `apply`, even after the signature has expired.
 
 use quorate_api::access::Role;
 use quorate_api::header::check_key;
@@ -166,7 +166,7 @@ impl SignedProposal {
 
 impl Statement {
     /// The request id, derived from the signer and the signed idempotency key. A retry has the same
-    /// id, so it gets the original reply.
+    /// id, so it receives the original reply.
     pub fn request_id(&self) -> RequestId {
         let hash =
             Hash::of(&[PURPOSE.as_bytes(), &[0], self.by.as_bytes(), &[0], self.key.as_bytes()]);

@@ -1,8 +1,8 @@
-//! Accepted work that cannot be done now (`docs/reference/incidents.md`, ADR 99).
+//! Blocked work: accepted work that cannot run now (`docs/reference/incidents.md`, ADR 99).
 //!
-//! If the cause passes by itself, the work is *waiting*, and the scheduler tries it again. Otherwise
-//! it is an *incident*, and an operator does that. Both have the same record, which holds the job.
-//! [`BlockedWriter::set_aside`] is the one function that decides between them.
+//! After a transient error, the work is *waiting*, and the scheduler retries it. Otherwise it is an
+//! *incident*, and an operator must repair it. Both have the same record, which holds the job.
+//! [`BlockedWriter::block`] is the one function that decides between them.
 //!
 //! | file | contents |
 //! |---|---|
@@ -18,9 +18,10 @@ use std::sync::Arc;
 
 use quorate_api::incident::IncidentAction;
 use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::record::{Blocked, Hold, Status, Subject};
+pub(crate) use self::record::{BlockHandle, Blocked, Status, Subject};
 use self::retry::Round;
 use crate::job::OpenWork;
 use crate::quota::Quota;
@@ -30,17 +31,18 @@ use crate::storage::{SharedMap, Storage};
 /// cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BlockedWork {
-    /// The machines that have some. Work can outlive its machine, so they are given by name.
+    /// The machines that have blocked work, by name, because work can outlive its machine.
     #[serde(with = "crate::storage::record::map")]
     machines: SharedMap<Arc<str>, Backlog>,
     last_number: u64,
-    /// Count the jobs that wait, and those that are incidents.
+    /// The version dependencies of waiting jobs. `failed_work` has those of incidents.
     pub(crate) waiting_work: OpenWork,
     pub(crate) failed_work: OpenWork,
-    /// Counts whatever may have removed the cause of a wait.
+    /// A counter of the changes that may have removed the cause of a wait.
     changes: u64,
-    /// What the current command has yet to add to the feed. An incident can arise in the middle of a
-    /// transition, whose own event must come first.
+    /// The incident events that the current command has yet to add to the feed. They are buffered,
+    /// because an incident can arise in the middle of a transition, whose own event must come
+    /// first.
     #[serde(skip)]
     notices: rpds::VectorSync<Notice>,
 }
@@ -53,7 +55,7 @@ struct Backlog {
     round: Round,
 }
 
-/// Something that has happened to an incident.
+/// A change to an incident, to be published in the feed.
 #[derive(Debug)]
 pub(crate) struct Notice {
     pub(crate) action: IncidentAction,
@@ -68,7 +70,7 @@ pub(crate) struct BlockedWriter<'a> {
     storage: &'a mut Storage,
     quota: &'a mut Quota,
     meter: &'a Meter,
-    now_ms: u64,
+    entry: &'a Context,
 }
 
 impl BlockedWork {
@@ -77,12 +79,12 @@ impl BlockedWork {
         storage: &'a mut Storage,
         quota: &'a mut Quota,
         meter: &'a Meter,
-        now_ms: u64,
+        entry: &'a Context,
     ) -> BlockedWriter<'a> {
-        BlockedWriter { work: self, storage, quota, meter, now_ms }
+        BlockedWriter { work: self, storage, quota, meter, entry }
     }
 
-    /// No record has a greater number.
+    /// The highest number given to blocked work so far.
     pub(crate) fn last_number(&self) -> u64 {
         self.last_number
     }
@@ -95,7 +97,7 @@ impl BlockedWork {
         self.notices.push_back_mut(notice);
     }
 
-    /// Returns `None` if there are no notices, which saves an allocation for each command.
+    /// Drains the notices. Returns `None` if there are none, which saves an allocation per command.
     pub(crate) fn take_notices(&mut self) -> Option<rpds::VectorSync<Notice>> {
         (!self.notices.is_empty()).then(|| std::mem::take(&mut self.notices))
     }

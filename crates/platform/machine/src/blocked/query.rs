@@ -16,12 +16,12 @@ use crate::storage::key::{last_number, text_of};
 use crate::storage::record::decode;
 use crate::storage::{Storage, broken_invariant};
 
-/// The most causes that the list of one machine has. Handlers choose their codes freely.
+/// The most causes that are listed for one machine. Handlers can invent any number of codes.
 const MAX_CAUSES: usize = 1_000;
 
 impl Blocked {
     pub(crate) fn matches(&self, filter: &IncidentFilter) -> bool {
-        let fits = |expected: &Option<String>, found: &str| {
+        let matches = |expected: &Option<String>, found: &str| {
             expected.as_deref().is_none_or(|it| it == found)
         };
         filter.kind.is_none_or(|kind| kind == self.subject.kind)
@@ -29,13 +29,13 @@ impl Blocked {
                 .state
                 .as_deref()
                 .is_none_or(|state| is_within_path(&self.subject.state, state))
-            && fits(&filter.instance, &self.subject.instance.id)
-            && fits(&filter.name, &self.subject.name)
-            && fits(&filter.code, self.failure.code())
+            && matches(&filter.instance, &self.subject.instance.id)
+            && matches(&filter.name, &self.subject.name)
+            && matches(&filter.code, self.failure.code())
     }
 
-    /// Iterates over the numbers of a machine's blocked work, or only that of the instances with one id,
-    /// starting with `first`.
+    /// Iterates over the numbers of a machine's blocked work, or only that of the instances with
+    /// one id, starting with `first`.
     pub(crate) fn numbers(
         storage: &Storage,
         machine: &str,
@@ -50,7 +50,7 @@ impl Blocked {
         storage.scan_from(&prefix, &prefix.clone().number(first)).map(|(key, _)| last_number(&key))
     }
 
-    /// Returns a page of the work that matches a filter, and the number with which the next page starts.
+    /// Returns a page of the work that matches a filter, and the first number of the next page.
     pub(crate) fn page(
         storage: &Storage,
         machine: &str,
@@ -77,7 +77,7 @@ impl Blocked {
     pub(crate) fn describe_incident(self) -> api::Incident {
         let Subject { kind, instance, state, name, target, .. } = self.subject;
         api::Incident {
-            id: self.hold.number,
+            id: self.block.number,
             machine: instance.machine.to_string(),
             instance: instance.id.to_string(),
             kind,
@@ -86,9 +86,9 @@ impl Blocked {
             target,
             input: None,
             error: self.failure.into(),
-            created_ms: self.hold.since_ms,
+            created_ms: self.block.since_ms,
             failed_ms: self.failed_ms,
-            failures: self.hold.failures,
+            failures: self.block.failures,
         }
     }
 
@@ -109,7 +109,7 @@ impl Blocked {
                 .wait_reason()
                 .unwrap_or_else(|| broken_invariant("work waits for a lasting cause")),
             message: reason.to_string(),
-            since_ms: self.hold.since_ms,
+            since_ms: self.block.since_ms,
             held: self.job.channel().map_or(0, |channel| channel.held_len(storage)),
         }
     }
@@ -147,12 +147,13 @@ impl BlockedWork {
         causes
     }
 
-    /// Reads the oldest blocked work of an instance.
+    /// Reads the oldest work of an instance that became blocked at the log index `from_index` or later.
     pub(crate) fn of_instance(
         &self,
         storage: &Storage,
         instance: &Address,
         status: Status,
+        from_index: u64,
         limit: usize,
     ) -> Vec<Blocked> {
         let Address { machine, id, created } = instance;
@@ -164,7 +165,8 @@ impl BlockedWork {
             .take_while(|_| !meter.is_exhausted());
         let all =
             numbers.filter_map(|number| Blocked::read(storage, machine, status, number, meter));
-        all.filter(|it| it.subject.instance.created == *created).take(limit).collect()
+        let own = all.filter(|it| it.subject.instance.created == *created);
+        own.filter(|it| it.since_index >= from_index).take(limit).collect()
     }
 
     /// Iterates over the incidents of an instance's descendants, oldest first.

@@ -33,11 +33,11 @@ const CAUSE: u8 = kind::BLOCKED + 3;
 /// The logical size of the keys of one record.
 const KEY_BYTES: u64 = 128;
 
-/// Refers to blocked work. The owner of the work keeps it, to lift it when the work is done or
+/// A block handle. The owner of blocked work keeps it, to unblock the work when that is done or
 /// cancelled.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Hold {
-    pub(crate) status: Status,
+pub(crate) struct BlockHandle {
+    status: Status,
     pub(crate) number: u64,
     pub(super) since_ms: u64,
     /// How often the work has failed as an incident.
@@ -50,7 +50,7 @@ pub(crate) enum Status {
     Incident,
 }
 
-/// Describes work for the people who look at it.
+/// Describes blocked work for operators.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Subject {
     pub(crate) kind: WorkKind,
@@ -67,11 +67,13 @@ pub(crate) struct Subject {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Blocked {
-    pub(crate) hold: Hold,
+    pub(crate) block: BlockHandle,
     pub(crate) subject: Subject,
     pub(crate) failure: Failure,
     pub(super) failed_ms: u64,
-    /// What tries the work again.
+    /// The log index of the entry in which the work became blocked under this number.
+    pub(crate) since_index: u64,
+    /// The job that retries the work.
     pub(crate) job: Job,
 }
 
@@ -101,7 +103,7 @@ pub(super) fn causes_of(machine: &str) -> Key {
     Key::new(CAUSE).text(machine)
 }
 
-impl Hold {
+impl BlockHandle {
     pub(crate) fn is_incident(self) -> bool {
         self.status == Status::Incident
     }
@@ -127,7 +129,7 @@ impl Blocked {
     pub(crate) fn notice(&self, action: IncidentAction) -> Notice {
         Notice {
             action,
-            number: self.hold.number,
+            number: self.block.number,
             subject: self.subject.clone(),
             code: self.failure.code().to_owned(),
         }
@@ -135,10 +137,10 @@ impl Blocked {
 
     fn index_keys(&self) -> impl Iterator<Item = Key> {
         let Subject { instance, ancestors, .. } = &self.subject;
-        let own = by_instance(&instance.machine, &instance.id, self.hold.status);
+        let own = by_instance(&instance.machine, &instance.id, self.block.status);
         let inherited =
-            ancestors.iter().filter(|_| self.hold.is_incident()).copied().map(by_ancestor);
-        std::iter::once(own).chain(inherited).map(|prefix| prefix.number(self.hold.number))
+            ancestors.iter().filter(|_| self.block.is_incident()).copied().map(by_ancestor);
+        std::iter::once(own).chain(inherited).map(|prefix| prefix.number(self.block.number))
     }
 
     fn cause_key(&self) -> Key {
@@ -152,26 +154,30 @@ impl Blocked {
 }
 
 impl BlockedWriter<'_> {
-    /// Keeps work that has failed: as waiting if the cause passes by itself, and otherwise as an
-    /// incident. `previous` is the hold from an earlier failure of the same work, whose number stays.
-    pub(crate) fn set_aside(
+    /// Blocks failed work: as waiting if the failure is transient, and otherwise as an incident.
+    /// `previous` is the block handle from an earlier failure of the same work, whose number is
+    /// kept.
+    pub(crate) fn block(
         &mut self,
         subject: Subject,
         job: Job,
         failure: Failure,
-        previous: Option<Hold>,
-    ) -> Hold {
-        let status = if failure.passes() { Status::Waiting } else { Status::Incident };
+        previous: Option<BlockHandle>,
+    ) -> BlockHandle {
+        let status = if failure.is_transient() { Status::Waiting } else { Status::Incident };
         let machine = Arc::clone(&subject.instance.machine);
-        let continued = previous.filter(|hold| hold.status == status);
-        let was_stored = previous.is_some_and(|hold| self.remove(&machine, hold));
-        let mut hold = continued.unwrap_or_else(|| {
+        let continued = previous.filter(|block| block.status == status);
+        let now_ms = self.entry.timestamp_ms;
+        let stored = previous.and_then(|block| self.remove(&machine, block));
+        let stored = stored.filter(|_| continued.is_some());
+        let since_index = stored.as_ref().map_or(self.entry.entry.index.0, |it| it.since_index);
+        let mut block = continued.unwrap_or_else(|| {
             self.work.last_number += 1;
-            Hold { status, number: self.work.last_number, since_ms: self.now_ms, failures: 0 }
+            BlockHandle { status, number: self.work.last_number, since_ms: now_ms, failures: 0 }
         });
-        hold.failures = hold.failures.saturating_add(hold.is_incident().into());
-        let blocked = Blocked { hold, subject, failure, failed_ms: self.now_ms, job };
-        if hold.is_incident() && !(was_stored && continued.is_some()) {
+        block.failures = block.failures.saturating_add(block.is_incident().into());
+        let blocked = Blocked { block, subject, failure, failed_ms: now_ms, since_index, job };
+        if block.is_incident() && stored.is_none() {
             self.meter.charge(2 * WRITE_COST);
             self.work.add_notice(blocked.notice(IncidentAction::Raised));
         }
@@ -179,17 +185,17 @@ impl BlockedWriter<'_> {
         let record = to_slice(&blocked);
         self.meter.charge(WRITE_COST + record_cost(record.len()));
         self.quota.resize_job(0, KEY_BYTES + record.len() as u64);
-        self.storage.insert(records_of(&machine, status).number(hold.number), record);
+        self.storage.insert(records_of(&machine, status).number(block.number), record);
         for key in blocked.index_keys() {
             self.storage.insert(key, (*machine).into());
         }
         self.count(&blocked, 1);
-        hold
+        block
     }
 
-    /// Forgets work that is no longer blocked, because it has been done or cancelled.
-    pub(crate) fn lift(&mut self, machine: &str, hold: Option<Hold>) {
-        if hold.is_some_and(|hold| self.remove(machine, hold)) {
+    /// Unblocks work that has been done or cancelled, by removing its record.
+    pub(crate) fn unblock(&mut self, machine: &str, block: Option<BlockHandle>) {
+        if block.and_then(|block| self.remove(machine, block)).is_some() {
             self.work.note_change();
             let Backlog { incidents, waiting, .. } = self.work.machines[machine];
             if incidents + waiting == 0 {
@@ -198,17 +204,17 @@ impl BlockedWriter<'_> {
         }
     }
 
-    /// Returns whether there was a record.
-    fn remove(&mut self, machine: &str, hold: Hold) -> bool {
-        let key = records_of(machine, hold.status).number(hold.number);
-        let Some(record) = self.storage.get(&key) else { return false };
+    /// Removes and returns the record, if there is one.
+    fn remove(&mut self, machine: &str, block: BlockHandle) -> Option<Blocked> {
+        let key = records_of(machine, block.status).number(block.number);
+        let record = self.storage.get(&key)?;
         self.meter.charge(record_cost(record.len()));
         self.quota.resize_job(KEY_BYTES + record.len() as u64, 0);
         self.storage.delete(key);
         let blocked: Blocked = decode(&record);
         blocked.index_keys().for_each(|key| self.storage.delete(key));
         self.count(&blocked, -1);
-        true
+        Some(blocked)
     }
 
     fn count(&mut self, blocked: &Blocked, change: i64) {
@@ -219,12 +225,12 @@ impl BlockedWriter<'_> {
         };
         let Subject { kind, instance, state, name, .. } = &blocked.subject;
         let job = &blocked.job;
-        match blocked.hold.status {
+        match blocked.block.status {
             Status::Waiting => self.work.waiting_work.count_job(job, change),
             Status::Incident => self.work.failed_work.count_job(job, change),
         }
         let mut backlog = self.work.machines.get(&instance.machine).copied().unwrap_or_default();
-        if blocked.hold.is_waiting() {
+        if blocked.block.is_waiting() {
             backlog.waiting = add(backlog.waiting);
         } else {
             backlog.incidents = add(backlog.incidents);
@@ -259,8 +265,8 @@ impl BlockedWork {
             audit.quota_bytes += KEY_BYTES + record.len() as u64;
             blocked.index_keys().for_each(|key| audit.expect_key(key));
             counts.entry(blocked.subject.instance.machine.clone()).or_default()
-                [blocked.hold.status as usize] += 1;
-            if blocked.hold.is_incident() {
+                [blocked.block.status as usize] += 1;
+            if blocked.block.is_incident() {
                 *causes.entry(blocked.cause_key().into()).or_default() += 1;
             }
             all.push(blocked);
@@ -269,7 +275,7 @@ impl BlockedWork {
             [(Status::Waiting, &self.waiting_work), (Status::Incident, &self.failed_work)]
         {
             let mut recounted = OpenWork::default();
-            let jobs = all.iter().filter(|it| it.hold.status == status).map(|it| &it.job);
+            let jobs = all.iter().filter(|it| it.block.status == status).map(|it| &it.job);
             jobs.for_each(|job| recounted.count_job(job, 1));
             audit.compare("blocked work of versions", stored, &recounted);
         }

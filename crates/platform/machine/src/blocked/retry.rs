@@ -1,10 +1,10 @@
-//! When waiting work is tried again.
+//! Schedules the retries of waiting work.
 //!
-//! No record says which change would end its wait, so no wake-up can be missed. Instead, each machine
-//! goes through its waiting work in *rounds*, oldest first. It pauses after a batch in which nothing
-//! could go on, which bounds the cost of any backlog. It rests after a whole round during which
-//! nothing has changed in the cluster. A guard can read the time, so even a rest ends, but each is
-//! twice as long as the one before.
+//! Waiting work is polled rather than woken, so no wake-up can be missed. Each machine retries its
+//! waiting work in *rounds*, oldest first. It *pauses* briefly after a batch without progress,
+//! which bounds the cost of any backlog. It *rests* after a whole round during which nothing
+//! changed in the cluster. Rests end too, because a guard can read the time, but they back off
+//! exponentially.
 
 use std::sync::Arc;
 
@@ -17,16 +17,16 @@ use crate::quota::LOOP_PAUSE_MS_OVER_QUOTA;
 use crate::storage::key::last_number;
 use crate::storage::record::decode;
 
-/// Each step of a loop above the quota is a change, so the next one can go on after the first rest.
+/// The length of the first rest. It equals the pause of a throttled loop, which can then proceed.
 const FIRST_REST_MS: u64 = LOOP_PAUSE_MS_OVER_QUOTA;
 
-/// How far a machine has got in trying its waiting work again.
+/// A machine's progress in retrying its waiting work.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Round {
-    /// The number from which the round goes on, or 0 between rounds.
+    /// The number from which the round continues, or 0 between rounds.
     next: u64,
-    /// The round ends with this number, so that new arrivals cannot keep it from returning to the oldest
-    /// work.
+    /// The last number of the round, fixed at its start, so that new arrivals cannot starve the
+    /// oldest work.
     last: u64,
     /// The count of changes when the round began. `None` before the first round.
     changes: Option<u64>,
@@ -37,15 +37,15 @@ pub(super) struct Round {
 }
 
 impl BlockedWork {
-    /// Notes something that may have ended a wait.
+    /// Records a change that may have ended a wait.
     pub(crate) fn note_change(&mut self) {
-        // While nothing is blocked, a rejected command leaves no trace in the state.
+        // Count only while work is blocked, so that a rejected command otherwise changes nothing.
         if !self.machines.is_empty() {
             self.changes += 1;
         }
     }
 
-    /// Returns each machine that will try its waiting work again, with the log time for that.
+    /// Returns each machine that has waiting work, with the log time of its next retry.
     pub(crate) fn retries(
         &self,
         now_ms: u64,
@@ -55,7 +55,7 @@ impl BlockedWork {
             move |(name, Backlog { round, .. })| {
                 let is_resting = round.next == 0 && round.changes == Some(self.changes);
                 let delay_ms = if is_resting { round.rest_ms } else { pause_ms };
-                // After a restore, the pause may seem to begin in the future.
+                // If a restore has set the time back to before the pause began, retry now.
                 let at_ms = if round.paused_ms > now_ms {
                     now_ms
                 } else {
@@ -68,13 +68,14 @@ impl BlockedWork {
 }
 
 impl BlockedWriter<'_> {
-    /// Takes the next waiting work of a machine's round. Returns `None` at the end of the round.
+    /// Reads the next waiting work of a machine's round. Returns `None` at the end of the round.
     pub(crate) fn next_waiting(&mut self, machine: &str) -> Option<Blocked> {
         let round = &mut self.work.machines.get_mut(machine)?.round;
         if round.next == 0 {
             let has_rested = round.changes.replace(self.work.changes) == Some(self.work.changes);
-            // A rest that a restore has cut short must not make the next one longer.
-            let rested_ms = self.now_ms.saturating_sub(round.paused_ms).min(round.rest_ms);
+            // Double the time actually rested, so that a rest cut short by a restore counts less.
+            let rested_ms =
+                self.entry.timestamp_ms.saturating_sub(round.paused_ms).min(round.rest_ms);
             let doubled_ms = if has_rested { rested_ms.saturating_mul(2) } else { 0 };
             round.rest_ms = doubled_ms.max(FIRST_REST_MS);
             round.last = self.work.last_number;
@@ -89,7 +90,7 @@ impl BlockedWriter<'_> {
 
     pub(crate) fn pause(&mut self, machine: &str) {
         if let Some(backlog) = self.work.machines.get_mut(machine) {
-            backlog.round.paused_ms = self.now_ms;
+            backlog.round.paused_ms = self.entry.timestamp_ms;
         }
     }
 }

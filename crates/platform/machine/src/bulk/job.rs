@@ -13,45 +13,45 @@ const MAX_FAILURES: usize = 10;
 /// The most groups that a migration lists.
 const MAX_GROUPS: usize = 256;
 
-/// A bulk job, as far as it has come. Times are in milliseconds since the Unix epoch.
+/// A bulk job and its progress. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BulkJob {
     /// Later jobs have greater ids. A dry run has the id 0.
     pub id: u64,
     /// The machine's name.
     pub machine: Arc<str>,
-    /// What it does.
+    /// The kind of operation.
     pub kind: BulkKind,
-    /// Its action in words.
+    /// A description of the action, for display.
     pub action: String,
-    /// Who has started it. The histories record its changes under this name.
+    /// The principal that started the job. Histories record the job's changes under this name.
     pub actor: Option<String>,
-    /// Whether it forces or purges, which only an operator may start or cancel.
+    /// Whether the job forces or purges, so that only an operator may start or cancel it.
     pub is_privileged: bool,
-    /// Whether it has ended, and how.
+    /// Whether the job has ended, and how.
     pub status: BulkStatus,
-    /// Why it has failed.
+    /// Why the job has failed.
     pub error: Option<Reason>,
-    /// When it started.
+    /// When the job started.
     pub started_ms: u64,
-    /// When it ended.
+    /// When the job ended.
     pub ended_ms: Option<u64>,
-    /// An upper bound on the number that it scans, if one is known.
+    /// An upper bound on the number of instances or incidents to scan, if one is known.
     pub total: Option<u64>,
-    /// What it has done.
+    /// The numbers of scanned, changed and failed items so far.
     #[serde(with = "BulkCountsDef")]
     pub counts: BulkCounts,
     /// The ids of the first instances or incidents that have failed, with the reasons.
     pub failures: Vec<(String, Failure)>,
     /// For a migration, the version to which the instances move.
     pub version: Option<u64>,
-    /// For a migration, the instances by what has happened to them.
+    /// For a migration, the instances grouped by result.
     pub groups: Vec<MigratedGroup>,
-    /// Where it continues.
+    /// Where the next step resumes.
     pub position: BulkPosition,
 }
 
-/// Where a job continues.
+/// The cursor of a bulk job.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BulkPosition {
     /// The first event, incident or task that did not exist at the start.
@@ -76,7 +76,7 @@ struct BulkCountsDef {
 }
 
 impl BulkJob {
-    /// Whether it has more to do.
+    /// Whether the job has not ended yet.
     pub fn is_running(&self) -> bool {
         self.status == BulkStatus::Running
     }

@@ -1,11 +1,11 @@
 //! Bulk jobs: operations on many instances, incidents or tasks, which the scheduler runs (ADR 50).
 //!
 //! A job visits what existed at its start, in id order. Its position is replicated state, and is
-//! written in the same entry as its effects. So it visits everything exactly once, whatever happens to
-//! its client or to the leader, and a restore rewinds it together with its effects.
+//! written in the same entry as its effects. So it visits everything exactly once, whatever happens
+//! to its client or to the leader, and a restore rewinds it together with its effects.
 //!
-//! The entry that starts a job also takes its first step, so a small job ends immediately. A dry run
-//! takes the same steps on copies of the database.
+//! The entry that starts a job also runs its first step, so a small job ends immediately. A dry run
+//! runs the same steps on copies of the database.
 //!
 //! | module | contents |
 //! |---|---|
@@ -27,11 +27,12 @@ use serde::{Deserialize, Serialize};
 pub use self::job::{BulkJob, BulkPosition};
 pub(crate) use self::operation::BulkOperation;
 pub use self::operation::{BulkAction, BulkCommand};
+pub(crate) use self::step::{begin_job, step_job};
 use crate::error::{Applied, Reason, Rejected};
 use crate::instance::Apply;
 
-/// The most jobs of one kind that run in one machine. So neither another machine nor a proposer's jobs can
-/// keep an operator from repairing incidents.
+/// The most running jobs of one kind in one machine. The limit is per machine and kind, so that
+/// other jobs cannot keep an operator from repairing incidents.
 const MAX_RUNNING_PER_MACHINE: usize = 8;
 /// The most jobs of one kind that run in all machines. Their requests stay in memory.
 const MAX_RUNNING: usize = 64;
@@ -42,9 +43,9 @@ const MAX_ENDED: usize = 256;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BulkJobs {
     last_id: u64,
-    /// In the order of their ids.
+    /// The running jobs, sorted by id.
     running: Arc<Vec<Running>>,
-    /// In the order in which they have ended. Their requests are gone, because those can hold data that
+    /// The ended jobs, oldest first. Their requests are dropped, because those can hold data that
     /// must be purged.
     ended: Arc<VecDeque<Arc<BulkJob>>>,
 }
@@ -65,7 +66,7 @@ impl BulkJobs {
         self.running.iter().map(|it| &it.job.machine)
     }
 
-    /// Starts a job, and takes its first step.
+    /// Starts a job, and runs its first step.
     pub(crate) fn start(
         &mut self,
         apply: &mut Apply<'_>,
@@ -78,14 +79,14 @@ impl BulkJobs {
         if own >= MAX_RUNNING_PER_MACHINE || alike.count() >= MAX_RUNNING {
             return Err(Rejected::new(apply.entry, machine, Reason::TooManyJobs));
         }
-        let mut job = apply.begin_job(self.last_id + 1, &operation)?;
+        let mut job = begin_job(apply, self.last_id + 1, &operation)?;
         self.last_id = job.id;
-        apply.step_job(&operation, &mut job);
+        step_job(apply, &operation, &mut job);
         self.store(Running { operation: Arc::new(operation), job: Arc::new(job.clone()) });
         Ok(job)
     }
 
-    /// Takes one step of each running job of a machine. They share the budget of `apply` equally.
+    /// Runs one step of each running job of a machine. They share the budget of `apply` equally.
     pub(crate) fn run(&mut self, apply: &mut Apply<'_>, machine: &str) {
         let own = self.running.iter().filter(|it| *it.job.machine == *machine);
         let own: Vec<Running> = own.cloned().collect();
@@ -94,7 +95,7 @@ impl BulkJobs {
             let entry = apply.anonymous_entry().with_actor(running.job.actor.clone());
             let meter = Meter::new(budget);
             let job = Arc::make_mut(&mut running.job);
-            apply.with_entry(&entry).with_meter(&meter).step_job(&running.operation, job);
+            step_job(&mut apply.with_entry(&entry).with_meter(&meter), &running.operation, job);
             apply.meter.charge(meter.spent());
             self.store(running);
         }
@@ -110,7 +111,7 @@ impl BulkJobs {
         self.all().find(|job| is_meant(job)).cloned()
     }
 
-    /// Forgets the jobs of a deleted machine.
+    /// Removes the jobs of a deleted machine.
     pub(crate) fn drop_machine(&mut self, machine: &str) {
         Arc::make_mut(&mut self.running).retain(|it| *it.job.machine != *machine);
         Arc::make_mut(&mut self.ended).retain(|job| *job.machine != *machine);

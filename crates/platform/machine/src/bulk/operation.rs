@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::chart::Trigger;
 use crate::error::{CheckError, at_most, check_json, check_machine, malformed};
-use crate::invocation::Remedy;
+use crate::invocation::RepairAction;
 use crate::migration::MigrateCommand;
 use crate::repair::RepairCommand;
 
-/// Starts a job that proposes an event to, or deletes, all instances that match a filter. The filter is
-/// evaluated when the job reaches an instance.
+/// Starts a job that proposes an event to, or deletes, all instances that match a filter. The
+/// filter is evaluated when the job reaches an instance.
 ///
 /// ```
 /// use quorate_machine::{BulkAction, BulkCommand, Command};
@@ -30,8 +30,8 @@ pub struct BulkCommand {
     pub state: Option<String>,
     /// Only instances that satisfy this expression. Its `now` is the start of the job.
     pub condition: Option<String>,
-    /// Unless this is 0, only instances that had been in their state for this many milliseconds at the
-    /// start of the job.
+    /// Unless this is 0, only instances that had been in their state for this many milliseconds at
+    /// the start of the job.
     pub min_age_ms: u64,
     /// What to do with each instance.
     pub action: BulkAction,
@@ -118,7 +118,7 @@ impl BulkOperation {
         }
     }
 
-    /// Returns the kind, and the action in words. These outlast the job, so they contain no data.
+    /// Returns the job's kind and description. They outlive the job, so they contain no user data.
     pub(super) fn describe(&self) -> (BulkKind, String) {
         match self {
             BulkOperation::Instances(bulk) => match &bulk.action {
@@ -134,10 +134,10 @@ impl BulkOperation {
             },
             BulkOperation::Migrate(_) => (BulkKind::Migrate, "migrate".to_owned()),
             BulkOperation::Repair(repair) => {
-                let verb = match repair.remedy {
-                    Remedy::Retry { .. } | Remedy::RetryWith { .. } => "retry",
-                    Remedy::Resolve(_) => "resolve",
-                    Remedy::Discard => "discard",
+                let verb = match repair.action {
+                    RepairAction::Retry { .. } | RepairAction::RetryWith { .. } => "retry",
+                    RepairAction::Resolve(_) => "resolve",
+                    RepairAction::Discard => "discard",
                 };
                 (BulkKind::Repair, format!("{verb} incidents"))
             }

@@ -17,22 +17,26 @@ use crate::choice::{BulkChoice, Choice};
 use crate::cost::{LOOKUP_COST, SEEK_COST, VERSION_COST};
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::Details;
-use crate::instance::{Apply, Condition, Instance};
+use crate::instance::{Apply, Condition, Instance, defer_event};
 use crate::migration::{MigrateCommand, Migration};
-use crate::repair::RepairCommand;
+use crate::repair::{RepairCommand, next_incident, repair_if_selected};
+use crate::transition::{
+    check_caught_up, check_deletable, check_ready_for, load_current, take_transition,
+    write_deletion, write_purge,
+};
 
-/// A step ends when it has added this many groups, because the reply to the first is cached and must stay
-/// small.
+/// A step ends after adding this many migration groups, because the reply to the first step is
+/// cached and must stay small.
 const MAX_NEW_GROUPS: usize = 32;
-/// A busy instance catches up within a few entries. After this many steps the job no longer waits for it.
+/// How many steps a job waits for a busy instance. Normally it catches up within a few entries.
 const MAX_BUSY_RETRIES: u64 = 16;
-/// How many instances one scan selects. Opening a scan sorts the unsaved records, so it must be rare.
+/// How many instances one scan selects. Batching keeps scans rare: each sorts the unsaved records.
 const MAX_CANDIDATES: usize = 256;
 
-/// An instance that was selected when a scan passed it.
+/// An instance that matched the filter when it was scanned.
 struct Candidate {
     id: String,
-    /// How many that were not selected lie between the previous candidate and this one.
+    /// The number of non-matching instances between the previous candidate and this one.
     passed: u64,
 }
 
@@ -48,326 +52,317 @@ struct Selection<'a> {
 /// Whether a job has more to do after a step.
 type HasMore = bool;
 
-impl Apply<'_> {
-    /// Checks what does not depend on an instance, and returns a job that has done nothing yet.
-    pub(crate) fn begin_job(&self, id: u64, operation: &BulkOperation) -> Applied<BulkJob> {
-        let Apply { entry, meter, .. } = *self;
-        let name = operation.machine();
-        let machine =
-            self.db.catalog.get(name).ok_or_else(|| Rejected::machine_not_found(entry, name))?;
-        let reject = |reason| Rejected::new(entry, name, reason);
-        let population = self.db.population(machine);
-        let check_condition = |text: Option<&str>| {
-            meter.charge(VERSION_COST * machine.versions().len());
-            let invalid = |_| Reason::InvalidCondition { condition: text.unwrap_or("").to_owned() };
-            Condition::new(text, population, entry.timestamp_ms, meter).map(drop).map_err(invalid)
-        };
-        let latest = machine.latest().version();
-        let (total, end) = match operation {
-            BulkOperation::Instances(bulk) => {
-                check_names(machine, bulk).map_err(reject)?;
-                check_condition(bulk.condition.as_deref()).map_err(reject)?;
-                (Some(population.total()), self.db.events.next_id().0)
-            }
-            BulkOperation::Migrate(migrate) => {
-                if migrate.version.is_some_and(|version| version != latest) {
-                    return Err(reject(Reason::NotLatestVersion { latest }));
-                }
-                check_condition(migrate.condition.as_deref()).map_err(reject)?;
-                (Some(population.total()), self.db.events.next_id().0)
-            }
-            BulkOperation::Repair(repair) => {
-                let total =
-                    repair.ids.is_empty().then(|| self.db.blocked.len_of(name, Status::Incident));
-                (total, self.db.blocked.last_number() + 1)
-            }
-            BulkOperation::RetryTasks { task, .. } => {
-                task.iter()
-                    .try_for_each(|task| self.db.tasks.find(name, task).map(drop))
-                    .map_err(reject)?;
-                (None, self.db.tasks.last_number() + 1)
-            }
-        };
-        let (kind, action) = operation.describe();
-        Ok(BulkJob {
-            id,
-            machine: machine.latest().shared_name(),
-            kind,
-            action,
-            actor: entry.actor.clone(),
-            is_privileged: operation.is_privileged(),
-            status: BulkStatus::Running,
-            error: None,
-            started_ms: entry.timestamp_ms,
-            ended_ms: None,
-            total,
-            counts: BulkCounts::default(),
-            failures: Vec::new(),
-            version: matches!(operation, BulkOperation::Migrate(_)).then_some(latest),
-            groups: Vec::new(),
-            position: BulkPosition { end, ..BulkPosition::default() },
-        })
-    }
-
-    /// Advances a running job until the budget is spent, and by at least one item. Its machine must exist.
-    pub(crate) fn step_job(&mut self, operation: &BulkOperation, job: &mut BulkJob) {
-        let now_ms = self.entry.timestamp_ms;
-        let machine = self.db.catalog.known(operation.machine()).clone();
-        (self.on_step)(Choice::Bulk(job.id, BulkChoice::Begin));
-        let latest = machine.latest().version();
-        let has_more = match operation {
-            BulkOperation::Instances(bulk) => self.change_instances(&machine, bulk, job),
-            // The operator has checked only the version with which the job started.
-            BulkOperation::Migrate(_) if job.version != Some(latest) => {
-                job.error = Some(Reason::NotLatestVersion { latest });
-                false
-            }
-            BulkOperation::Migrate(migrate) => self.migrate_instances(&machine, migrate, job),
-            BulkOperation::Repair(repair) => self.repair_incidents(repair, job),
-            BulkOperation::RetryTasks { task, .. } => self.retry_tasks(task.as_deref(), job),
-        };
-        if has_more {
-            let BulkPosition { after, next, .. } = &job.position;
-            (self.on_step)(Choice::Bulk(
-                job.id,
-                BulkChoice::Pause { after: after.as_deref(), next: *next },
-            ));
-        } else {
-            (self.on_step)(Choice::Bulk(job.id, BulkChoice::End));
-            job.end(
-                if job.error.is_some() { BulkStatus::Failed } else { BulkStatus::Completed },
-                now_ms,
-            );
+/// Checks what does not depend on an instance, and returns a job that has done nothing yet.
+pub(crate) fn begin_job(apply: &Apply<'_>, id: u64, operation: &BulkOperation) -> Applied<BulkJob> {
+    let Apply { entry, meter, .. } = *apply;
+    let name = operation.machine();
+    let machine =
+        apply.db.catalog.get(name).ok_or_else(|| Rejected::machine_not_found(entry, name))?;
+    let reject = |reason| Rejected::new(entry, name, reason);
+    let population = apply.db.population(machine);
+    let check_condition = |text: Option<&str>| {
+        meter.charge(VERSION_COST * machine.versions().len());
+        let invalid = |_| Reason::InvalidCondition { condition: text.unwrap_or("").to_owned() };
+        Condition::new(text, population, entry.timestamp_ms, meter).map(drop).map_err(invalid)
+    };
+    let latest = machine.latest().version();
+    let (total, end) = match operation {
+        BulkOperation::Instances(bulk) => {
+            check_names(machine, bulk).map_err(reject)?;
+            check_condition(bulk.condition.as_deref()).map_err(reject)?;
+            (Some(population.total()), apply.db.events.next_id().0)
         }
-    }
-
-    fn change_instances(
-        &mut self,
-        machine: &Machine,
-        bulk: &BulkCommand,
-        job: &mut BulkJob,
-    ) -> HasMore {
-        let latest_ms = job.started_ms.checked_sub(bulk.min_age_ms);
-        let selection = Selection {
-            prefix: &bulk.prefix,
-            state: bulk.state.as_deref(),
-            condition: Condition::unchecked(bulk.condition.as_deref(), job.started_ms),
-            accepts: &|it| bulk.min_age_ms == 0 || Some(it.record.since_ms) <= latest_ms,
-        };
-        let data = if let BulkAction::Propose { data, .. } = &bulk.action {
-            data.as_deref()
-        } else {
-            None
-        };
-        let payload = Payload::new(data);
-        self.walk(machine, selection, job, |apply, instance, job| {
-            let id = instance.id;
-            let details = Details::of(apply.entry, data);
-            if let Err(reason) =
-                apply.change_instance(instance, bulk, &payload, details, &mut job.counts)
-            {
-                job.add_failure(id.to_owned(), reason.without_context().into());
+        BulkOperation::Migrate(migrate) => {
+            if migrate.version.is_some_and(|version| version != latest) {
+                return Err(reject(Reason::NotLatestVersion { latest }));
             }
+            check_condition(migrate.condition.as_deref()).map_err(reject)?;
+            (Some(population.total()), apply.db.events.next_id().0)
+        }
+        BulkOperation::Repair(repair) => {
+            let total =
+                repair.ids.is_empty().then(|| apply.db.blocked.len_of(name, Status::Incident));
+            (total, apply.db.blocked.last_number() + 1)
+        }
+        BulkOperation::RetryTasks { task, .. } => {
+            task.iter()
+                .try_for_each(|task| apply.db.tasks.find(name, task).map(drop))
+                .map_err(reject)?;
+            (None, apply.db.tasks.last_number() + 1)
+        }
+    };
+    let (kind, action) = operation.describe();
+    Ok(BulkJob {
+        id,
+        machine: machine.latest().shared_name(),
+        kind,
+        action,
+        actor: entry.actor.clone(),
+        is_privileged: operation.is_privileged(),
+        status: BulkStatus::Running,
+        error: None,
+        started_ms: entry.timestamp_ms,
+        ended_ms: None,
+        total,
+        counts: BulkCounts::default(),
+        failures: Vec::new(),
+        version: matches!(operation, BulkOperation::Migrate(_)).then_some(latest),
+        groups: Vec::new(),
+        position: BulkPosition { end, ..BulkPosition::default() },
+    })
+}
+
+/// Advances a job of an existing machine by at least one item, until the budget is spent.
+pub(crate) fn step_job(apply: &mut Apply<'_>, operation: &BulkOperation, job: &mut BulkJob) {
+    let now_ms = apply.entry.timestamp_ms;
+    let machine = apply.db.catalog.known(operation.machine()).clone();
+    (apply.on_step)(Choice::Bulk(job.id, BulkChoice::Begin));
+    let latest = machine.latest().version();
+    let has_more = match operation {
+        BulkOperation::Instances(bulk) => change_instances(apply, &machine, bulk, job),
+        // Stop if a newer version was deployed: the operator approved only the original target.
+        BulkOperation::Migrate(_) if job.version != Some(latest) => {
+            job.error = Some(Reason::NotLatestVersion { latest });
+            false
+        }
+        BulkOperation::Migrate(migrate) => migrate_instances(apply, &machine, migrate, job),
+        BulkOperation::Repair(repair) => repair_incidents(apply, repair, job),
+        BulkOperation::RetryTasks { task, .. } => retry_tasks(apply, task.as_deref(), job),
+    };
+    if has_more {
+        let BulkPosition { after, next, .. } = &job.position;
+        (apply.on_step)(Choice::Bulk(
+            job.id,
+            BulkChoice::Pause { after: after.as_deref(), next: *next },
+        ));
+    } else {
+        (apply.on_step)(Choice::Bulk(job.id, BulkChoice::End));
+        job.end(
+            if job.error.is_some() { BulkStatus::Failed } else { BulkStatus::Completed },
+            now_ms,
+        );
+    }
+}
+
+fn change_instances(
+    apply: &mut Apply<'_>,
+    machine: &Machine,
+    bulk: &BulkCommand,
+    job: &mut BulkJob,
+) -> HasMore {
+    let latest_ms = job.started_ms.checked_sub(bulk.min_age_ms);
+    let selection = Selection {
+        prefix: &bulk.prefix,
+        state: bulk.state.as_deref(),
+        condition: Condition::unchecked(bulk.condition.as_deref(), job.started_ms),
+        accepts: &|it| bulk.min_age_ms == 0 || Some(it.record.since_ms) <= latest_ms,
+    };
+    let data =
+        if let BulkAction::Propose { data, .. } = &bulk.action { data.as_deref() } else { None };
+    let payload = Payload::new(data);
+    visit_instances(apply, machine, selection, job, |apply, instance, job| {
+        let id = instance.id;
+        let details = Details::of(apply.entry, data);
+        if let Err(reason) =
+            change_instance(apply, instance, bulk, &payload, details, &mut job.counts)
+        {
+            job.add_failure(id.to_owned(), reason.without_context().into());
+        }
+        ControlFlow::Continue(())
+    })
+}
+
+fn migrate_instances(
+    apply: &mut Apply<'_>,
+    machine: &Machine,
+    command: &MigrateCommand,
+    job: &mut BulkJob,
+) -> HasMore {
+    if apply.db.population(machine).outdated() == 0 {
+        return false;
+    }
+    let latest = machine.latest().version();
+    let selection = Selection {
+        prefix: "",
+        state: None,
+        condition: Condition::unchecked(command.condition.as_deref(), job.started_ms),
+        // With `limit`, skip finished instances: a canary needs some that still have work.
+        accepts: &|it| it.record.version < latest && !(command.limit.is_some() && it.is_final()),
+    };
+    apply.meter.charge(VERSION_COST * machine.versions().len());
+    let mut migration = Migration::new(machine, command);
+    let max_groups = job.groups.len() + MAX_NEW_GROUPS;
+    visit_instances(apply, machine, selection, job, |apply, instance, job| {
+        job.add_group(migration.migrate(apply, instance));
+        if command.limit == Some(job.counts.changed) {
+            ControlFlow::Break(false)
+        } else if job.groups.len() == max_groups {
+            ControlFlow::Break(true)
+        } else {
             ControlFlow::Continue(())
-        })
-    }
-
-    fn migrate_instances(
-        &mut self,
-        machine: &Machine,
-        command: &MigrateCommand,
-        job: &mut BulkJob,
-    ) -> HasMore {
-        if self.db.population(machine).outdated() == 0 {
-            return false;
         }
-        let latest = machine.latest().version();
-        let selection = Selection {
-            prefix: "",
-            state: None,
-            condition: Condition::unchecked(command.condition.as_deref(), job.started_ms),
-            // A limit tries a new version, which takes instances that still have work to do.
-            accepts: &|it| {
-                it.record.version < latest && !(command.limit.is_some() && it.is_final())
-            },
-        };
-        self.meter.charge(VERSION_COST * machine.versions().len());
-        let mut migration = Migration::new(machine, command);
-        let max_groups = job.groups.len() + MAX_NEW_GROUPS;
-        self.walk(machine, selection, job, |apply, instance, job| {
-            job.add_group(migration.migrate(apply, instance));
-            if command.limit == Some(job.counts.changed) {
-                ControlFlow::Break(false)
-            } else if job.groups.len() == max_groups {
-                ControlFlow::Break(true)
-            } else {
-                ControlFlow::Continue(())
-            }
-        })
-    }
+    })
+}
 
-    /// Passes the next selected instances to `visit`.
-    fn walk(
-        &mut self,
-        machine: &Machine,
-        mut selection: Selection<'_>,
-        job: &mut BulkJob,
-        mut visit: impl FnMut(&mut Self, Instance<'_>, &mut BulkJob) -> ControlFlow<HasMore>,
-    ) -> HasMore {
-        let mut candidates = VecDeque::new();
-        for _ in 0..self.db.limits().max_instances_per_bulk_step {
-            let has_more = candidates.is_empty()
-                && self.find_next(machine, &mut selection, job, &mut candidates);
-            let Some(Candidate { id, passed }) = candidates.pop_front() else { return has_more };
-            // An overdue timer may move or delete the instance.
-            self.meter.charge(LOOKUP_COST);
-            let instance = self.load_current(machine.name(), &id);
-            let instance = instance.filter(|it| self.is_selected(it, &mut selection, job));
-            let is_busy = instance
-                .as_ref()
-                .is_some_and(|it| it.check_caught_up(self.entry.timestamp_ms).is_err());
-            if is_busy && job.position.retries < MAX_BUSY_RETRIES {
-                job.position.retries += 1;
-                return true;
-            }
-            job.position.retries = 0;
-            job.position.after = Some(id.clone());
-            job.counts.scanned += passed + 1;
-            if let Some(ControlFlow::Break(has_more)) = instance.map(|it| visit(self, it, job)) {
-                return has_more;
-            }
-            if self.meter.is_exhausted() {
-                break;
-            }
+/// Passes the next selected instances to `visit`.
+fn visit_instances(
+    apply: &mut Apply<'_>,
+    machine: &Machine,
+    mut selection: Selection<'_>,
+    job: &mut BulkJob,
+    mut visit: impl FnMut(&mut Apply<'_>, Instance<'_>, &mut BulkJob) -> ControlFlow<HasMore>,
+) -> HasMore {
+    let mut candidates = VecDeque::new();
+    for _ in 0..apply.db.limits().max_instances_per_bulk_step {
+        let has_more = candidates.is_empty()
+            && find_candidates(apply, machine, &mut selection, job, &mut candidates);
+        let Some(Candidate { id, passed }) = candidates.pop_front() else { return has_more };
+        // An overdue timer may move or delete the instance.
+        apply.meter.charge(LOOKUP_COST);
+        let instance = load_current(apply, machine.name(), &id);
+        let instance = instance.filter(|it| is_selected(apply, it, &mut selection, job));
+        let is_busy = instance
+            .as_ref()
+            .is_some_and(|it| check_caught_up(it, apply.entry.timestamp_ms).is_err());
+        if is_busy && job.position.retries < MAX_BUSY_RETRIES {
+            job.position.retries += 1;
+            return true;
         }
-        true
-    }
-
-    /// Moves the job past the instances that are not selected, and adds the next ones that are to
-    /// `candidates`. Returns whether the scan has stopped before the last instance.
-    fn find_next(
-        &self,
-        machine: &Machine,
-        selection: &mut Selection<'_>,
-        job: &mut BulkJob,
-        candidates: &mut VecDeque<Candidate>,
-    ) -> HasMore {
-        let meter = self.meter;
-        meter.charge(SEEK_COST);
-        // The step may end before it reaches the later candidates, so they get only a part of its budget.
-        let max_spent = meter.spent() + meter.budget() / 8;
-        let equalities = selection.condition.equalities(machine.latest(), meter);
-        let (filter, after) = ((selection.prefix, selection.state), job.position.after.clone());
-        let mut passed = 0;
-        let visit = |instance: &Instance<'_>| {
-            let existed = u64::from(instance.record.history.created().0 < job.position.end);
-            if self.is_selected(instance, selection, job) {
-                let passed = std::mem::take(&mut passed);
-                candidates.push_back(Candidate { id: instance.id.to_owned(), passed });
-            } else if candidates.is_empty() {
-                job.counts.scanned += existed;
-                job.position.after = Some(instance.id.to_owned());
-                return !meter.is_exhausted();
-            } else {
-                passed += existed;
-            }
-            candidates.len() < MAX_CANDIDATES && meter.spent() < max_spent && !meter.is_exhausted()
-        };
-        let population = self.db.population(machine);
-        self.db
-            .scan_by_id(population, filter, &equalities, after.as_deref(), meter, visit)
-            .is_some()
-    }
-
-    fn is_selected(
-        &self,
-        instance: &Instance<'_>,
-        selection: &mut Selection<'_>,
-        job: &BulkJob,
-    ) -> bool {
-        self.meter.charge(1);
-        self.meter.start_instance();
-        instance.record.history.created().0 < job.position.end
-            && instance.id.starts_with(selection.prefix)
-            && selection.state.is_none_or(|state| is_within_path(instance.state_name(), state))
-            && (selection.accepts)(instance)
-            && selection.condition.holds(instance, self.meter)
-    }
-
-    /// Rejections are not added to histories, because one mistaken job would add millions.
-    fn change_instance(
-        &mut self,
-        mut instance: Instance<'_>,
-        bulk: &BulkCommand,
-        payload: &Payload<'_>,
-        details: Details<'_>,
-        counts: &mut BulkCounts,
-    ) -> Result<(), Reason> {
-        let Apply { entry, meter, .. } = *self;
-        let (trigger, roles) = match &bulk.action {
-            BulkAction::Propose { trigger, roles, .. } => (trigger, roles.as_deref()),
-            BulkAction::Delete { force, skip_undo } | BulkAction::Purge { force, skip_undo } => {
-                self.check_deletable(&instance, *force, *skip_undo)?;
-                let (id, revision) = (instance.id, instance.record.revision);
-                let state = instance.definition.shared_state(instance.record.state);
-                self.write_deletion(instance, details);
-                if matches!(bulk.action, BulkAction::Purge { .. }) {
-                    self.write_purge(&bulk.machine, id, &state, revision);
-                }
-                counts.changed += 1;
-                return Ok(());
-            }
-        };
-        instance.check_ready_for(trigger, entry.timestamp_ms)?;
-        meter.start_instance();
-        let eval = self.db.eval_context(&instance, entry, roles, meter);
-        match fire(&instance.definition, &eval, trigger, payload, &Expect::default()) {
-            Decision::Transition { event, change } => {
-                // Each history gets a copy of the data.
-                meter.charge(details.data_bytes() / JSON_BYTES_PER_UNIT);
-                self.take_transition(&mut instance, trigger, event, change, details)?;
-                counts.changed += 1;
-            }
-            Decision::Defer { event } => {
-                let event = trigger.event_name(&instance.definition, event).to_owned();
-                self.defer(&mut instance, &event, details.data, roles, &details)?;
-                counts.deferred += 1;
-            }
-            Decision::Ignore { .. } => counts.ignored += 1,
-            Decision::Reject { reason } => return Err(reason),
+        job.position.retries = 0;
+        job.position.after = Some(id.clone());
+        job.counts.scanned += passed + 1;
+        if let Some(ControlFlow::Break(has_more)) = instance.map(|it| visit(apply, it, job)) {
+            return has_more;
         }
-        Ok(())
-    }
-
-    fn repair_incidents(&mut self, command: &RepairCommand, job: &mut BulkJob) -> HasMore {
-        for done in 0.. {
-            let rest = job.position.next..job.position.end;
-            let Some(number) = self.next_incident(command, &rest) else { break };
-            if done == self.db.limits().max_tasks_per_step
-                || (done > 0 && self.meter.is_exhausted())
-            {
-                return true;
-            }
-            job.counts.scanned += 1;
-            match self.repair_if_selected(command, number, &rest) {
-                Ok(is_repaired) => job.counts.changed += u64::from(is_repaired),
-                Err(failure) => job.add_failure(number.to_string(), failure.without_text()),
-            }
-            let Some(next) = number.checked_add(1) else { break };
-            job.position.next = next;
+        if apply.meter.is_exhausted() {
+            break;
         }
-        false
     }
+    true
+}
 
-    fn retry_tasks(&mut self, task: Option<&str>, job: &mut BulkJob) -> HasMore {
-        let Ok(only) = task.map(|task| self.db.tasks.find(&job.machine, task)).transpose() else {
-            return false;
-        };
+/// Moves the job past non-matching instances, and adds the next matching ones to `candidates`.
+/// Returns whether the scan has stopped before the last instance.
+fn find_candidates(
+    apply: &Apply<'_>,
+    machine: &Machine,
+    selection: &mut Selection<'_>,
+    job: &mut BulkJob,
+    candidates: &mut VecDeque<Candidate>,
+) -> HasMore {
+    let meter = apply.meter;
+    meter.charge(SEEK_COST);
+    // Spend only part of the budget on looking ahead: the step may not reach later candidates.
+    let max_spent = meter.spent() + meter.budget() / 8;
+    let equalities = selection.condition.equalities(machine.latest(), meter);
+    let (filter, after) = ((selection.prefix, selection.state), job.position.after.clone());
+    let mut passed = 0;
+    let visit = |instance: &Instance<'_>| {
+        let existed = u64::from(instance.record.history.created().0 < job.position.end);
+        if is_selected(apply, instance, selection, job) {
+            let passed = std::mem::take(&mut passed);
+            candidates.push_back(Candidate { id: instance.id.to_owned(), passed });
+        } else if candidates.is_empty() {
+            job.counts.scanned += existed;
+            job.position.after = Some(instance.id.to_owned());
+            return !meter.is_exhausted();
+        } else {
+            passed += existed;
+        }
+        candidates.len() < MAX_CANDIDATES && meter.spent() < max_spent && !meter.is_exhausted()
+    };
+    let population = apply.db.population(machine);
+    apply.db.scan_by_id(population, filter, &equalities, after.as_deref(), meter, visit).is_some()
+}
+
+fn is_selected(
+    apply: &Apply<'_>,
+    instance: &Instance<'_>,
+    selection: &mut Selection<'_>,
+    job: &BulkJob,
+) -> bool {
+    apply.meter.charge(1);
+    apply.meter.start_instance();
+    instance.record.history.created().0 < job.position.end
+        && instance.id.starts_with(selection.prefix)
+        && selection.state.is_none_or(|state| is_within_path(instance.state_name(), state))
+        && (selection.accepts)(instance)
+        && selection.condition.matches(instance, apply.meter)
+}
+
+/// Applies the bulk action to one instance. Rejections are not added to its history, because
+/// one mistaken job would add millions.
+fn change_instance(
+    apply: &mut Apply<'_>,
+    mut instance: Instance<'_>,
+    bulk: &BulkCommand,
+    payload: &Payload<'_>,
+    details: Details<'_>,
+    counts: &mut BulkCounts,
+) -> Result<(), Reason> {
+    let Apply { entry, meter, .. } = *apply;
+    let (trigger, roles) = match &bulk.action {
+        BulkAction::Propose { trigger, roles, .. } => (trigger, roles.as_deref()),
+        BulkAction::Delete { force, skip_undo } | BulkAction::Purge { force, skip_undo } => {
+            check_deletable(apply, &instance, *force, *skip_undo)?;
+            let (id, revision) = (instance.id, instance.record.revision);
+            let state = instance.definition.shared_state(instance.record.state);
+            write_deletion(apply, instance, details);
+            if matches!(bulk.action, BulkAction::Purge { .. }) {
+                write_purge(apply, &bulk.machine, id, &state, revision);
+            }
+            counts.changed += 1;
+            return Ok(());
+        }
+    };
+    check_ready_for(&instance, trigger, entry.timestamp_ms)?;
+    meter.start_instance();
+    let eval = apply.db.eval_context(&instance, entry, roles, meter);
+    match fire(&instance.definition, &eval, trigger, payload, &Expect::default()) {
+        Decision::Transition { event, change } => {
+            // Charge for the copy of the data that each history stores.
+            meter.charge(details.data_bytes() / JSON_BYTES_PER_UNIT);
+            take_transition(apply, &mut instance, trigger, event, change, details)?;
+            counts.changed += 1;
+        }
+        Decision::Defer { event } => {
+            let event = trigger.event_name(&instance.definition, event).to_owned();
+            defer_event(apply, &mut instance, &event, details.data, roles, &details)?;
+            counts.deferred += 1;
+        }
+        Decision::Ignore { .. } => counts.ignored += 1,
+        Decision::Reject { reason } => return Err(reason),
+    }
+    Ok(())
+}
+
+fn repair_incidents(apply: &mut Apply<'_>, command: &RepairCommand, job: &mut BulkJob) -> HasMore {
+    for done in 0.. {
         let rest = job.position.next..job.position.end;
-        let next = self.tasks_mut().retry_all(&job.machine, only, rest, &mut job.counts);
-        job.position.next = next.unwrap_or_default();
-        next.is_some()
+        let Some(number) = next_incident(apply, command, &rest) else { break };
+        if done == apply.db.limits().max_tasks_per_step || (done > 0 && apply.meter.is_exhausted())
+        {
+            return true;
+        }
+        job.counts.scanned += 1;
+        match repair_if_selected(apply, command, number, &rest) {
+            Ok(is_repaired) => job.counts.changed += u64::from(is_repaired),
+            Err(failure) => job.add_failure(number.to_string(), failure.without_text()),
+        }
+        let Some(next) = number.checked_add(1) else { break };
+        job.position.next = next;
     }
+    false
+}
+
+fn retry_tasks(apply: &mut Apply<'_>, task: Option<&str>, job: &mut BulkJob) -> HasMore {
+    let Ok(only) = task.map(|task| apply.db.tasks.find(&job.machine, task)).transpose() else {
+        return false;
+    };
+    let rest = job.position.next..job.position.end;
+    let next = apply.tasks_mut().retry_all(&job.machine, only, rest, &mut job.counts);
+    job.position.next = next.unwrap_or_default();
+    next.is_some()
 }
 
 /// Fails if no version has the state of the filter, or the event or the target state.

@@ -115,12 +115,12 @@ impl Catalog {
                 return DefineOutcome::UnknownOldState { state, version };
             }
         }
-        self.check_room(definition, author, limits)
+        self.check_limits(definition, author, limits)
     }
 
-    /// A principal may not come to hold more than is free now, so whatever it does, about as much
-    /// as it holds remains for the others.
-    fn check_room(
+    /// Checks the limits on definitions. For fairness, a principal may not hold more than is
+    /// currently free, so about as much as it holds always remains for the others.
+    fn check_limits(
         &self,
         definition: &Definition,
         author: Option<&str>,

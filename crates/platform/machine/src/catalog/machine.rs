@@ -7,11 +7,11 @@ use quorate_definition::Definition;
 
 use crate::storage::broken_invariant;
 
-/// A number that stands for one version of one machine in keys. It is never reused.
+/// Identifies one version of one machine in table keys. An id is never reused.
 pub(crate) type DefinitionId = u32;
 
-/// A number that stands for a machine in keys: the id of its first version. A machine that is
-/// deleted and defined again gets a new one.
+/// Identifies a machine in table keys: the id of its first version. A machine that is deleted and
+/// defined again receives a new one.
 pub(crate) type MachineId = DefinitionId;
 
 /// A machine. A clone is cheap.
@@ -20,6 +20,9 @@ pub(crate) struct Machine {
     id: MachineId,
     /// The versions by number. There is at least one.
     versions: Arc<BTreeMap<u64, Version>>,
+    /// For each stream, the newest version that declares it. That declaration applies to all
+    /// instances.
+    streams: Arc<BTreeMap<Arc<str>, Arc<Definition>>>,
 }
 
 /// One version of a machine.
@@ -33,13 +36,34 @@ pub(crate) struct Version {
 
 impl Machine {
     pub(super) fn new(first: Version) -> Machine {
-        let mut machine = Machine { id: first.id, versions: Arc::default() };
+        let mut machine =
+            Machine { id: first.id, versions: Arc::default(), streams: Arc::default() };
         machine.add_version(first);
         machine
     }
 
     pub(super) fn add_version(&mut self, version: Version) {
+        let Version { definition, .. } = &version;
+        for stream in definition.streams() {
+            if self.declaring(&stream.name).is_none_or(|it| it.version() < definition.version()) {
+                Arc::make_mut(&mut self.streams).insert(stream.name.clone(), definition.clone());
+            }
+        }
         Arc::make_mut(&mut self.versions).insert(version.definition.version(), version);
+    }
+
+    /// The newest version that declares a stream.
+    pub(crate) fn declaring(&self, stream: &str) -> Option<&Arc<Definition>> {
+        self.streams.get(stream)
+    }
+
+    /// The streams of all versions, each with the newest version that declares it.
+    pub(crate) fn streams(&self) -> impl Iterator<Item = (&Arc<str>, &Arc<Definition>)> {
+        self.streams.iter()
+    }
+
+    pub(crate) fn has_streams(&self) -> bool {
+        !self.streams.is_empty()
     }
 
     pub(crate) fn id(&self) -> MachineId {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `DEFINITION` id | a definition in canonical form, with its author |
 //!
-//! Definitions stay in memory in compiled form. `define` decides whether there is room for another.
+//! Definitions stay in memory in compiled form. `define` decides whether another can be added.
 //! `route` finds the versions through which a migration leads.
 
 mod define;
@@ -34,12 +34,12 @@ use crate::storage::{SharedMap, Storage, broken_invariant, inconsistent};
 pub(crate) struct Catalog {
     machines: SharedMap<Arc<str>, Machine>,
     next_id: DefinitionId,
-    /// What all definitions take, and what those of each principal take.
+    /// The resource usage of all definitions. `by_author` has that of each principal.
     total: Usage,
     by_author: SharedMap<Arc<str>, Usage>,
 }
 
-/// What some definitions take of the limits.
+/// The resources that a set of definitions counts against the limits.
 #[derive(Copy, Clone, Debug, Default)]
 struct Usage {
     definitions: usize,
@@ -165,10 +165,10 @@ impl Catalog {
     }
 
     /// Returns those of a message's `roles` that the newest version of the sending machine still
-    /// lists. So a new version revokes a role at once, for all instances and pending messages.
+    /// lists. So a new version revokes a role immediately, for all instances and pending messages.
     ///
-    /// That version must also reach the receiving machine, because only then has its author been
-    /// checked for these roles there.
+    /// That version must also name the receiving machine, because only then has its author been
+    /// authorized for these roles there.
     pub(crate) fn current_send_roles(
         &self,
         sender: &str,
@@ -186,7 +186,7 @@ impl Catalog {
         self.total.definitions
     }
 
-    /// What the definitions add to the storage quota, in bytes.
+    /// The bytes that the definitions count against the storage quota.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.total.stored_bytes
     }
@@ -204,7 +204,7 @@ impl Catalog {
         self.add_in_memory(definition, author);
     }
 
-    /// Like [`add`](Self::add), for a copy that shows what the catalog would be.
+    /// Like [`add`](Self::add), but without writing the table. For a scratch copy of the catalog.
     pub(crate) fn add_in_memory(&mut self, definition: &Arc<Definition>, author: Option<&str>) {
         let id = self.next_id;
         self.next_id += 1;

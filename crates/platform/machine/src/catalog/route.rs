@@ -30,7 +30,7 @@ pub(crate) struct Routes<'a> {
 pub(crate) struct Route<'a>(pub(crate) Vec<Edge<'a>>);
 
 impl<'a> Routes<'a> {
-    /// If a version has several routes, this chooses the edge to the newest version.
+    /// Computes the routes. If a version has several edges, the one to the newest version wins.
     pub(crate) fn new(machine: &'a Machine) -> Routes<'a> {
         let latest = machine.latest().version();
         let mut edges = BTreeMap::new();
@@ -86,7 +86,7 @@ impl Route<'_> {
         self.0.iter().fold(path.to_owned(), |path, edge| edge.rules.rename(&path).into_owned())
     }
 
-    /// Translates the name of an invocation. Returns `None` if another one has taken its name.
+    /// Translates the name of an invocation. Returns `None` if its name now belongs to another one.
     pub(crate) fn invocation<'b>(&'b self, name: &'b str) -> Option<&'b str> {
         self.0.iter().try_fold(name, |name, edge| edge.rules.rename_invocation(name))
     }

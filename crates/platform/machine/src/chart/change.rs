@@ -9,8 +9,12 @@ use quorate_definition::message::SEND_REJECTED_EVENT;
 use quorate_definition::{Definition, StateId, TimerId};
 use serde::{Deserialize, Serialize};
 
+use super::limit::AwaitedLimits;
 use super::running::Timers;
 use crate::chart::timers;
+
+/// The name under which [`Cause::Always`] is recorded. No declared event can have this name.
+pub(crate) const ALWAYS: &str = "(always)";
 
 /// The new state, context and timers that a transition gives an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,18 +31,20 @@ pub struct StateChange {
     /// The timers of the states that were entered, and the repeating ones that start again.
     pub(crate) started: Timers,
     /// The name of the event, if a wildcard has matched it.
-    pub(crate) event_name: Option<Box<str>>,
+    pub(super) event_name: Option<Box<str>>,
     /// The items that it appends to streams, in order.
     pub(crate) appends: Vec<Appended>,
     /// The messages that its transitions send, in order.
     pub(crate) messages: Vec<Outgoing>,
+    /// The limits in whose queues the instance waits afterwards.
+    pub(crate) awaited: AwaitedLimits,
 }
 
 /// An item of an `append`, with its expression evaluated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Appended {
     pub(crate) stream: Arc<str>,
-    /// JSON that fits the declaration of the stream.
+    /// The item as JSON, validated against the declaration of the stream.
     pub(crate) item: String,
 }
 
@@ -67,7 +73,16 @@ impl StateChange {
             event_name: None,
             appends: Vec::new(),
             messages: Vec::new(),
+            awaited: AwaitedLimits::default(),
         }
+    }
+
+    /// Whether the instance leaves a state or runs an action.
+    pub(crate) fn has_effect(&self) -> bool {
+        self.exited.is_some()
+            || self.context.is_some()
+            || !self.appends.is_empty()
+            || !self.messages.is_empty()
     }
 
     /// The name of the event with this number, or of the one that it has matched.
@@ -90,13 +105,14 @@ impl StateChange {
 /// The cause of a transition.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Cause {
-    /// A proposed event, given by its number or by that of a wildcard, which bounds the metrics.
+    /// A proposed event, by its number or that of the matching wildcard. This keeps metric labels
+    /// bounded.
     Event(u16),
     /// This timer has expired.
     Timer(TimerId),
     /// An operator has forced the instance into the state.
     Force,
-    /// All items of this invocation have ended, and none has made it stop.
+    /// All items of this invocation have ended, without failing it.
     Done(InvocationId),
     /// This invocation has failed.
     Error(InvocationId),
@@ -106,6 +122,8 @@ pub(crate) enum Cause {
     Compensated,
     /// A message of the instance has been rejected.
     SendRejected,
+    /// An `always` transition that has waited for a limit has received a slot.
+    Always,
 }
 
 impl Cause {
@@ -119,6 +137,7 @@ impl Cause {
             Cause::Error(id) => definition.invocation(id).error_name().into(),
             Cause::SendRejected => SEND_REJECTED_EVENT.into(),
             Cause::Compensated => COMPENSATED_EVENT.into(),
+            Cause::Always => ALWAYS.into(),
             Cause::Undone => UNDONE_EVENT.into(),
         }
     }
@@ -129,7 +148,7 @@ pub(crate) fn is_above(definition: &Definition, state: StateId, exited: Option<S
     exited.is_none_or(|exited| exited != state && definition.is_within(exited, state))
 }
 
-/// The names of the tasks that a transition out of `from` starts, and of the machines of its children.
+/// The names of the tasks and child machines that a transition out of `from` starts.
 pub(crate) fn started_by(
     definition: &Definition,
     from: StateId,

@@ -64,6 +64,8 @@ pub struct EvalContext<'a> {
     /// The other instances of the machine, needed to check a state's limit on its number of
     /// instances.
     pub(crate) occupancy: Option<&'a dyn Occupancy>,
+    /// The position of the instance in the queues of limits, if it waits in any.
+    pub(crate) ticket: Option<u64>,
 }
 
 impl<'a> EvalContext<'a> {
@@ -83,6 +85,7 @@ impl<'a> EvalContext<'a> {
             meter,
             zones: TimeZones::none(),
             occupancy: None,
+            ticket: None,
         }
     }
 }

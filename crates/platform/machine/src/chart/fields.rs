@@ -1,4 +1,4 @@
-//! The context that an instance gets when it is created or migrated.
+//! Computes the context of an instance when it is created or migrated.
 
 use quorate_definition::expr::{Data, Expression, Scope};
 use quorate_definition::field::{
@@ -62,7 +62,7 @@ fn compute(
     field.accept(value, scope.meter).map_err(invalid)
 }
 
-/// Returns the index of the field of `old` whose value `field` takes over in a migration.
+/// Returns the index of the field of `old` whose value `field` inherits in a migration.
 pub(crate) fn predecessor(old: &Definition, field: &Field) -> Option<usize> {
     let index = field::position(old.context(), &field.name)?;
     field.kind.continues(&old.context()[index].kind).then_some(index)
@@ -85,8 +85,8 @@ pub(crate) fn migrated_context(
         Some(field.inherit(value.filter(|value| **value != Data::Null)?.clone(), meter))
     };
     let (readable, assign) = (&rules.readable, &rules.assign);
-    // These values are not stored, and `assign` may shrink them, so their work is limited instead
-    // of their size.
+    // Limit the work on these values rather than their size, because they are not stored, and
+    // `assign` may shrink them.
     let max_spent = meter.spent().saturating_add(MACROSTEP_BUDGET);
     let read = |field: &Field| {
         if meter.spent() > max_spent {
@@ -94,7 +94,7 @@ pub(crate) fn migrated_context(
         }
         match inherited(field) {
             Some(Ok(value)) => Ok(value),
-            // The value fits its declaration, so the default must not replace it.
+            // The value has the right type and is merely too large, so do not use the default.
             Some(Err(error)) if error.kind == FieldErrorKind::ContextTooLarge => {
                 Err(invalid(error))
             }

@@ -48,9 +48,9 @@ pub enum Decision {
 /// Decides the effect of a proposal.
 ///
 /// The first check that fails gives the reason for the rejection. The state and the revision in
-/// `expect` are checked first, so that a caller with an outdated view of the instance always gets
-/// `conflict`; its tokens are for the registry to check. Next, the event must exist.
-/// Last come the payload, the roles, the guard and the new context.
+/// `expect` are checked first, so that a caller with an outdated view of the instance always
+/// receives `conflict`; the registry checks the etag. Next, the event must exist. Last come the
+/// payload, the roles, the guard and the new context.
 pub fn fire(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -63,7 +63,7 @@ pub fn fire(
         return Decision::Reject { reason };
     }
     let decided = match trigger {
-        // Only the cluster knows when a message is rejected.
+        // Callers cannot propose built-in events such as `send.rejected`.
         Trigger::Event(name) if is_built_in_event(name) => {
             Err(Reason::UnknownEvent { event: name.clone() })
         }
@@ -81,8 +81,8 @@ fn conflict(state: &str, revision: u64, expect: &Expect) -> Option<Reason> {
         .filter(|expected| !is_within_path(state, expected))
         .map(str::to_owned);
     let expected_revision = expect.revision.filter(|expected| *expected != revision);
-    let fits = expected_state.is_none() && expected_revision.is_none();
-    (!fits).then(|| Reason::Conflict {
+    let has_conflict = expected_state.is_some() || expected_revision.is_some();
+    has_conflict.then(|| Reason::Conflict {
         expected_state,
         expected_revision,
         state: state.to_owned(),
@@ -122,8 +122,8 @@ fn fire_to(
         };
         let rejection = match decided {
             Ok(Decision::Transition { ref change, .. }) if arrives(change) => return decided,
-            // It is unknown whether this event is possible, so trying the next one could choose the
-            // wrong event.
+            // Stop here: the event may be possible, so trying the next one could choose the wrong
+            // event.
             Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
             _ if !is_direct => None,
             // The event has several transitions, and the selected one does not lead to the
@@ -195,18 +195,19 @@ fn choose(
                     };
                     reason
                 }
-                // The guard's result is unknown, so the next transition could be the wrong one.
+                // Stop here: the guard's result is unknown, so the next transition could be wrong.
                 Err(reason @ Reason::Expression { .. }) => return Err(reason),
                 Err(Reason::GuardFalse { .. }) if handler.ignores_rest() => continue,
                 Err(reason) => reason,
             };
             is_refused |= !matches!(reason, Reason::GuardFalse { .. });
-            // A full state is reported first, because a message must then wait rather than fail.
-            if failure.as_ref().is_none_or(|first: &Reason| reason.passes() && !first.passes()) {
+            // Prefer to report a full limit, because the caller may then succeed later.
+            let is_full = |reason: &Reason| matches!(reason, Reason::StateLimit { .. });
+            if failure.as_ref().is_none_or(|first| is_full(&reason) && !is_full(first)) {
                 failure = Some(reason);
             }
         }
-        // Only guards fall through: an outer handler must not undo a role or a limit.
+        // Only false guards fall through: an outer handler must not bypass a role or a limit.
         if is_refused {
             break;
         }
@@ -249,8 +250,8 @@ fn unhandled(definition: &Definition, state: StateId, event: &str) -> Reason {
     }
 }
 
-/// The data must fit the payload of the event itself if it declares one, and otherwise that of the
-/// key of its handler.
+/// Selects the payload declaration for validation: the event's own if it has one, and otherwise
+/// that of its handler's key.
 fn payload_declaration(definition: &Definition, event: u16, key: u16) -> u16 {
     if event == key || definition.payload(event).is_some() { event } else { key }
 }
@@ -269,7 +270,7 @@ pub(crate) fn permit(
     event: &str,
     transition: &Transition,
 ) -> Result<(), Reason> {
-    // A refusal copies the names of the roles or the text of the guard.
+    // Charge for the role names or the guard text that a rejection would copy.
     let guard_bytes = transition.guard.as_ref().map_or(0, |guard| guard.text().len());
     eval.meter.charge(TRANSITION_COST + transition.roles.len() + guard_bytes / COPY_BYTES_PER_UNIT);
     if let Some(reason) = lacks_role(event, transition, eval.roles) {
@@ -291,8 +292,7 @@ pub(crate) fn check_capacity(
     eval: &EvalContext<'_>,
     change: &StateChange,
 ) -> Result<(), Reason> {
-    let Some(occupancy) = eval.occupancy.filter(|_| definition.has_limits()) else { return Ok(()) };
     let from = Occupant { leaf: eval.state, context: eval.context };
     let context = change.context.as_deref().unwrap_or(eval.context);
-    admit(occupancy, definition, Some(from), Occupant { leaf: change.to, context }, eval.meter)
+    admit(definition, eval, Some(from), Occupant { leaf: change.to, context })
 }

@@ -4,17 +4,21 @@ use quorate_definition::expr::Data;
 use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
 use quorate_definition::{Definition, StateId};
 
+use super::eval::EvalContext;
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
 
-/// Counts the instances that a `limit` applies to.
+/// Tells the interpreter which other instances occupy a limit, or wait for it.
 pub(crate) trait Occupancy: std::fmt::Debug {
-    /// The number of instances of `machine` within `state`, in all versions. With a `per_value`,
-    /// only those count whose `limit.per` field has that value.
-    fn occupants(&self, machine: &str, state: &str, per_value: Option<&Data>) -> u64;
+    /// Returns the number of instances, in all versions, that count towards `limit`.
+    fn occupants(&self, definition: &Definition, limit: &Limit) -> u64;
+
+    /// Returns the lowest ticket in the queue of `limit`, other than `own`.
+    fn first_ticket(&self, definition: &Definition, limit: &Limit, own: Option<u64>)
+    -> Option<u64>;
 }
 
-/// What decides the limits towards which an instance counts.
+/// The parts of an instance that determine the limits towards which it counts.
 #[derive(Copy, Clone, Debug)]
 pub(super) struct Occupant<'a> {
     pub(super) leaf: StateId,
@@ -22,37 +26,69 @@ pub(super) struct Occupant<'a> {
 }
 
 /// The limit of one state, as it applies to one instance.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-struct Limit<'a> {
-    /// The path of the state.
-    state: &'a str,
-    max: u64,
-    /// The value of the `per` field.
-    per_value: Option<&'a Data>,
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Limit {
+    pub(crate) state: StateId,
+    pub(crate) max: u64,
+    /// The value of the `per` field, if the limit has one.
+    pub(crate) per_value: Option<Data>,
 }
 
-/// The limits towards which an instance counts, innermost first.
-fn limits<'a>(
-    definition: &'a Definition,
-    Occupant { leaf, context }: Occupant<'a>,
-) -> impl Iterator<Item = Limit<'a>> {
-    definition.limits(leaf).map(|(state, max, per)| {
-        let per_value = per.map(|field| &context[field]);
-        Limit { state: definition.state_name(state), max, per_value }
+/// The limits for which the `always` transitions of an instance wait.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct AwaitedLimits {
+    /// Has no duplicates.
+    pub(crate) limits: Vec<Limit>,
+    /// Whether an instance that was waiting already keeps its position in the queues.
+    pub(crate) keeps_ticket: bool,
+}
+
+impl AwaitedLimits {
+    pub(super) fn add(&mut self, limit: Limit, keeps_ticket: bool) {
+        if self.limits.is_empty() {
+            self.keeps_ticket = keeps_ticket;
+        }
+        if !self.limits.contains(&limit) {
+            self.limits.push(limit);
+        }
+    }
+}
+
+impl Limit {
+    /// Returns the rejection of a step for which this limit is full.
+    pub(super) fn reached(&self, definition: &Definition) -> Reason {
+        let group = self.per_value.as_ref().filter(|value| **value != Data::Null).map(abbreviated);
+        let state = definition.state_name(self.state).to_owned();
+        Reason::StateLimit { state, max: self.max, group }
+    }
+}
+
+/// Returns the limits towards which an instance counts, innermost first.
+fn limits(definition: &Definition, occupant: Occupant<'_>) -> impl Iterator<Item = Limit> {
+    definition.limits(occupant.leaf).map(move |(state, max, per)| {
+        let per_value = per.map(|field| occupant.context[field].clone());
+        Limit { state, max, per_value }
     })
 }
 
-/// The limits whose count grows by a move. `from` is `None` for a new instance.
-fn entered_limits<'a>(
-    definition: &'a Definition,
-    from: Option<Occupant<'a>>,
-    to: Occupant<'a>,
-) -> impl Iterator<Item = Limit<'a>> {
-    limits(definition, to)
-        .filter(move |new| from.is_none_or(|from| limits(definition, from).all(|old| old != *new)))
+/// Whether `occupant` counts towards `limit`. `None` is an instance that does not exist yet.
+fn occupies(definition: &Definition, occupant: Option<Occupant<'_>>, limit: &Limit) -> bool {
+    occupant.is_some_and(|occupant| limits(definition, occupant).any(|own| own == *limit))
 }
 
-/// Formats the `per` value for a rejection. Replies are stored, and a value can fill a context.
+/// Returns the limits whose count a move increases. `from` is `None` for a new instance.
+pub(super) fn entered_limits(
+    definition: &Definition,
+    from: Option<Occupant<'_>>,
+    to: Occupant<'_>,
+    meter: &Meter,
+) -> impl Iterator<Item = Limit> {
+    meter.charge(from.map_or(0, |_| limit_cost(definition, to.leaf, to.context)));
+    limits(definition, to).filter(move |limit| !occupies(definition, from, limit))
+}
+
+/// Formats the `per` value for a rejection. The value is truncated, because replies are stored and
+/// it can be as large as a context.
 fn abbreviated(value: &Data) -> String {
     const MAX_CHARS: usize = 256;
     let text = value.to_string();
@@ -62,26 +98,40 @@ fn abbreviated(value: &Data) -> String {
     }
 }
 
-/// The cost of comparing or looking up the `limit.per` values of an instance.
+/// Returns the cost of comparing or looking up the `limit.per` values of an instance.
 pub(crate) fn limit_cost(definition: &Definition, leaf: StateId, context: &[Data]) -> usize {
-    let per_values =
-        limits(definition, Occupant { leaf, context }).filter_map(|limit| limit.per_value);
-    per_values.map(|per_value| LOOKUP_COST + per_value.bytes() / JSON_BYTES_PER_UNIT).sum()
+    let per_fields = definition.limits(leaf).filter_map(|(_, _, per)| per);
+    per_fields.map(|field| LOOKUP_COST + context[field].bytes() / JSON_BYTES_PER_UNIT).sum()
 }
 
-/// Checks that a move exceeds no limit. `from` is `None` for a new instance.
-pub(super) fn admit(
-    occupancy: &dyn Occupancy,
+/// Whether `limit` has no slot for the instance of `eval`: all slots are occupied, or another
+/// instance is ahead of `ticket` in its queue. An instance without a ticket comes last.
+///
+/// `stored` is the instance as the counts have it, so that it does not compete with itself.
+pub(super) fn is_full(
     definition: &Definition,
+    eval: &EvalContext<'_>,
+    stored: Option<Occupant<'_>>,
+    ticket: Option<u64>,
+    limit: &Limit,
+) -> bool {
+    let Some(occupancy) = eval.occupancy else { return false };
+    let own = occupies(definition, stored, limit).into();
+    occupancy.occupants(definition, limit).saturating_sub(own) >= limit.max
+        || occupancy
+            .first_ticket(definition, limit, eval.ticket)
+            .is_some_and(|first| ticket.is_none_or(|ticket| first < ticket))
+}
+
+/// Checks that the limits have a slot for a move of the instance of `eval`. `from` is `None` for a
+/// new instance.
+pub(super) fn admit(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
     from: Option<Occupant<'_>>,
     to: Occupant<'_>,
-    meter: &Meter,
 ) -> Result<(), Reason> {
-    meter.charge(from.map_or(0, |_| limit_cost(definition, to.leaf, to.context)));
-    let is_full = |limit: &Limit<'_>| {
-        occupancy.occupants(definition.name(), limit.state, limit.per_value) >= limit.max
-    };
-    let Some(full) = entered_limits(definition, from, to).find(is_full) else { return Ok(()) };
-    let group = full.per_value.filter(|value| **value != Data::Null).map(abbreviated);
-    Err(Reason::StateLimit { state: full.state.to_owned(), max: full.max, group })
+    entered_limits(definition, from, to, eval.meter)
+        .find(|limit| is_full(definition, eval, from, eval.ticket, limit))
+        .map_or(Ok(()), |full| Err(full.reached(definition)))
 }

@@ -22,9 +22,9 @@ use quorate_definition::{
     Actions, Assignments, Definition, Schedule, State, StateId, TimerId, Transition,
 };
 
-use super::change::{Appended, Outgoing, StateChange};
+use super::change::{Appended, Outgoing, StateChange, is_above};
 use super::eval::{EvalContext, scope};
-use super::limit::{Occupant, admit};
+use super::limit::{AwaitedLimits, Limit, Occupant, admit, entered_limits, is_full};
 use super::repeat::{Recurrence, is_unchanged};
 use super::running::{RunningTimer, Timers};
 use crate::chart::timers;
@@ -61,14 +61,19 @@ pub(crate) enum Mode {
 }
 
 /// A macrostep in progress.
+#[derive(Clone)]
 pub(crate) struct Macrostep<'a> {
     definition: &'a Definition,
     /// The instance before the macrostep.
     eval: &'a EvalContext<'a>,
+    /// That instance as the limits count it. `None` if it is being created.
+    stored: Option<Occupant<'a>>,
     mode: Mode,
+    /// The number of `always` and `onDone` transitions that were taken.
+    steps: usize,
     /// The result so far. `change.to` is the current leaf.
     change: StateChange,
-    /// The parents whose final child was entered (`internalQueue`).
+    /// The compound states whose done events are pending (`internalQueue`).
     done: VecDeque<StateId>,
     /// The number of tables of assignments that were applied.
     tables: usize,
@@ -76,8 +81,16 @@ pub(crate) struct Macrostep<'a> {
     streams: Option<Vec<u64>>,
     /// The timers whose expressions have failed. That matters only if their states stay active.
     failed_timers: Vec<(TimerId, Reason)>,
-    /// The reading of the meter at which the macrostep is given up.
+    /// The meter reading at which the macrostep is aborted.
     max_spent: usize,
+}
+
+/// The result of trying a transition that has no event.
+enum Attempt {
+    Taken,
+    GuardFalse,
+    /// The transition would enter this limit, which has no slot for the instance.
+    Full(Limit),
 }
 
 impl<'a> Macrostep<'a> {
@@ -87,7 +100,9 @@ impl<'a> Macrostep<'a> {
         Macrostep {
             definition,
             eval,
+            stored: Some(Occupant { leaf: eval.state, context: eval.context }),
             mode,
+            steps: 0,
             change,
             done: VecDeque::new(),
             tables: 0,
@@ -97,8 +112,8 @@ impl<'a> Macrostep<'a> {
         }
     }
 
-    /// Raises the done event of the current leaf, because all its invocations have ended. It is handled
-    /// after the first transition.
+    /// Raises the done event of the current leaf, because all its invocations have ended. It is
+    /// handled after the first transition.
     pub(crate) fn raise_done(&mut self) {
         self.done.push_back(self.change.to);
     }
@@ -125,7 +140,8 @@ impl<'a> Macrostep<'a> {
         self.finish()
     }
 
-    /// Takes the transitions that a migration has enabled. `done` is the state that it has finished.
+    /// Takes the transitions that a migration or a free slot has enabled. `done` is a state that
+    /// the migration has finished.
     pub(crate) fn resume(mut self, done: Option<StateId>) -> Result<StateChange, Reason> {
         self.done.extend(done);
         self.finish()
@@ -133,27 +149,22 @@ impl<'a> Macrostep<'a> {
 
     /// Takes `always` and `onDone` transitions until none is enabled (`mainEventLoop`).
     fn finish(mut self) -> Result<StateChange, Reason> {
-        let mut steps = 0;
         let mut has_changed = true;
         while self.mode != Mode::Forced && !self.definition.is_final(self.change.to) {
-            let always = if has_changed { self.select_always()? } else { None };
-            let transition = match always {
-                Some(transition) => transition,
-                None if self.done.is_empty() => break,
-                None => match self.select_done()? {
-                    Some(transition) => transition,
-                    None => continue,
-                },
-            };
-            if steps == MAX_MICROSTEPS {
-                let state = self.definition.state_name(self.change.to).to_owned();
-                return Err(Reason::Unsettled { state });
-            }
-            steps += 1;
             let before = self.progress();
-            self.microstep(transition.source, transition, EventData::default(), &[])?;
-            // As in XState, an `always` that changes nothing is not taken again.
-            has_changed = always.is_none() || before != self.progress();
+            if has_changed && self.take_always()? {
+                // As in XState, an `always` that changes nothing is not taken again.
+                has_changed = before != self.progress();
+            } else if let Some(parent) = self.done.pop_front() {
+                has_changed |= self.take_done(parent)?;
+            } else {
+                break;
+            }
+        }
+        if self.definition.is_final(self.change.to) {
+            self.change.awaited = AwaitedLimits::default();
+        } else if self.mode == Mode::Forced {
+            self.await_limited_targets();
         }
         if let Some((_, reason)) = self.failed_timers.first() {
             return Err(reason.clone());
@@ -165,7 +176,7 @@ impl<'a> Macrostep<'a> {
         Ok(self.change)
     }
 
-    /// A value that changes with all that the guard of an `always` can read.
+    /// A value that changes whenever anything changes that the guard of an `always` can read.
     fn progress(&self) -> (StateId, usize, usize) {
         (self.change.to, self.tables, self.change.appends.len())
     }
@@ -187,43 +198,113 @@ impl<'a> Macrostep<'a> {
         Ok(())
     }
 
-    /// Finds the innermost `always` transition that is enabled (`selectEventlessTransitions`).
-    fn select_always(&self) -> Result<Option<&'a Transition>, Reason> {
-        for state in self.definition.active(self.change.to).filter(|it| !it.always.is_empty()) {
-            if let Some(transition) = self.first_enabled(&state.always)? {
-                return Ok(Some(transition));
+    /// Takes the innermost `always` transition that is enabled (`selectEventlessTransitions`), and
+    /// returns whether there was one. The instance waits for those that only a limit has disabled.
+    fn take_always(&mut self) -> Result<bool, Reason> {
+        self.change.awaited = AwaitedLimits::default();
+        let definition = self.definition;
+        for transition in definition.active(self.change.to).flat_map(|state| &state.always[..]) {
+            match self.attempt(transition)? {
+                Attempt::Taken => return Ok(true),
+                Attempt::GuardFalse => {}
+                Attempt::Full(limit) => self.change.awaited.add(limit, self.stays_in(transition)),
             }
         }
-        Ok(None)
+        Ok(false)
     }
 
-    /// Handles the oldest done event. It is lost if an `always` has left its state meanwhile. Fails if
-    /// all guards of `onDone` are false, because the event never comes again.
-    fn select_done(&mut self) -> Result<Option<&'a Transition>, Reason> {
-        let is_active = |parent: &StateId| self.definition.is_within(self.change.to, *parent);
-        let Some(parent) = self.done.pop_front().filter(is_active) else { return Ok(None) };
-        let on_done = &self.definition.node(parent).on_done;
-        let selected = self.first_enabled(on_done)?;
-        if selected.is_none() && !on_done.is_empty() {
-            let state = self.definition.state_name(parent).to_owned();
-            return Err(Reason::NoDoneTransition { state });
+    /// Queues a forced or imported instance for the limited targets of its `always` transitions.
+    /// Their guards and actions run when it receives a slot, so they cannot make the forcing fail.
+    fn await_limited_targets(&mut self) {
+        let definition = self.definition;
+        let from = self.occupant();
+        let mut awaited = AwaitedLimits::default();
+        let always = definition.active(from.leaf).flat_map(|state| &state.always[..]);
+        for target in always.filter_map(|transition| transition.target) {
+            let to = Occupant { leaf: definition.initial_leaf(target), ..from };
+            let innermost = entered_limits(definition, Some(from), to, self.eval.meter).next();
+            innermost.into_iter().for_each(|limit| awaited.add(limit, false));
         }
-        Ok(selected)
+        self.change.awaited = awaited;
     }
 
-    /// Returns the first transition whose guard is true. A guard that cannot be evaluated fails the
-    /// macrostep. SCXML (section 5.9.1) takes it for false, which could select the wrong transition.
-    fn first_enabled(&self, all: &'a [Transition]) -> Result<Option<&'a Transition>, Reason> {
-        let scope = scope(self.definition, &self.current(), &[]);
-        for transition in all {
-            self.charge(TRANSITION_COST)?;
-            let Some(guard) = &transition.guard else { return Ok(Some(transition)) };
-            let value = guard.eval(&scope).map_err(|error| Reason::eval_failed(guard, error))?;
-            if value == Data::Bool(true) {
-                return Ok(Some(transition));
+    /// Handles the done event of `parent`, and returns whether that has taken a transition. The
+    /// event is dropped if an `always` has left its state meanwhile. Fails if no transition of
+    /// `onDone` is enabled, because the event never comes again.
+    fn take_done(&mut self, parent: StateId) -> Result<bool, Reason> {
+        let definition = self.definition;
+        let on_done = &definition.node(parent).on_done;
+        if on_done.is_empty() || !definition.is_within(self.change.to, parent) {
+            return Ok(false);
+        }
+        let mut first_full = None;
+        for transition in on_done {
+            match self.attempt(transition)? {
+                Attempt::Taken => return Ok(true),
+                Attempt::GuardFalse => {}
+                Attempt::Full(limit) => first_full = first_full.or(Some(limit)),
             }
         }
-        Ok(None)
+        Err(match first_full {
+            Some(limit) => limit.reached(definition),
+            None => Reason::NoDoneTransition { state: definition.state_name(parent).to_owned() },
+        })
+    }
+
+    /// Takes a transition that has no event, unless its guard or a limit disables it.
+    ///
+    /// A guard that cannot be evaluated fails the macrostep. SCXML (section 5.9.1) treats it as
+    /// false, which could select the wrong transition.
+    fn attempt(&mut self, transition: &Transition) -> Result<Attempt, Reason> {
+        self.charge(TRANSITION_COST)?;
+        if let Some(guard) = &transition.guard {
+            let value = guard.eval(&scope(self.definition, &self.current(), &[]));
+            if value.map_err(|error| Reason::eval_failed(guard, error))? != Data::Bool(true) {
+                return Ok(Attempt::GuardFalse);
+            }
+        }
+        if self.steps == MAX_MICROSTEPS {
+            let state = self.definition.state_name(self.change.to).to_owned();
+            return Err(Reason::Unsettled { state });
+        }
+        if !self.definition.has_limits() {
+            self.microstep(transition.source, transition, EventData::default(), &[])?;
+        } else if let Some(limit) = self.microstep_unless_full(transition)? {
+            return Ok(Attempt::Full(limit));
+        }
+        self.steps += 1;
+        Ok(Attempt::Taken)
+    }
+
+    /// Takes a transition, or returns the full limit that it would enter. The limits depend on the
+    /// context that its actions leave, so the transition is taken first, and then rolled back.
+    fn microstep_unless_full(&mut self, transition: &Transition) -> Result<Option<Limit>, Reason> {
+        let Macrostep { definition, eval, stored, .. } = *self;
+        let ticket = eval.ticket.filter(|_| self.stays_in(transition));
+        // The output of earlier microsteps can be large, so it is left out of the copy.
+        let messages = std::mem::take(&mut self.change.messages);
+        let appends = std::mem::take(&mut self.change.appends);
+        self.charge(eval.context.len() / ITEMS_PER_UNIT + self.change.awaited.limits.len())?;
+        let before = self.clone();
+
+        self.microstep(transition.source, transition, EventData::default(), &[])?;
+        let full = entered_limits(definition, Some(before.occupant()), self.occupant(), eval.meter)
+            .find(|limit| is_full(definition, eval, stored, ticket, limit));
+        if full.is_some() {
+            *self = before;
+        }
+        self.change.messages.splice(..0, messages);
+        self.change.appends.splice(..0, appends);
+        Ok(full)
+    }
+
+    /// Whether the state that declares `transition` has been active since the macrostep began.
+    fn stays_in(&self, transition: &Transition) -> bool {
+        transition.source.is_none_or(|state| is_above(self.definition, state, self.change.exited))
+    }
+
+    fn occupant(&self) -> Occupant<'_> {
+        Occupant { leaf: self.change.to, context: self.current().context }
     }
 
     /// Takes one transition, as if `source` declared it (`microstep`).
@@ -307,7 +388,7 @@ impl<'a> Macrostep<'a> {
         let Some(outermost) = outermost else { return Ok(()) };
         self.change.started.stop_within(definition, outermost);
         self.failed_timers.retain(|(id, _)| self.change.started.find(*id).is_some());
-        // Only a state that was active at the start can have timers in the instance.
+        // Keep the outermost exited state: only states active at the start have stored timers.
         let exited = &mut self.change.exited;
         if exited.is_none_or(|earlier| definition.is_within(earlier, outermost)) {
             *exited = Some(outermost);
@@ -397,18 +478,21 @@ impl<'a> Macrostep<'a> {
         if self.eval.meter.spent() > self.max_spent { Err(Reason::OverBudget) } else { Ok(()) }
     }
 
-    /// Enters the root and the states down to `target`, and checks their limits (`interpret`).
+    /// Enters the root and the states down to `target` (`interpret`). An import ignores their limits,
+    /// because its instance already had a slot where it comes from.
     fn start(mut self, target: StateId) -> Result<StateChange, Reason> {
         let definition = self.definition;
         let eval = self.eval;
+        self.stored = None;
         self.change.to = definition.initial_leaf(target);
         self.act(&definition.root().entry, &[])?;
         self.start_timers(definition.root());
         self.enter_down_to(self.change.to, None, EventData::default())?;
+        let mode = self.mode;
         let change = self.finish()?;
-        let context = change.context.as_deref().unwrap_or(eval.context);
-        if let Some(occupancy) = eval.occupancy {
-            admit(occupancy, definition, None, Occupant { leaf: change.to, context }, eval.meter)?;
+        if mode == Mode::Full {
+            let context = change.context.as_deref().unwrap_or(eval.context);
+            admit(definition, eval, None, Occupant { leaf: change.to, context })?;
         }
         Ok(change)
     }
@@ -433,7 +517,7 @@ pub(super) fn force_into(
     target: StateId,
 ) -> Result<StateChange, Reason> {
     let mut step = Macrostep::new(definition, eval, Mode::Forced);
-    // The timers of the root were stopped when the instance ended.
+    // Restart the timers of the root, which were stopped when the instance ended.
     if definition.is_final(eval.state) {
         step.change.to = definition.initial_leaf(target);
         step.start_timers(definition.root());

@@ -23,12 +23,12 @@ mod running;
 pub(crate) mod timers;
 
 pub use self::change::StateChange;
-pub(crate) use self::change::{Appended, Cause, Outgoing, is_above, started_by};
+pub(crate) use self::change::{ALWAYS, Appended, Cause, Outgoing, is_above, started_by};
 pub(crate) use self::eval::scope;
 pub use self::eval::{EvalContext, Trigger};
 pub use self::fire::{Decision, fire};
 pub(crate) use self::fire::{check_capacity, permit};
-pub(crate) use self::limit::{Occupancy, limit_cost};
+pub(crate) use self::limit::{AwaitedLimits, Limit, Occupancy, limit_cost};
 pub(crate) use self::macrostep::{EventData, Macrostep, Mode, start_instance};
 pub use self::payload::Payload;
 pub(crate) use self::payload::read_object;

@@ -17,7 +17,7 @@ use crate::error::{FieldSource, Reason};
 #[derive(Debug)]
 pub struct Payload<'a> {
     text: Option<&'a str>,
-    /// Is set if an instance has sent the data.
+    /// The versions of the receiving machine. Set only if an instance has sent the data.
     versions: Option<&'a dyn Versions>,
     object: OnceCell<Result<Object, Reason>>,
     /// The validated values, by version and event.
@@ -33,14 +33,14 @@ impl<'a> Payload<'a> {
         Payload { text, versions: None, object: OnceCell::new(), values: RefCell::default() }
     }
 
-    /// If `is_message`, leaves out the unknown fields that are optional in newer `versions`. A caller
-    /// learns of such a field from the rejection, but an instance could do nothing about it.
+    /// If `is_message`, leaves out the unknown fields that are optional in newer `versions`. A
+    /// caller can correct a rejected payload, but a sending instance cannot.
     pub(crate) fn sent_if(self, is_message: bool, versions: &'a dyn Versions) -> Payload<'a> {
         Payload { versions: is_message.then_some(versions), ..self }
     }
 
-    /// The values of the fields that `event` declares, or `None` if it declares no payload. `name` is
-    /// the proposed event, which differs if `event` is a wildcard.
+    /// The values of the fields that `event` declares, or `None` if it declares no payload. `name`
+    /// is the proposed event, which differs if `event` is a wildcard.
     pub(crate) fn values(
         &self,
         definition: &Definition,

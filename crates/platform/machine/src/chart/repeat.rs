@@ -37,7 +37,7 @@ impl<'a> Recurrence<'a> {
         eval: &EvalContext<'a>,
         repeat: &Repeat,
     ) -> Result<Recurrence<'a>, Reason> {
-        // A timer has no actor when it fires, and its schedule must be the same then.
+        // Evaluate without an actor: a firing timer has none, and must compute the same schedule.
         let scope = scope(definition, &EvalContext { actor: None, ..*eval }, &[]);
         let value = |setting: &Setting| match setting {
             Setting::Literal(value) => Ok(value.clone()),
@@ -60,7 +60,7 @@ impl<'a> Recurrence<'a> {
                 }
             }
             Repeat::Cron { cron, zone } => {
-                // The zone comes first, so that a bad one is refused even while the timer is off.
+                // Check the zone first, so that a bad one is rejected even while the timer is off.
                 let zone = if let Some(zone) = zone
                     && let Data::String(name) = value(zone)?
                 {
@@ -96,7 +96,7 @@ impl<'a> Recurrence<'a> {
 
     /// Returns the timer that follows one that fires at `now_ms`. Missed periods are skipped.
     pub(crate) fn restart(&self, fired: RunningTimer, now_ms: u64, meter: &Meter) -> RunningTimer {
-        // Timers always fire a little late. Counting from `now_ms` would add up those delays.
+        // Count from the scheduled time. Timers fire a little late, so `now_ms` would cause drift.
         let late_ms = match self {
             Recurrence::Every { period_ms } => now_ms.saturating_sub(fired.started_ms) % period_ms,
             Recurrence::Never | Recurrence::Cron { .. } => 0,
@@ -105,8 +105,9 @@ impl<'a> Recurrence<'a> {
     }
 }
 
-/// Whether a timer goes on undisturbed. A schedule that was already invalid counts as unchanged, so
-/// that it does not block unrelated events. One that is too expensive has an unknown value.
+/// Whether a repeating timer's schedule is unchanged. One that was already invalid counts as
+/// unchanged, so that it does not block unrelated events. One that is too expensive counts as
+/// changed.
 pub(crate) fn is_unchanged(
     old: &Result<Recurrence<'_>, Reason>,
     new: &Result<Recurrence<'_>, Reason>,
@@ -114,7 +115,8 @@ pub(crate) fn is_unchanged(
     old == new && !new.as_ref().is_err_and(|reason| reason.code() == RejectionCode::CostExceeded)
 }
 
-/// Bounds a value for a rejection, which is cached. A schedule that was too long still is.
+/// Truncates a value for a cached rejection. It keeps one extra character, so an overlong schedule
+/// stays invalid.
 fn shortened(value: &str) -> String {
     value.chars().take(MAX_CRON_BYTES + 1).collect()
 }

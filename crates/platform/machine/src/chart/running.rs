@@ -8,7 +8,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
-/// A timer that has neither fired nor been stopped. Timers fire in the order of this type.
+/// A timer that has neither fired nor been stopped. Timers fire in the order of its `Ord`.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct RunningTimer {
     /// When it expires, in milliseconds since the Unix epoch.
@@ -16,20 +16,20 @@ pub(crate) struct RunningTimer {
     pub(crate) id: TimerId,
     /// The log time from which it counts.
     pub(crate) started_ms: u64,
-    /// By how much `at_ms` was put off from the scheduled time.
+    /// By how much `at_ms` was postponed from the scheduled time.
     pub(crate) postponed_ms: u64,
 }
 
 impl RunningTimer {
     /// The `at_ms` of a timer whose expression was null, or whose schedule is invalid. It is stored
-    /// so that a migration can tell it from one that is spent.
+    /// so that a migration can distinguish it from one that has fired.
     pub(crate) const NEVER: u64 = u64::MAX;
 
     pub(crate) fn new(id: TimerId, started_ms: u64, at_ms: u64) -> RunningTimer {
         RunningTimer { at_ms, id, started_ms, postponed_ms: 0 }
     }
 
-    /// The time that its schedule has yielded.
+    /// The originally scheduled time, before any postponement.
     pub(crate) fn scheduled_ms(self) -> u64 {
         self.at_ms.saturating_sub(self.postponed_ms)
     }
@@ -39,7 +39,7 @@ impl RunningTimer {
         RunningTimer::new(id, started_ms, RunningTimer::NEVER)
     }
 
-    /// Returns the same timer, put off until `earliest_ms` if it expires before that.
+    /// Returns the same timer, postponed until `earliest_ms` if it expires before that.
     pub(crate) fn not_before(self, earliest_ms: u64) -> RunningTimer {
         let at_ms = self.at_ms.max(earliest_ms);
         RunningTimer { at_ms, postponed_ms: at_ms - self.scheduled_ms(), ..self }

@@ -26,7 +26,7 @@ pub(crate) fn start(
     let expression = match schedule {
         Schedule::Fixed(delay_ms) => return running(now_ms.saturating_add(*delay_ms)),
         Schedule::Delay(expression) | Schedule::At(expression) => expression,
-        // It gets its deadline at the end of the macrostep.
+        // A repeating timer receives its deadline at the end of the macrostep.
         Schedule::Repeat(_) => return running(RunningTimer::NEVER),
     };
     let scope = scope(definition, eval, &[]);
@@ -53,7 +53,7 @@ pub(crate) struct Expiry {
     pub(crate) next: Option<RunningTimer>,
 }
 
-/// Decides what a timer does whose deadline has passed.
+/// Decides the effect of a timer whose deadline has passed.
 pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: RunningTimer) -> Expiry {
     let timer = definition.timer(due.id);
     let Schedule::Repeat(repeat) = &timer.schedule else {
@@ -66,8 +66,8 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: Runni
             return Expiry { result: Err(reason), next };
         }
     };
-    // The deadline may come from older rules of its time zone. If the new rules make it later,
-    // firing now would run the same local time twice.
+    // Recompute the deadline, which may come from older time zone rules. If the new rules make it
+    // later, firing now would run the same local time twice.
     let current = recurrence.start(due.id, due.started_ms, eval.meter);
     if current.at_ms > eval.now_ms {
         return Expiry { result: Ok(None), next: Some(current) };
@@ -76,8 +76,8 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: Runni
     Expiry { result: take_transition(definition, eval, due), next }
 }
 
-/// Decides what a blocked timer does when it is tried again. Its time has come, whatever has happened
-/// to the schedule of a repeating timer since, and the next occurrence in `running` stays as it is.
+/// Decides the effect of retrying a blocked timer. It fires even if its repeating schedule has
+/// changed since, and its next occurrence in `running` is kept.
 pub(crate) fn retry(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -85,7 +85,7 @@ pub(crate) fn retry(
     running: &Timers,
 ) -> Expiry {
     let timer = definition.timer(due.id);
-    // If the schedule itself has failed, there may have been no occurrence.
+    // If the schedule itself is invalid, the timer may never have been due, so start over.
     if let Schedule::Repeat(repeat) = &timer.schedule
         && Recurrence::of(definition, eval, repeat).is_err()
     {
@@ -117,8 +117,7 @@ fn take_transition(
         let change = Macrostep::new(definition, eval, Mode::Full).expire(transition, event)?;
         match check_capacity(definition, eval, &change) {
             Ok(()) => return Ok(Some(change)),
-            Err(reason) if reason.passes() => full_state = full_state.or(Some(reason)),
-            Err(reason) => return Err(reason),
+            Err(reason) => full_state = full_state.or(Some(reason)),
         }
     }
     full_state.map_or(Ok(None), Err)
@@ -135,8 +134,8 @@ pub(crate) struct Migrating<'a> {
 }
 
 impl<'a> Migrating<'a> {
-    /// Finds the old timer that the timer `id` continues in `leaf` of `new`: the one with the same name in
-    /// the corresponding state. `rename` translates the path of an old state.
+    /// Finds the old timer that the timer `id` continues in `leaf` of `new`: the one with the same
+    /// name in the corresponding state. `rename` translates the path of an old state.
     pub(crate) fn predecessor(
         &self,
         new: &Definition,
@@ -175,16 +174,16 @@ pub(crate) struct MigratedTimers {
     pub(crate) timers: Timers,
     /// How many of them are new, or have another deadline.
     pub(crate) changed: u64,
-    /// The timers that could fire by surprise.
+    /// The timers that would fire immediately or repeat one that has fired.
     pub(crate) hazards: Vec<Hazard>,
 }
 
 /// Returns the timers of an instance that migrates to `eval.state` of `new`. Fails if one of them
 /// cannot be computed.
 ///
-/// A timer that has a [`predecessor`](Migrating::predecessor) keeps its deadline, or stays spent. If
-/// its expression has changed, the new one counts from the old start. Other timers start now, and so
-/// does a repeating one whose schedule has changed.
+/// A timer that has a [`predecessor`](Migrating::predecessor) keeps its deadline, or stays fired.
+/// If its expression has changed, the new one counts from the old start. Other timers start now,
+/// and so does a repeating one whose schedule has changed.
 pub(crate) fn migrate(
     old: &Migrating<'_>,
     new: &Definition,
@@ -222,8 +221,8 @@ pub(crate) fn migrate(
     Ok(migrated)
 }
 
-/// Returns the timers of an instance that is imported into `eval.state`. Those of the top level count
-/// from its creation, and those of its states from `entered_ms`. A repeating timer starts now.
+/// Returns the timers of an instance that is imported into `eval.state`. Top-level timers count
+/// from its creation, and the others from `entered_ms`. A repeating timer starts now.
 pub(crate) fn import(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -288,8 +287,8 @@ fn carry_over(
     start(new, &EvalContext { now_ms, ..*eval }, id)
 }
 
-/// The name of a timer where that of an event is expected: in metrics, and in the record of a
-/// failure. No event can have this name.
+/// The pseudo-event name of a timer, for metrics and failure records. No real event can have this
+/// name.
 pub(crate) fn label(timer: &Timer) -> String {
     match timer.kind {
         TimerKind::After => format!("(after {})", timer.name),

@@ -1,14 +1,14 @@
-//! Compares the versions that can meet, and rates their misfits.
+//! Compares the versions that can interact, and rates their incompatibilities.
 //!
-//! A misfit is *known* if it is also there when each new version is replaced with the one that is the
-//! latest now. An earlier deployment has let it in, so it counts for less.
+//! An incompatibility is *known* if it also exists with the currently latest versions in place of
+//! the new ones. An earlier deployment has accepted it, so its severity is lower.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_definition::Definition;
-use quorate_definition::link::{self, Cause, Contact, Effect, Misfit, Pair};
-use quorate_definition::meter::Meter;
+use quorate_definition::link::{self, Cause, Contact, Effect, Incompatibility, Pair};
+use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
 
 use super::usage::{InUse, Usage};
 use crate::catalog::{Catalog, Route, Routes};
@@ -16,8 +16,9 @@ use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
 use crate::instance::Database;
 use crate::job::{Dependency, DependencyKind};
+use crate::stream::admits_stored_items;
 
-/// How serious a misfit is.
+/// The severity of an incompatibility.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum FindingSeverity {
     /// The deployment is refused unless it is forced.
@@ -28,11 +29,11 @@ pub enum FindingSeverity {
     Note,
 }
 
-/// A misfit between two versions in use.
+/// An incompatibility between two versions in use.
 pub(super) struct Finding {
     pub(super) severity: FindingSeverity,
     pub(super) is_known: bool,
-    pub(super) misfit: Misfit,
+    pub(super) incompatibility: Incompatibility,
     /// The parent or the sender, or the old version of a task.
     pub(super) from: Party,
     pub(super) to: Party,
@@ -61,8 +62,8 @@ struct Checker<'a> {
     findings: Vec<Finding>,
 }
 
-/// Checks the machines of the `deployed` definitions in both directions. `after` is the catalog that
-/// has them. The result is incomplete if `meter` is exhausted.
+/// Checks the `deployed` definitions against the machines that they call, and that call them.
+/// `after` is the catalog with them added. The result is incomplete if `meter` is exhausted.
 pub(super) fn findings(
     db: &Database,
     after: &Catalog,
@@ -95,6 +96,9 @@ pub(super) fn findings(
         if let (Some(machine), Some(new)) = (db.catalog.get(name), own.last())
             && checker.is_new(new.definition)
         {
+            if db.population(machine).total() > 0 {
+                checker.check_streams(*new);
+            }
             let routes = [machine, after.known(name)].map(Routes::new);
             for old in usage.versions(machine, |_| true).into_iter().filter(InUse::has_tasks) {
                 checker.check_routes(db, &routes, old, *new);
@@ -108,41 +112,48 @@ pub(super) fn findings(
     checker.findings
 }
 
-fn misfits(
+fn incompatibilities(
     catalog: &Catalog,
     definition: &Definition,
     other: &Definition,
     meets: &dyn Fn(&Contact) -> bool,
     meter: &Meter,
-) -> Vec<Misfit> {
+) -> Vec<Incompatibility> {
     let roles =
         &catalog.current_send_roles(definition.name(), other.name(), definition.send_roles());
-    Pair { definition, other, roles, versions: Some(catalog), meets, meter }.misfits()
+    Pair { definition, other, roles, versions: Some(catalog), meets, meter }.incompatibilities()
 }
 
-fn causes(misfits: impl IntoIterator<Item = Misfit>) -> BTreeSet<(Effect, Cause)> {
-    misfits.into_iter().map(|misfit| (misfit.effect, misfit.cause)).collect()
+fn causes(
+    incompatibilities: impl IntoIterator<Item = Incompatibility>,
+) -> BTreeSet<(Effect, Cause)> {
+    incompatibilities
+        .into_iter()
+        .map(|incompatibility| (incompatibility.effect, incompatibility.cause))
+        .collect()
 }
 
-/// Counts the misfits with each cause, both under each key and, without a key, in all.
-struct Places<'a>(BTreeMap<(Effect, &'a Cause, Option<&'a str>), usize>);
+/// Counts the incompatibilities with each cause: per definition path, and in total (path `None`).
+struct Occurrences<'a>(BTreeMap<(Effect, &'a Cause, Option<&'a str>), usize>);
 
-impl<'a> Places<'a> {
-    fn of(misfits: impl IntoIterator<Item = &'a Misfit>) -> Places<'a> {
+impl<'a> Occurrences<'a> {
+    fn of(incompatibilities: impl IntoIterator<Item = &'a Incompatibility>) -> Occurrences<'a> {
         let mut counts = BTreeMap::new();
-        for key in misfits.into_iter().flat_map(Places::keys) {
+        for key in incompatibilities.into_iter().flat_map(Occurrences::keys) {
             *counts.entry(key).or_default() += 1;
         }
-        Places(counts)
+        Occurrences(counts)
     }
 
-    fn keys(misfit: &Misfit) -> [(Effect, &Cause, Option<&str>); 2] {
-        [None, Some(misfit.path.as_str())].map(|path| (misfit.effect, &misfit.cause, path))
+    fn keys(incompatibility: &Incompatibility) -> [(Effect, &Cause, Option<&str>); 2] {
+        [None, Some(incompatibility.path.as_str())]
+            .map(|path| (incompatibility.effect, &incompatibility.cause, path))
     }
 
-    /// A misfit stays known if its state is renamed, but not at a further place.
-    fn is_known(&self, misfit: &Misfit, before: &Places<'_>) -> bool {
-        Places::keys(misfit).iter().any(|key| self.0.get(key) <= before.0.get(key))
+    /// Whether an incompatibility existed `before`: its count has not grown, in total or at its
+    /// path. So renaming a state keeps it known, but a further occurrence is new.
+    fn is_known(&self, incompatibility: &Incompatibility, before: &Occurrences<'_>) -> bool {
+        Occurrences::keys(incompatibility).iter().any(|key| self.0.get(key) <= before.0.get(key))
     }
 }
 
@@ -153,7 +164,8 @@ impl<'a> Checker<'a> {
             .is_none_or(|it| it.version(definition.version()).is_none())
     }
 
-    /// The version whose place `definition` takes. Unless it is new, that is itself.
+    /// The version that `definition` replaces as the latest, or `definition` itself if it is not
+    /// new.
     fn predecessor(&self, definition: &Definition) -> Option<&'a Arc<Definition>> {
         let machine = self.before.get(definition.name())?;
         Some(machine.version(definition.version()).map_or(machine.latest(), |it| &it.definition))
@@ -161,7 +173,8 @@ impl<'a> Checker<'a> {
 
     fn check_pair(&mut self, from: InUse<'_>, to: InUse<'_>) {
         let meets = &|contact: &Contact| from.meets(&to, contact);
-        let mut found = misfits(self.after, from.definition, to.definition, meets, self.meter);
+        let mut found =
+            incompatibilities(self.after, from.definition, to.definition, meets, self.meter);
         if self.is_new(to.definition)
             && meets(&Contact::Output)
             && let Some(old) = self.predecessor(to.definition)
@@ -172,9 +185,10 @@ impl<'a> Checker<'a> {
             return;
         }
         let earlier = self.predecessor(from.definition).zip(self.predecessor(to.definition));
-        let earlier = earlier.map(|(from, to)| misfits(self.before, from, to, meets, self.meter));
-        let known = earlier.as_ref().map(Places::of);
-        let places = Places::of(&found);
+        let earlier =
+            earlier.map(|(from, to)| incompatibilities(self.before, from, to, meets, self.meter));
+        let known = earlier.as_ref().map(Occurrences::of);
+        let occurrences = Occurrences::of(&found);
         let is_from_new = self.is_new(from.definition);
         let is_pair_new = is_from_new || self.is_new(to.definition);
         let leaves_out = is_from_new && found.iter().any(|it| it.effect == Effect::LeftOut);
@@ -183,23 +197,26 @@ impl<'a> Checker<'a> {
             .filter(|_| leaves_out)
             .map(|old| link::withdrawn_fields(old, from.definition, to.definition, self.meter))
             .unwrap_or_default();
-        for mut misfit in BTreeSet::from_iter(&found).into_iter().cloned() {
+        for mut incompatibility in BTreeSet::from_iter(&found).into_iter().cloned() {
             let is_known = match &known {
-                Some(known) => places.is_known(&misfit, known),
-                // While the other machine was missing, everything failed.
-                None => !is_from_new && misfit.effect != Effect::MayFail,
+                Some(known) => occurrences.is_known(&incompatibility, known),
+                // The other machine is new. Until now every call to it failed, so failures are
+                // known.
+                None => !is_from_new && incompatibility.effect != Effect::MayFail,
             };
-            // After a rename, an old receiver gets the value under neither name.
-            let replaced =
-                withdrawn.get(&misfit.cause.contact).filter(|_| misfit.effect == Effect::LeftOut);
+            // Detect a renamed field: an old receiver would see the value under neither name.
+            let replaced = withdrawn
+                .get(&incompatibility.cause.contact)
+                .filter(|_| incompatibility.effect == Effect::LeftOut);
             if let Some(field) = replaced {
-                misfit.message = format!("{}, and {field:?} is no longer passed", misfit.message);
+                incompatibility.message =
+                    format!("{}, and {field:?} is no longer passed", incompatibility.message);
             }
-            let severity = match (misfit.effect, is_known) {
+            let severity = match (incompatibility.effect, is_known) {
                 (Effect::LeftOut, _) if replaced.is_some() => FindingSeverity::Warning,
                 (Effect::Fails, false) => FindingSeverity::Break,
                 (Effect::Fails, true) | (Effect::MayFail, false) => FindingSeverity::Warning,
-                // A child need not be cancellable, but running parents may rely on it.
+                // Only warn: a child need not be cancellable, but running parents may rely on it.
                 (Effect::FailsForOperators, false) if !is_from_new => FindingSeverity::Warning,
                 (Effect::MayFail | Effect::LeftOut, _) if is_pair_new => FindingSeverity::Note,
                 (Effect::MayFail | Effect::LeftOut | Effect::FailsForOperators, _) => continue,
@@ -207,7 +224,7 @@ impl<'a> Checker<'a> {
             self.findings.push(Finding {
                 severity,
                 is_known,
-                misfit,
+                incompatibility,
                 from: from.into(),
                 to: to.into(),
             });
@@ -222,19 +239,25 @@ impl<'a> Checker<'a> {
         let earlier: Vec<_> =
             earlier.flat_map(|it| link::missing(it, machine, self.meter)).collect();
         let found = link::missing(from.definition, machine, self.meter);
-        let known = Places::of(&earlier);
-        let places = Places::of(&found);
-        for misfit in found.iter().cloned() {
-            let is_known = places.is_known(&misfit, &known);
+        let known = Occurrences::of(&earlier);
+        let occurrences = Occurrences::of(&found);
+        for incompatibility in found.iter().cloned() {
+            let is_known = occurrences.is_known(&incompatibility, &known);
             let severity = if is_known { FindingSeverity::Warning } else { FindingSeverity::Break };
             let to =
                 Party { machine: machine.into(), version: None, is_latest: true, unfinished: 0 };
-            self.findings.push(Finding { severity, is_known, misfit, from: from.into(), to });
+            self.findings.push(Finding {
+                severity,
+                is_known,
+                incompatibility,
+                from: from.into(),
+                to,
+            });
         }
     }
 
-    /// Checks that the unfinished instances of `old` can reach `new`, given the routes before and after
-    /// the deployment.
+    /// Checks that the unfinished instances of `old` can reach `new`, given the routes before and
+    /// after the deployment.
     fn check_routes(
         &mut self,
         db: &Database,
@@ -264,8 +287,40 @@ impl<'a> Checker<'a> {
             self.findings.push(Finding {
                 severity: if is_known { FindingSeverity::Warning } else { FindingSeverity::Break },
                 is_known,
-                misfit: Misfit::new("migrate", Contact::Migration, message, hint),
+                incompatibility: Incompatibility::new("migrate", Contact::Migration, message, hint),
                 from: old.into(),
+                to: new.into(),
+            });
+        }
+    }
+
+    /// Checks that the new type of each stream admits the items of the old one. Stored items are
+    /// never converted, and older handlers continue to append.
+    fn check_streams(&mut self, new: InUse<'_>) {
+        let name = new.definition.name();
+        let (before, after) = (self.before.known(name), self.after.known(name));
+        for (stream, old) in before.streams() {
+            let Some(declaring) = after.declaring(stream).filter(|it| self.is_new(it)) else {
+                continue;
+            };
+            self.meter.charge(declaring.canonical_json().len() / JSON_BYTES_PER_UNIT);
+            let types = declaring.stream(stream).zip(old.stream(stream));
+            if types.is_none_or(|(new, old)| admits_stored_items(&new.items, &old.items)) {
+                continue;
+            }
+            let incompatibility = Incompatibility::new(
+                &format!("streams.{stream}"),
+                Contact::Stream(Arc::clone(stream)),
+                "the new type does not admit all earlier items".to_owned(),
+                "make new members optional, or give the new type a stream with a new name",
+            );
+            let from = Party { version: Some(old.version()), unfinished: 0, ..new.into() };
+            let severity = FindingSeverity::Break;
+            self.findings.push(Finding {
+                severity,
+                is_known: false,
+                incompatibility,
+                from,
                 to: new.into(),
             });
         }
@@ -277,17 +332,23 @@ impl<'a> Checker<'a> {
             db.tasks.would_bypass(new.definition.name(), dropped, added)
         };
         let is_open = |task: &str| db.tasks.has_open_tasks(new.definition.name(), task);
-        let mut misfits = link::renamed_ordered_tasks(old.definition, new.definition, is_open);
-        misfits.extend(link::replaced_tasks(old.definition, new.definition, bypasses, self.meter));
-        for misfit in misfits {
+        let mut incompatibilities =
+            link::renamed_ordered_tasks(old.definition, new.definition, is_open);
+        incompatibilities.extend(link::replaced_tasks(
+            old.definition,
+            new.definition,
+            bypasses,
+            self.meter,
+        ));
+        for incompatibility in incompatibilities {
             self.findings.push(Finding {
-                severity: if misfit.effect == Effect::Fails {
+                severity: if incompatibility.effect == Effect::Fails {
                     FindingSeverity::Break
                 } else {
                     FindingSeverity::Warning
                 },
                 is_known: false,
-                misfit,
+                incompatibility,
                 from: old.into(),
                 to: new.into(),
             });
@@ -300,9 +361,9 @@ impl<'a> Checker<'a> {
             return;
         }
         let known = causes(link::compare_tasks(old.definition, latest, self.meter));
-        for misfit in found {
-            let is_known = known.contains(&(misfit.effect, misfit.cause.clone()));
-            let severity = if misfit.effect == Effect::LeftOut {
+        for incompatibility in found {
+            let is_known = known.contains(&(incompatibility.effect, incompatibility.cause.clone()));
+            let severity = if incompatibility.effect == Effect::LeftOut {
                 FindingSeverity::Note
             } else {
                 FindingSeverity::Warning
@@ -311,7 +372,7 @@ impl<'a> Checker<'a> {
                 self.findings.push(Finding {
                     severity,
                     is_known,
-                    misfit,
+                    incompatibility,
                     from: old.into(),
                     to: new.into(),
                 });
@@ -320,38 +381,34 @@ impl<'a> Checker<'a> {
     }
 }
 
-impl Database {
-    /// Finds messages that are on their way to the machine of `old`, and that fit `old` but not
-    /// `new`. Returns the machine and the version of their sender, and their event. Incidents do not
-    /// count. Messages that are too expensive to check are taken not to fit.
-    pub(crate) fn misfit_of_messages(
-        &self,
-        old: &Definition,
-        new: &Definition,
-        meter: &Meter,
-    ) -> Option<(String, u64, String)> {
-        // With a budget of its own, the result does not depend on the work before it.
-        let own = &Meter::new(super::BUDGET);
-        let all = [&self.jobs.open_work, &self.blocked.waiting_work];
-        let found =
-            all.into_iter().flat_map(|work| work.to(old.shared_name())).find_map(|dependency| {
-                own.charge(LOOKUP_COST);
-                let Dependency { machine, version, kind: DependencyKind::Message(event), .. } =
-                    dependency
-                else {
-                    return None;
-                };
-                let sender = &self.catalog.get(machine)?.version(*version)?.definition;
-                let meets =
-                    &|contact: &Contact| matches!(contact, Contact::Message(it) if it == event);
-                let [before, after] =
-                    [old, new].map(|to| causes(misfits(&self.catalog, sender, to, meets, own)));
-                let is_worse =
-                    after.difference(&before).any(|(effect, _)| *effect != Effect::LeftOut);
-                (is_worse || own.is_exhausted())
-                    .then(|| (machine.to_string(), *version, event.to_string()))
-            });
-        meter.charge(own.spent());
-        found
-    }
+/// Finds in-flight messages to the machine of `old` that are compatible with `old` but not with
+/// `new`. Returns their sender's machine and version, and their event. Incidents are ignored.
+/// Messages that are too expensive to check count as incompatible.
+pub(crate) fn incompatible_messages(
+    db: &Database,
+    old: &Definition,
+    new: &Definition,
+    meter: &Meter,
+) -> Option<(String, u64, String)> {
+    // Use a fresh budget, so that the result does not depend on earlier work in the entry.
+    let own = &Meter::new(super::BUDGET);
+    let all = [&db.jobs.open_work, &db.blocked.waiting_work];
+    let found =
+        all.into_iter().flat_map(|work| work.to(old.shared_name())).find_map(|dependency| {
+            own.charge(LOOKUP_COST);
+            let Dependency { machine, version, kind: DependencyKind::Message(event), .. } =
+                dependency
+            else {
+                return None;
+            };
+            let sender = &db.catalog.get(machine)?.version(*version)?.definition;
+            let meets = &|contact: &Contact| matches!(contact, Contact::Message(it) if it == event);
+            let [before, after] =
+                [old, new].map(|to| causes(incompatibilities(&db.catalog, sender, to, meets, own)));
+            let is_worse = after.difference(&before).any(|(effect, _)| *effect != Effect::LeftOut);
+            (is_worse || own.is_exhausted())
+                .then(|| (machine.to_string(), *version, event.to_string()))
+        });
+    meter.charge(own.spent());
+    found
 }

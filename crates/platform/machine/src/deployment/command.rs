@@ -13,7 +13,7 @@ pub struct DefineCommand {
     /// 1 to [`MAX_DEFINITIONS`] definitions in any order, of at most [`MAX_DEFINITION_BYTES`]
     /// together.
     pub definitions: Vec<CanonicalDefinition>,
-    /// Whether to add them even if they do not fit the versions in use.
+    /// Whether to add them even if they are incompatible with the versions in use.
     pub force: bool,
 }
 
@@ -39,7 +39,7 @@ pub struct Defined {
     pub version: u64,
     /// Whether each definition was added, in the order of the command. Empty after a refusal.
     pub created: Vec<bool>,
-    /// The number of misfits that need `force`.
+    /// The number of incompatibilities that need `force`.
     pub breaks: u64,
     /// The number of warnings.
     pub warnings: u64,

@@ -1,4 +1,4 @@
-//! Describes a decision. Nothing here runs in `apply`.
+//! Describes a deployment for a dry run. Nothing here runs in `apply`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,139 +8,107 @@ use quorate_api::deployment::{
     DeploymentResult, MAX_LISTED, VersionInUse,
 };
 use quorate_definition::Definition;
-use quorate_definition::link::{Contact, Effect, Misfit};
+use quorate_definition::link::{Contact, Effect, Incompatibility};
 use quorate_definition::meter::Meter;
-use quorate_definition::stream::Stream;
 use serde_json::Value;
 
 use super::check::{Finding, FindingSeverity, Party};
 use super::usage::Usage;
-use super::{Decision, DefineCommand, Defined};
-use crate::catalog::{DefineOutcome, Machine};
+use super::{Decision, DefineCommand, Defined, decide_deployment};
+use crate::catalog::DefineOutcome;
 use crate::instance::Database;
-use crate::stream::admits_stored_items;
 
-impl Database {
-    /// See [`View::plan_deployment`](crate::View::plan_deployment).
-    pub(crate) fn plan_deployment(
-        &self,
-        command: &DefineCommand,
-        author: Option<&str>,
-        may_read: &dyn Fn(&str) -> bool,
-    ) -> (Defined, Deployment) {
-        let mut plan = Deployment::default();
-        let valid = command.check().map_err(|_| Defined::new(DefineOutcome::Invalid, None).into());
-        let Decision { reply, definitions, findings, is_complete, .. } =
-            match valid.and_then(|()| self.decide(command, author)) {
-                Ok(decision) => decision,
-                Err(refusal) => return (*refusal, plan),
-            };
-        let meter = Meter::new(usize::MAX);
-        let usage = Usage::new(self, &meter);
-        plan.machines = definitions.iter().map(|it| self.describe_definition(it, &usage)).collect();
-        for machine in plan.machines.iter().filter(|it| it.result == DeploymentResult::Superseded) {
-            let DeployedMachine { machine, version, .. } = machine;
-            plan.notes.push(DeploymentFinding {
-                machine: Some(machine.clone()),
-                version: Some(*version),
-                ..general(
-                    &format!("{machine} version {version} is superseded, so it changes nothing"),
-                    "to go back to it, use `quorate apply --rollback`",
-                )
-            });
-        }
-        for definition in &definitions {
-            plan.warnings.extend(self.stream_warnings(definition));
-        }
-        plan.warnings.truncate(MAX_LISTED - 1);
-        if !is_complete {
-            plan.warnings.push(general(
-                "checking all versions in use takes too much work, so some were not checked",
-                "apply fewer definitions at once, or migrate the instances of old versions",
-            ));
-        }
-        for finding in &findings {
-            let is_visible = may_read(&finding.from.machine) && may_read(&finding.to.machine);
-            let list = match finding.severity {
-                FindingSeverity::Break => &mut plan.breaks,
-                FindingSeverity::Warning => &mut plan.warnings,
-                FindingSeverity::Note if is_visible => &mut plan.notes,
-                FindingSeverity::Note => continue,
-            };
-            let described = if is_visible {
-                finding.describe()
-            } else {
-                general(
-                    "a machine that you may not read does not fit these definitions",
-                    "ask someone who may read all machines to run `quorate apply --dry-run`",
-                )
-            };
-            if list.len() < MAX_LISTED && !list.contains(&described) {
-                list.push(described);
-            }
-        }
-        (reply, plan)
-    }
-
-    /// Warns of the streams that a new version drops, or whose type it narrows.
-    fn stream_warnings(&self, new: &Definition) -> Vec<DeploymentFinding> {
-        let old = self.catalog.get(new.name()).map(Machine::latest);
-        let Some(old) = old.filter(|old| old.version() < new.version()) else { return Vec::new() };
-        let warn = |stream: &Stream| {
-            let (change, hint) = match new.stream(&stream.name) {
-                Some(kept) if admits_stored_items(&kept.items, &stream.items) => return None,
-                Some(_) => (
-                    "the new type does not admit all earlier items",
-                    "instances with such items cannot migrate; make new members optional, or give the new type a stream with a new name",
-                ),
-                None => (
-                    "the stream is no longer declared",
-                    "a migration ends the stream, and leaves its records readable; stop its writers first",
-                ),
-            };
-            let path = format!("streams.{}", stream.name);
-            let message = format!("{} version {}, at {path}: {change}", new.name(), new.version());
-            Some(DeploymentFinding {
-                machine: Some(new.name().to_owned()),
-                version: Some(new.version()),
-                path: Some(path),
-                ..general(&message, hint)
-            })
+/// See [`View::plan_deployment`](crate::View::plan_deployment).
+pub(crate) fn plan_deployment(
+    db: &Database,
+    command: &DefineCommand,
+    author: Option<&str>,
+    may_read: &dyn Fn(&str) -> bool,
+) -> (Defined, Deployment) {
+    let mut plan = Deployment::default();
+    let valid = command.check().map_err(|_| Defined::new(DefineOutcome::Invalid, None).into());
+    let Decision { reply, definitions, findings, is_complete, .. } =
+        match valid.and_then(|()| decide_deployment(db, command, author)) {
+            Ok(decision) => decision,
+            Err(refusal) => return (*refusal, plan),
         };
-        old.streams().iter().filter_map(warn).collect()
+    let meter = Meter::new(usize::MAX);
+    let usage = Usage::new(db, &meter);
+    plan.machines = definitions.iter().map(|it| describe_definition(db, it, &usage)).collect();
+    for machine in plan.machines.iter().filter(|it| it.result == DeploymentResult::Superseded) {
+        let DeployedMachine { machine, version, .. } = machine;
+        plan.notes.push(DeploymentFinding {
+            machine: Some(machine.clone()),
+            version: Some(*version),
+            ..general_finding(
+                &format!("{machine} version {version} is superseded, so it changes nothing"),
+                "to go back to it, use `quorate apply --rollback`",
+            )
+        });
     }
-
-    fn describe_definition(&self, definition: &Definition, usage: &Usage<'_>) -> DeployedMachine {
-        let mut described = DeployedMachine {
-            machine: definition.name().to_owned(),
-            version: definition.version(),
-            hash: definition.hash().to_string(),
-            result: DeploymentResult::New,
-            changes: Vec::new(),
-            in_use: Vec::new(),
-            warnings: Vec::new(),
-        };
-        let Some(machine) = self.catalog.get(definition.name()) else { return described };
-        described.result = match definition.version().cmp(&machine.latest().version()) {
-            std::cmp::Ordering::Less => DeploymentResult::Superseded,
-            std::cmp::Ordering::Equal => DeploymentResult::Unchanged,
-            std::cmp::Ordering::Greater => {
-                let [old, new] = [&**machine.latest(), definition]
-                    .map(|it| serde_json::from_str(it.canonical_json()).unwrap_or(Value::Null));
-                add_changes("", Some(&old), Some(&new), &mut described.changes);
-                DeploymentResult::Changed
-            }
-        };
-        described.in_use.extend(usage.versions(machine, |_| true).iter().map(|it| VersionInUse {
-            version: it.definition.version(),
-            instances: it.unfinished,
-            work: it.work(),
-        }));
-        described
+    if !is_complete {
+        plan.warnings.push(general_finding(
+            "checking all versions in use takes too much work, so some were not checked",
+            "apply fewer definitions at once, or migrate the instances of old versions",
+        ));
     }
+    for finding in &findings {
+        let is_visible = may_read(&finding.from.machine) && may_read(&finding.to.machine);
+        let list = match finding.severity {
+            FindingSeverity::Break => &mut plan.breaks,
+            FindingSeverity::Warning => &mut plan.warnings,
+            FindingSeverity::Note if is_visible => &mut plan.notes,
+            FindingSeverity::Note => continue,
+        };
+        let described = if is_visible {
+            finding.describe()
+        } else {
+            general_finding(
+                "a machine that you may not read does not fit these definitions",
+                "ask someone who may read all machines to run `quorate apply --dry-run`",
+            )
+        };
+        if list.len() < MAX_LISTED && !list.contains(&described) {
+            list.push(described);
+        }
+    }
+    (reply, plan)
 }
 
-fn general(message: &str, hint: &str) -> DeploymentFinding {
+fn describe_definition(
+    db: &Database,
+    definition: &Definition,
+    usage: &Usage<'_>,
+) -> DeployedMachine {
+    let mut described = DeployedMachine {
+        machine: definition.name().to_owned(),
+        version: definition.version(),
+        hash: definition.hash().to_string(),
+        result: DeploymentResult::New,
+        changes: Vec::new(),
+        in_use: Vec::new(),
+        warnings: Vec::new(),
+    };
+    let Some(machine) = db.catalog.get(definition.name()) else { return described };
+    described.result = match definition.version().cmp(&machine.latest().version()) {
+        std::cmp::Ordering::Less => DeploymentResult::Superseded,
+        std::cmp::Ordering::Equal => DeploymentResult::Unchanged,
+        std::cmp::Ordering::Greater => {
+            let [old, new] = [&**machine.latest(), definition]
+                .map(|it| serde_json::from_str(it.canonical_json()).unwrap_or(Value::Null));
+            add_changes("", Some(&old), Some(&new), &mut described.changes);
+            DeploymentResult::Changed
+        }
+    };
+    described.in_use.extend(usage.versions(machine, |_| true).iter().map(|it| VersionInUse {
+        version: it.definition.version(),
+        instances: it.unfinished,
+        work: it.work(),
+    }));
+    described
+}
+
+fn general_finding(message: &str, hint: &str) -> DeploymentFinding {
     DeploymentFinding { message: message.into(), hint: hint.into(), ..Default::default() }
 }
 
@@ -170,8 +138,10 @@ fn add_changes(
 
 impl Finding {
     fn describe(&self) -> DeploymentFinding {
-        let Finding { misfit: Misfit { path, message, cause, .. }, from, to, .. } = self;
-        let place = if path.is_empty() { "the top level" } else { path };
+        let Finding {
+            incompatibility: Incompatibility { path, message, cause, .. }, from, to, ..
+        } = self;
+        let location = if path.is_empty() { "the top level" } else { path };
         DeploymentFinding {
             machine: Some(from.machine.to_string()),
             version: from.version,
@@ -180,17 +150,20 @@ impl Finding {
             path: Some(path.clone()),
             field: cause.field.clone(),
             instances: from.unfinished + if from == to { 0 } else { to.unfinished },
-            message: format!("{from} with {to}, at {place}: {message}"),
+            message: format!("{from} with {to}, at {location}: {message}"),
             hint: self.way_forward(),
         }
     }
 
     fn way_forward(&self) -> String {
-        let Finding { misfit: Misfit { hint, effect, cause, .. }, from, to, .. } = self;
+        let Finding {
+            incompatibility: Incompatibility { hint, effect, cause, .. }, from, to, ..
+        } = self;
         if self.is_known && *effect != Effect::LeftOut {
             return format!("this was so before; {hint}");
         }
-        // If neither version is in use for its past, correcting a definition is enough.
+        // Suggest a staged rollout only if a version has old instances or open work. Otherwise,
+        // correcting a definition is enough.
         let is_running = |party: &Party| !party.is_latest || party.unfinished > 0;
         let needs_steps = match effect {
             Effect::Fails => to.version.is_some() && (is_running(from) || is_running(to)),
@@ -204,12 +177,12 @@ impl Finding {
         }
     }
 
-    /// How to make a breaking change. One change causes misfits in both directions, so this must not
-    /// depend on the field, or on which side is old.
+    /// Describes a staged rollout for a breaking change. One change causes incompatibilities in
+    /// both directions, so the text must not depend on the field, or on which side is old.
     fn steps(&self) -> Option<String> {
         const BOTH_FIELDS: &str =
             "both the old and the new field as optional (a new type needs a new name)";
-        let cause = &self.misfit.cause;
+        let cause = &self.incompatibility.cause;
         let from = &self.from.machine;
         let to = &self.to.machine;
         let both = if cause.field.is_some() { BOTH_FIELDS } else { "both events" };
@@ -228,7 +201,7 @@ impl Finding {
                  2. Let the old runs of {from} and the old instances of {to} finish. \
                  3. Remove the old one from both machines"
             )),
-            Contact::Output | Contact::Task(_) | Contact::Migration => None,
+            Contact::Output | Contact::Task(_) | Contact::Stream(_) | Contact::Migration => None,
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct Usage<'a> {
     meter: &'a Meter,
 }
 
-/// How many there are of each kind of dependency on each machine.
+/// The amount of open work, by peer machine and kind of dependency.
 type Work<'a> = BTreeMap<(&'a str, &'a DependencyKind), u64>;
 
 /// A version that is the latest, or has unfinished instances or open work.
@@ -57,8 +57,8 @@ impl<'a> Usage<'a> {
         Usage { db, work, meter }
     }
 
-    /// Returns the versions in use that are `wanted`, oldest first. `machine` may have versions that
-    /// the database does not have yet.
+    /// Returns the versions in use that are `wanted`, oldest first. `machine` may have versions
+    /// that the database does not have yet.
     pub(super) fn versions(
         &'a self,
         machine: &'a Machine,
@@ -75,7 +75,8 @@ impl<'a> Usage<'a> {
         all.filter(|it| it.can_move() || it.work.is_some()).collect()
     }
 
-    /// Returns the versions in use of all machines that can still do something to `target`.
+    /// Returns the versions in use of all machines that can still invoke `target` or send it
+    /// messages.
     pub(super) fn reaching(&'a self, catalog: &'a Catalog, target: &str) -> Vec<InUse<'a>> {
         let all = catalog.machines().flat_map(|it| self.versions(it, |it| it.reaches(target)));
         all.filter(|it| it.needs(target)).collect()
@@ -127,7 +128,7 @@ impl InUse<'_> {
             Contact::Output => other.can_do(&DependencyKind::Report, self) && invokes(),
             Contact::Cancel(_) => other.can_move() && invokes(),
             Contact::Message(event) => other.can_move() && sends(event),
-            Contact::Task(_) | Contact::Migration => false,
+            Contact::Task(_) | Contact::Stream(_) | Contact::Migration => false,
         }
     }
 
@@ -137,31 +138,28 @@ impl InUse<'_> {
     }
 }
 
-impl Database {
-    /// Returns the versions in use of other machines that invoke `machine` or send it messages.
-    pub(crate) fn dependents(&self, machine: &str) -> Vec<Arc<Definition>> {
-        // The limits on definitions bound this work.
-        let meter = Meter::new(usize::MAX);
-        let usage = Usage::new(self, &meter);
-        let reaching = usage.reaching(&self.catalog, machine).into_iter().map(|it| it.definition);
-        reaching.filter(|it| it.name() != machine).cloned().collect()
-    }
+/// Returns the versions in use of other machines that invoke `machine` or send it messages.
+pub(crate) fn dependents(db: &Database, machine: &str) -> Vec<Arc<Definition>> {
+    // No budget is needed, because the limits on definitions bound this work.
+    let meter = Meter::new(usize::MAX);
+    let usage = Usage::new(db, &meter);
+    let reaching = usage.reaching(&db.catalog, machine).into_iter().map(|it| it.definition);
+    reaching.filter(|it| it.name() != machine).cloned().collect()
+}
 
-    /// Checks that nothing else needs a machine that is to be deleted. Its messages and outcomes need
-    /// it too: without its definitions, no later deployment could be checked against them. So do the
-    /// abandoned children that it has yet to create.
-    pub(crate) fn check_unneeded(&self, machine: &str) -> Result<(), Reason> {
-        let versions = self.dependents(machine).len() as u64;
-        let on_their_way =
-            [&self.jobs.open_work, &self.jobs.deferred_work, &self.blocked.waiting_work];
-        let messages = on_their_way
-            .into_iter()
-            .flat_map(|work| work.iter())
-            .filter(|(it, _)| {
-                *it.machine == *machine && it.kind != DependencyKind::Children { creates: false }
-            })
-            .map(|(_, count)| count)
-            .sum::<u64>();
-        if versions + messages == 0 { Ok(()) } else { Err(Reason::Needed { versions, messages }) }
-    }
+/// Checks that nothing still needs a machine that is to be deleted: other machines, its
+/// in-flight messages and outcomes (later deployments are checked against its definitions), or
+/// abandoned children that it has yet to create.
+pub(crate) fn check_unneeded(db: &Database, machine: &str) -> Result<(), Reason> {
+    let versions = dependents(db, machine).len() as u64;
+    let on_their_way = [&db.jobs.open_work, &db.jobs.deferred_work, &db.blocked.waiting_work];
+    let messages = on_their_way
+        .into_iter()
+        .flat_map(|work| work.iter())
+        .filter(|(it, _)| {
+            *it.machine == *machine && it.kind != DependencyKind::Children { creates: false }
+        })
+        .map(|(_, count)| count)
+        .sum::<u64>();
+    if versions + messages == 0 { Ok(()) } else { Err(Reason::Needed { versions, messages }) }
 }

@@ -10,7 +10,7 @@ use super::reason::{FieldSource, Reason};
 /// An error that a handler raised.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HandlerError {
-    /// What the guards of `onError` tell errors apart by. At most
+    /// The error code, which the guards of `onError` can test. At most
     /// [`MAX_CODE_BYTES`](crate::task::MAX_CODE_BYTES).
     pub code: String,
     /// At most [`MAX_MESSAGE_BYTES`](crate::task::MAX_MESSAGE_BYTES).
@@ -32,17 +32,17 @@ pub enum Failure {
     Input(Box<Reason>),
     /// The key has this many bytes, which is too long.
     KeyTooLong(usize),
-    /// The output does not fit its declaration.
+    /// The output does not match its declaration.
     Output(Box<Reason>),
     /// A transition could not be taken.
     Transition(Box<Reason>),
-    /// A message, the creation of a child or the remedy of an operator was rejected.
+    /// A message, the creation of a child or an operator's repair action was rejected.
     Rejected(Box<Reason>),
     /// The child would have too many ancestors.
     TooDeep,
     /// The child was deleted before it ended.
     Deleted,
-    /// The child runs on without its parent.
+    /// The child was abandoned, and keeps running without its parent.
     Abandoned,
     /// The item was cancelled.
     Cancelled,
@@ -87,8 +87,9 @@ impl Failure {
         }
     }
 
-    /// The value of `event.error.message`. A transition can copy it into a context, so rewording it changes
-    /// `apply`. That is why it leaves out a [`Reason`], whose wording is free.
+    /// The value of `event.error.message`. A transition can copy it into a context, so its wording
+    /// must be the same on all nodes. It therefore omits the text of a [`Reason`], which may
+    /// change.
     pub(crate) fn event_message(&self) -> String {
         self.reason()
             .map_or_else(|| self.message(), |_| format!("the item has failed with {}", self.code()))
@@ -105,19 +106,19 @@ impl Failure {
         Some(reason)
     }
 
-    /// Whether the cause passes by itself, so that the work waits instead of becoming an incident.
-    pub(crate) fn passes(&self) -> bool {
-        self.reason().is_some_and(Reason::passes)
+    /// Whether the failure is transient, so that the work waits instead of becoming an incident.
+    pub(crate) fn is_transient(&self) -> bool {
+        self.reason().is_some_and(Reason::is_transient)
     }
 
-    /// Whether the work itself has failed, which `onError` and `failFast` are for. A bad input or output
-    /// is a mistake in a definition or a handler instead, and the work may even have been done.
+    /// Whether the work itself has failed, so that `onError` and `failFast` apply. A bad input or
+    /// output is a bug in a definition or a handler instead, and the work may have been done.
     pub(crate) fn is_failure_of_work(&self) -> bool {
         !matches!(self, Failure::Input(_) | Failure::KeyTooLong(_))
             && self.code() != error_code::OUTPUT_INVALID
     }
 
-    /// Returns the failure for a reply, which is cached and must not quote an instance's data.
+    /// Removes instance data and handler messages from a failure, for a reply that will be cached.
     pub(crate) fn without_text(mut self) -> Failure {
         if let Failure::Input(reason) | Failure::Transition(reason) | Failure::Rejected(reason) =
             &mut self
@@ -128,8 +129,8 @@ impl Failure {
         Failure::Handler(HandlerError { code, message: "it has failed again".into(), stack: None })
     }
 
-    /// Removes whatever may be the data of an instance from a failure in a reply. Those never hold
-    /// the error of a handler.
+    /// Removes possible instance data from a failure in a reply. Such a failure is never a
+    /// handler's error.
     pub(crate) fn redact(&mut self) {
         if let Failure::Input(reason)
         | Failure::Output(reason)
@@ -146,7 +147,7 @@ impl Failure {
     }
 }
 
-/// Words a reason for a task. Its own message assumes a proposal, which has `data` and a `context`.
+/// Formats a reason for a task. Its default message assumes a proposal with `data` and a `context`.
 fn explain(reason: &Reason) -> String {
     if *reason == Reason::Malformed {
         return "the output is not a JSON object that can be stored".into();

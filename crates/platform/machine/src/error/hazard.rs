@@ -4,7 +4,7 @@ use quorate_api::migration::MigrationOverride;
 use quorate_definition::field::FieldError;
 use serde::{Deserialize, Serialize};
 
-/// What a migration would repeat, drop or fire by surprise. The message includes the way forward.
+/// A reason why migrating an instance is unsafe. The message says how to proceed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum Hazard {
     /// The runs do not correspond to the invocations of the new states.
@@ -12,9 +12,9 @@ pub enum Hazard {
         "the invocation {invocation:?} {cause}; migrate once the instance has moved on, or restart it"
     )]
     Mismatch {
-        /// Its name.
+        /// The name of the invocation.
         invocation: String,
-        /// What is in the way.
+        /// How the run and the invocation differ.
         cause: Mismatch,
     },
     /// The migration would cancel a run with an item that is running, or may have been completed.
@@ -73,17 +73,18 @@ pub enum Hazard {
         /// The name of the event.
         event: String,
     },
-    /// The payload of a deferred event does not fit the new version.
+    /// The payload of a deferred event is incompatible with the new version.
     #[error(
         "the deferred event {event:?} does not fit the new version: {error}; migrate once the event has been handled, or force it"
     )]
     DeferredPayload {
         /// The name of the event.
         event: String,
-        /// The first field that does not fit.
+        /// The first incompatible field.
         error: FieldError,
     },
-    /// Messages are on their way to this machine, from a version that does not fit the new one.
+    /// In-flight messages to this machine come from a version that is incompatible with the new
+    /// one.
     #[error(
         "version {version} of {sender:?} has messages on their way, and its event {event:?} does not fit the new version; migrate once they have arrived, or force it"
     )]
@@ -120,7 +121,7 @@ pub enum Mismatch {
     /// The new `onDone` cannot read the part of the items or the outputs with this path.
     #[error("now reads {0:?}, which its run does not have in that form")]
     Field(String),
-    /// The run has finished, so the instance would wait for its new transition for ever.
+    /// The run has finished, so the instance would wait for its new transition forever.
     #[error("has finished too early for its new target")]
     Finished,
 }

@@ -19,7 +19,7 @@ pub(crate) use self::rejected::Applied;
 pub use self::rejected::{InstanceState, Rejected};
 pub use self::table_outcome::TableOutcome;
 
-/// Returns the longest start of `text` that has at most `max_bytes`.
+/// Returns the longest prefix of `text` that has at most `max_bytes`.
 pub(crate) fn truncated(text: &str, max_bytes: usize) -> &str {
     (0..=max_bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
 }

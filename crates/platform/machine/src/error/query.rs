@@ -18,8 +18,8 @@ pub enum QueryError {
     /// The feed no longer keeps the events after the requested position.
     #[error("the events after this position are no longer retained")]
     Gone,
-    /// The position is not one of this history: it belongs to another cluster, or to a history that
-    /// a restore has undone, or this view has not reached it.
+    /// The position is unknown: it belongs to another cluster, a restore has undone it, or this
+    /// view has not reached it.
     #[error("this position is not in the history of this cluster")]
     UnknownPosition,
     /// The store cannot read data that the query needs. Other queries and other nodes may succeed.
@@ -116,7 +116,7 @@ pub enum QueryError {
         /// The requested offset.
         offset: u64,
     },
-    /// The cursor is not one of this stream.
+    /// The cursor belongs to a different stream.
     #[error("the cursor is of another stream, or its instance was deleted and the id used again")]
     ForeignCursor,
     /// The cursor is not one that a page of this list has returned.

@@ -21,8 +21,8 @@ use super::check::{CheckError, MAX_DATA_BYTES};
 /// The most `always` and `onDone` transitions in one macrostep.
 pub const MAX_MICROSTEPS: usize = 100;
 
-/// The maximum size of an output as JSON, in bytes. It leaves room for escapes and undeclared
-/// fields beside the 256 KiB that a context can take.
+/// The maximum size of an output as JSON, in bytes. It exceeds the 256 KiB limit of a context, to
+/// allow for escapes and undeclared fields.
 pub const MAX_OUTPUT_BYTES: usize = 512 << 10;
 
 /// Why a command was rejected. Its `Display` is the message for users.
@@ -142,7 +142,7 @@ pub enum Reason {
         /// The current state of the instance.
         state: String,
     },
-    /// The storage quota leaves no room for the command.
+    /// The command would exceed the storage quota.
     QuotaExceeded {
         /// The logical size of all definitions, instances and histories, in bytes.
         used_bytes: u64,
@@ -163,7 +163,7 @@ pub enum Reason {
     /// A chain of `always` and `onDone` transitions is longer than
     /// [`MAX_MICROSTEPS`](crate::MAX_MICROSTEPS).
     Unsettled {
-        /// The state in which the chain was given up.
+        /// The state in which the chain was aborted.
         state: String,
     },
     /// The lease of a task has ended, or the task no longer exists.
@@ -189,14 +189,14 @@ pub enum Reason {
     InvalidSchedule {
         /// The source text of the expression.
         expression: String,
-        /// Its value. A text that is too long for a schedule is cut short.
+        /// Its value. A text that is too long for a schedule is truncated.
         schedule: String,
     },
     /// The `zone` of a timer has evaluated to a name that the cluster does not know.
     UnknownTimeZone {
         /// The source text of the expression.
         expression: String,
-        /// Its value. A very long one is cut short.
+        /// Its value. A very long one is truncated.
         zone: String,
     },
     /// The `id` of a message or a child has evaluated to an invalid id.
@@ -216,7 +216,7 @@ pub enum Reason {
         /// The most that the fan-out may have.
         max: u32,
     },
-    /// The instance has no room for another deferred event.
+    /// The instance has reached its limit of deferred events.
     DeferredFull {
         /// The number of events that it keeps.
         events: u64,
@@ -229,7 +229,7 @@ pub enum Reason {
     DataLoss {
         /// The version that has the value.
         from: u64,
-        /// The version that has no place for it.
+        /// The version that would lose it.
         to: u64,
         /// The path of the field, as in `lines[].sku`.
         field: String,
@@ -241,8 +241,6 @@ pub enum Reason {
         /// The path of the state.
         state: String,
     },
-    /// The state of a child ignores or defers the event that cancels it.
-    CancelIgnored,
     /// The disks of the cluster are above their watermark.
     DiskSpaceLow,
     /// An operator has suspended the machine.
@@ -256,17 +254,15 @@ pub enum Reason {
         /// The name of the invocation.
         invocation: String,
     },
-    /// A child has rejected its cancellation with the [`RejectionCode`] of this number.
-    CancelRejected(u8),
     /// The instance cannot be deleted, because its undo log has entries.
     UndoLogNotEmpty,
-    /// From the state into which an instance is forced, some path neither commits nor undoes the entries
-    /// of its undo log.
+    /// From the state into which an instance is forced, some path neither commits nor undoes the
+    /// entries of its undo log.
     UndoUnproven {
         /// The name of the invocation that has logged them.
         invocation: String,
     },
-    /// The state of an import comes after a step with `undo`, whose effects are not in the undo log.
+    /// The imported state follows a step with `undo`, whose effects are not in the undo log.
     Unlogged {
         /// The name of that invocation.
         invocation: String,
@@ -279,7 +275,7 @@ pub enum Reason {
     NeedsNoOutput,
     /// A retry would repeat work that may have been done.
     NeedsRerun,
-    /// Without the work of the incident, its instance would wait for ever.
+    /// The incident cannot be discarded, because its instance would then wait forever.
     CannotDiscard,
     /// A child has ended, but some items that it has cancelled have not.
     ChildStopping,
@@ -287,7 +283,7 @@ pub enum Reason {
     Needed {
         /// The number of versions in use of other machines that name it.
         versions: u64,
-        /// The number of its messages, outcomes and runs of abandoned children that are on their way.
+        /// The number of its in-flight messages, outcomes and runs of abandoned children.
         messages: u64,
     },
     /// No chain of `migrate` tables leads from the version of the instance to the newest one.
@@ -303,9 +299,9 @@ pub enum Reason {
     NeedsInput,
     /// A retry has supplied an input for an incident that has none.
     HasNoInput,
-    /// The cluster was restored, and nobody has resumed it yet.
+    /// The cluster was restored, and no operator has resumed it yet.
     ClusterPaused,
-    /// The version of the instance declares no stream with this name.
+    /// No version of the machine declares a stream with this name.
     StreamNotFound {
         /// The requested name.
         stream: String,
@@ -343,7 +339,7 @@ pub enum Reason {
         /// The path of the state.
         state: String,
     },
-    /// The `timeout` of a state has expired, but its transition is an incident or waits for a limit.
+    /// The `timeout` of a state has expired, but its transition is an incident.
     TimedOut,
     /// Imported records come from another session than the one that has created their instance.
     ReservedByOtherImport,
@@ -351,21 +347,6 @@ pub enum Reason {
     OffsetsNotReserved {
         /// The offsets that are still to be imported.
         missing: Range<u64>,
-    },
-    /// A migration would give a stream a type that its stored items may not have.
-    StreamTypeChanged {
-        /// The name of the stream.
-        stream: String,
-    },
-    /// A migration would remove a stream to which a running attempt has appended.
-    StreamInUse {
-        /// The name of the stream.
-        stream: String,
-    },
-    /// A migration would leave an instance with too many streams.
-    TooManyStreams {
-        /// The most streams that an instance can have.
-        max: u64,
     },
 }
 
@@ -390,21 +371,19 @@ pub enum FieldSource {
 }
 
 impl Reason {
-    /// Returns what work waits for after this rejection, or `None` if the cause does not pass by itself.
+    /// Returns what blocked work waits for after this rejection, or `None` if it is not transient.
     #[expect(clippy::wildcard_enum_match_arm, reason = "an incident is the safe default")]
     pub(crate) fn wait_reason(&self) -> Option<WaitReason> {
         match self {
             Reason::QuotaExceeded { .. } | Reason::DiskSpaceLow => Some(WaitReason::Quota),
-            Reason::StateLimit { .. } => Some(WaitReason::Limit),
             Reason::MachineSuspended | Reason::ClusterPaused => Some(WaitReason::Suspended),
             Reason::CatchingUp => Some(WaitReason::Busy),
             Reason::AwaitsInvocation { .. } | Reason::ChildStopping => Some(WaitReason::Invocation),
-            Reason::CancelRejected(_) => Some(WaitReason::CancelRejected),
             _ => None,
         }
     }
 
-    pub(crate) fn passes(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         self.wait_reason().is_some()
     }
 
@@ -419,7 +398,7 @@ impl Reason {
         Reason::Expression { text: expression.text().to_owned(), error }
     }
 
-    /// `event` is the name of the done event that was to carry the output.
+    /// Converts an output error. `event` is the name of the done event that would carry the output.
     pub(crate) fn invalid_output(event: &str, error: OutputError) -> Reason {
         match error {
             OutputError::Json(_) => Reason::Malformed,
@@ -448,7 +427,7 @@ impl Reason {
         }
     }
 
-    /// Removes whatever may be the data of an instance.
+    /// Removes all values that may be the data of an instance.
     #[expect(clippy::wildcard_enum_match_arm, reason = "most reasons hold only names and numbers")]
     pub(crate) fn redact(&mut self) {
         match self {
@@ -459,7 +438,7 @@ impl Reason {
             | Reason::Conflict { expected_state: Some(text), .. }
             | Reason::UnknownTimeZone { zone: text, .. }
             | Reason::InvalidCondition { condition: text }
-            // A path can hold the key of a map.
+            // Field paths are redacted because they can contain the key of a map.
             | Reason::ItemInvalid { error: FieldError { field: text, .. }, .. }
             | Reason::InvalidField { error: FieldError { field: text, .. }, .. } => {
                 "(redacted)".clone_into(text);
@@ -468,8 +447,8 @@ impl Reason {
         }
     }
 
-    /// Removes the values of the rejecting instance, for a reason that another instance keeps. That one
-    /// may have other readers, and outlives a purge of the first.
+    /// Removes the rejecting instance's data from a reason that another instance will store. That
+    /// instance may have different readers, and outlives a purge of the first.
     #[expect(clippy::wildcard_enum_match_arm, reason = "other reasons quote only what was sent")]
     pub(crate) fn without_context(mut self) -> Reason {
         match &mut self {
@@ -500,9 +479,7 @@ impl Reason {
             Reason::InstanceNotFound { .. } => RejectionCode::InstanceNotFound,
             Reason::AlreadyExists { .. } => RejectionCode::AlreadyExists,
             Reason::QuotaExceeded { .. } | Reason::DiskSpaceLow => RejectionCode::QuotaExceeded,
-            Reason::StateLimit { .. }
-            | Reason::DeferredFull { .. }
-            | Reason::TooManyStreams { .. } => RejectionCode::LimitReached,
+            Reason::StateLimit { .. } | Reason::DeferredFull { .. } => RejectionCode::LimitReached,
             Reason::UnknownEvent { .. } => RejectionCode::UnknownEvent,
             Reason::NotHandled { .. }
             | Reason::NoPath { .. }
@@ -520,7 +497,6 @@ impl Reason {
             | Reason::NotFinal { .. }
             | Reason::NoParent
             | Reason::AwaitsInvocation { .. }
-            | Reason::CancelRejected(_)
             | Reason::UndoLogNotEmpty
             | Reason::UndoUnproven { .. }
             | Reason::Unlogged { .. }
@@ -530,7 +506,6 @@ impl Reason {
             | Reason::CannotDiscard
             | Reason::TimedOut
             | Reason::ChildStopping
-            | Reason::CancelIgnored
             | Reason::Hazard(_)
             | Reason::DataLoss { .. }
             | Reason::NoRoute { .. }
@@ -539,8 +514,6 @@ impl Reason {
             | Reason::TimerOverdue { .. }
             | Reason::ReservedByOtherImport
             | Reason::OffsetsNotReserved { .. }
-            | Reason::StreamTypeChanged { .. }
-            | Reason::StreamInUse { .. }
             | Reason::Needed { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
             Reason::MachineSuspended | Reason::ClusterPaused => RejectionCode::MachineSuspended,
@@ -635,7 +608,6 @@ impl std::fmt::Display for Reason {
             Reason::DeferredFull { events } => {
                 write!(f, "the instance has no room to defer another event; it keeps {events} already")
             }
-            Reason::CancelIgnored => f.write_str("its state ignores or defers the event"),
             Reason::WouldDefer => f.write_str(
                 "the state defers this event, but a transaction and a proposal with `expect` cannot wait; \
                  try again in a state that handles it",
@@ -646,11 +618,6 @@ impl std::fmt::Display for Reason {
             Reason::AwaitsInvocation { invocation } => {
                 write!(f, "the items of the invocation {invocation:?} come first")
             }
-            Reason::CancelRejected(code) => write!(
-                f,
-                "the child rejects its cancellation ({}); let it finish, or run `quorate abandon`",
-                RejectionCode::from_number(*code).map_or("unknown", RejectionCode::as_str)
-            ),
             Reason::UndoLogNotEmpty => f.write_str(
                 "cannot delete the instance: its undo log has entries; let it commit or compensate first, or set `skip_undo`",
             ),
@@ -676,7 +643,7 @@ impl std::fmt::Display for Reason {
                 write!(f, "the state {state:?} is done, but all guards of its `onDone` are false")
             }
             Reason::TimedOut => f.write_str(
-                "the state has timed out, but `onTimeout` is an incident or waits for a limit",
+                "the state has timed out, but `onTimeout` is an incident",
             ),
             Reason::CannotDiscard => f.write_str(
                 "the instance would wait for ever; retry or resolve the incident, or move the instance on",
@@ -781,7 +748,7 @@ impl std::fmt::Display for Reason {
                 "output is too large: {bytes} bytes (limit {MAX_OUTPUT_BYTES}); store large data elsewhere and pass a reference"
             ),
             Reason::StreamNotFound { stream } => {
-                write!(f, "the version of the instance declares no stream {stream:?}")
+                write!(f, "the machine declares no stream {stream:?}")
             }
             Reason::MissingStreamRole { stream, roles } => {
                 write!(f, "appending to stream {stream:?} requires the role {}", roles.join(" or "))
@@ -806,18 +773,6 @@ impl std::fmt::Display for Reason {
             ),
             Reason::OffsetsNotReserved { missing } => {
                 write!(f, "the stream awaits the records at offsets {} to {}, in order", missing.start, missing.end - 1)
-            }
-            Reason::StreamTypeChanged { stream } => write!(
-                f,
-                "the stored items of stream {stream:?} may not fit its new type; give the new type a stream \
-                 with a new name, or allow data loss to keep them unchecked"
-            ),
-            Reason::StreamInUse { stream } => write!(
-                f,
-                "a handler is appending to stream {stream:?}, which the new version lacks; migrate once it has finished"
-            ),
-            Reason::TooManyStreams { max } => {
-                write!(f, "the instance would have more than {max} streams, with those of its earlier versions")
             }
             Reason::EtagChanged => f.write_str("the instance has changed since it had this etag"),
             Reason::NotLatestVersion { latest } => {

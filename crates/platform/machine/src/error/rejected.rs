@@ -71,8 +71,10 @@ impl From<Rejected> for Rejection {
     fn from(rejected: Rejected) -> Rejection {
         let Rejected { machine: _, reason, instance, index, term } = rejected;
         let mut rejection = Rejection::new(reason.code(), reason.to_string());
-        rejection.index = Some(index);
-        rejection.term = Some(term);
+        if !rejection.code.is_transient() {
+            rejection.index = Some(index);
+            rejection.term = Some(term);
+        }
         if let Some(InstanceState { state, revision, version, allowed }) = instance {
             rejection.state = Some(state);
             rejection.allowed = allowed;

@@ -38,7 +38,7 @@ impl EventId {
     }
 }
 
-/// The extent of the log, and its open block.
+/// The range of blocks in the event log, and the open block.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Blocks {
     /// No block below this one exists.
@@ -59,7 +59,7 @@ pub(super) fn block_key(number: u64) -> Key {
 }
 
 impl Blocks {
-    /// The id that the next event will get.
+    /// The id that the next event will have.
     pub(super) fn next_id(&self) -> EventId {
         EventId::new(self.open_block, self.next_ordinal)
     }
@@ -97,7 +97,7 @@ impl Blocks {
         std::mem::take(&mut self.open_bytes)
     }
 
-    /// Lowers the time from which the age of the open block counts to at most `max_ms`.
+    /// Caps `opened_ms` at `max_ms`, after log time has been set back.
     pub(super) fn cap_time(&mut self, max_ms: u64) {
         self.opened_ms = self.opened_ms.map(|opened_ms| opened_ms.min(max_ms));
     }

@@ -1,15 +1,15 @@
-//! The context in an event.
+//! How an event stores the context of its instance.
 //!
 //! A small context is stored whole. Repeating a large one in every event would fill the disk, so it
 //! is stored once under a key of its own, as a *base*, and events hold the fields that differ from
 //! it. Each event refers to the base directly, so reading one takes a single further lookup.
 //!
-//! A list, a string or a map that only grows would be repeated in every difference. So what it has
-//! gained is appended to the base instead, as one more JSON object. An event records how long the
-//! base was at its time, and ignores the rest (ADR 116).
+//! A list, a string or a map that only grows would be repeated in every difference. So its new part
+//! is appended to the base instead, as one more JSON object. An event records how long the base was
+//! at its time, and ignores the rest (ADR 116).
 //!
 //! The differences grow as more fields change. Once those since a base add up to its size, the next
-//! event gets a new base. That event also *releases* the old base: when retention removes the
+//! event has a new base. That event also *releases* the old base: when retention removes the
 //! event, no earlier one of the instance is needed any more, so the old base is deleted with it.
 
 use std::fmt;
@@ -30,10 +30,10 @@ use crate::cost::LOOKUP_COST;
 use crate::storage::key::{Key, kind, text_of};
 use crate::storage::{Storage, broken_invariant};
 
-/// Enough for the JSON of most contexts, so that it is not copied while it grows.
+/// The initial buffer size: enough for the JSON of most contexts, to avoid reallocation.
 const TYPICAL_JSON_BYTES: usize = 512;
 /// A base stops growing at this multiple of the context's size, because each reader must parse it.
-/// It gets there through very small additions, or through fields that were cleared since.
+/// Many tiny additions, or fields that were cleared later, can make it that large.
 const MAX_BASE_RATIO: u64 = 4;
 
 /// The context after a change, as an event stores it.
@@ -47,27 +47,27 @@ pub(crate) enum StoredContext<'a> {
         base: Base,
         /// A JSON object with the fields that have changed and are set.
         set: &'a str,
-        /// The names of those that have changed and are not.
+        /// The names of the fields that have changed and are now unset.
         unset: Vec<&'a str>,
     },
 }
 
-/// Refers to a whole context in the table.
+/// A reference to a base: a complete context that is stored under its own table key.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Base {
-    /// The event that has stored it.
+    /// The event that stored the base.
     pub(super) event: EventId,
-    /// Its size as JSON, with the additions up to the event that has this reference.
+    /// The base's size as JSON, including the additions up to the event that holds this reference.
     pub(super) bytes: u64,
 }
 
-/// What the history of an instance knows about its current base.
+/// The current base of an instance's history, and how far the context has diverged from it.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Baseline {
     pub(super) base: Base,
-    /// One bit for each field that has changed since, other than by additions to the base.
+    /// One bit for each field that differs from the base, other than by additions.
     changed: u64,
-    /// The size of all differences from it so far.
+    /// The total size of the differences that have been stored against this base.
     difference_bytes: u64,
 }
 
@@ -118,13 +118,13 @@ impl Baseline {
     /// Returns what each field adds to the base, or `Null`. The other fields that differ from
     /// `previous` are marked as changed.
     fn record_changes(&mut self, previous: &[Data], new: NewContext<'_>) -> Vec<Data> {
-        let has_room = self.base.bytes < MAX_BASE_RATIO * field::bytes(new.values) as u64;
+        let is_within_quota = self.base.bytes < MAX_BASE_RATIO * field::bytes(new.values) as u64;
         let mut additions = vec![Data::Null; new.values.len()];
         for (index, (old, value)) in previous.iter().zip(new.values).enumerate() {
             if self.changed & (1 << index) != 0 || is_identical(old, value) {
                 continue;
             }
-            match addition(old, value).filter(|_| has_room) {
+            match addition(old, value).filter(|_| is_within_quota) {
                 Some(addition) => additions[index] = addition,
                 None => self.changed |= 1 << index,
             }
@@ -141,7 +141,7 @@ impl StoredContext<'_> {
         }
     }
 
-    /// About the size of the whole context as JSON, in bytes.
+    /// The approximate size of the whole context as JSON, in bytes.
     pub(super) fn bytes(&self) -> usize {
         match self {
             StoredContext::None => 0,
@@ -174,7 +174,7 @@ impl StoredContext<'_> {
 }
 
 impl EventLog {
-    /// Prepares the context for the next event, and updates `baseline`. The result borrows `json`.
+    /// Encodes the context for the next event, and updates `baseline`. The result borrows `json`.
     pub(super) fn store_context<'a>(
         &self,
         storage: &mut Storage,
@@ -216,7 +216,7 @@ impl EventLog {
     }
 }
 
-/// Returns what `new` has beyond `old`, if it has all of `old`.
+/// Returns the part that was added to `old` to make `new`, or `None` if `new` does not extend it.
 fn addition(old: &Data, new: &Data) -> Option<Data> {
     match (old, new) {
         (Data::String(old), Data::String(new)) => {
@@ -275,7 +275,7 @@ fn parse_base(json: &[u8]) -> Map<String, Value> {
             (Some(Value::String(text)), Value::String(added)) => text.push_str(&added),
             (Some(Value::Array(items)), Value::Array(added)) => items.extend(added),
             (Some(Value::Object(entries)), Value::Object(added)) => entries.extend(added),
-            _ => broken_invariant("an addition does not fit its base context"),
+            _ => broken_invariant("an addition does not match its base context"),
         }
     }
     context.values_mut().filter_map(Value::as_object_mut).for_each(Map::sort_keys);

@@ -10,7 +10,7 @@ use crate::error::Failure;
 /// How many attempts of a task are kept.
 const MAX_RECENT_ATTEMPTS: usize = 5;
 
-/// A task in the event that has ended or cancelled it.
+/// The record of a task, in the event that ended or cancelled it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct EndedTask {
     pub(crate) number: u64,
@@ -32,7 +32,7 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// Adds the attempt to the recent ones. Only the newest error keeps its stack trace.
+    /// Appends the attempt to `recent`, dropping the oldest. Only the newest error keeps its stack.
     pub(crate) fn append_to(self, recent: &mut Vec<Attempt>) {
         if self.error.is_some() {
             for earlier in recent.iter_mut() {
@@ -67,7 +67,7 @@ impl EndedTask {
         }
     }
 
-    /// The size of the texts that workers have chosen, in bytes.
+    /// The size of the error messages and stack traces from workers, in bytes.
     pub(crate) fn payload_bytes(&self) -> usize {
         let bytes = |attempt: &Attempt| {
             let Some(Failure::Handler(error)) = &attempt.error else { return 0 };

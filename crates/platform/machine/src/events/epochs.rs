@@ -1,5 +1,5 @@
-//! The epochs of this history, which tell its positions from those of a history that a restore has
-//! undone. See [`Context::epoch`].
+//! The epochs of the applied log. They distinguish valid feed positions from positions that a
+//! restore has undone. See [`Context::epoch`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ const MAX_EPOCHS: usize = 65_536;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Epochs {
-    /// Oldest first.
+    /// The earlier epochs, oldest first.
     past: Arc<VecDeque<Epoch>>,
     current: Option<Epoch>,
 }
@@ -48,7 +48,8 @@ impl Epochs {
 
     /// Whether [`of`](Self::of) can have returned `epoch` for `index`.
     pub(super) fn contains(&self, epoch: u64, index: u64) -> bool {
-        // The entries between two epochs were not commands, but may have been in another history.
+        // Reject an index between two epochs: it was no command here, but may have been one before
+        // a restore.
         let is_oldest = self.past.front().or(self.current.as_ref()).map(|it| it.id) == Some(epoch);
         self.find(index).is_some_and(|found| {
             found.id == epoch && index <= found.last && (index >= found.first || is_oldest)

@@ -48,9 +48,9 @@ pub(crate) struct Event<'a> {
     pub(super) context: StoredContext<'a>,
     /// How many bytes of the base of its context this event has stored.
     pub(super) added_base_bytes: u64,
-    /// The base that earlier events of the instance refer to, if this one does not.
+    /// The base of the instance's earlier events, if this event stops using it.
     pub(super) released_base: Option<Base>,
-    /// This comes last, so that it can gain fields.
+    /// This field is last, so that `Details` can gain fields without breaking the encoding.
     #[serde(borrow)]
     details: Details<'a>,
 }
@@ -82,7 +82,8 @@ pub(crate) enum EventKind<'a> {
         from: &'a str,
     },
     Defined,
-    /// Not in the event log: anyone can cause rejections, so only the newest are kept.
+    /// A rejected proposal. It is stored outside the event log, and only the newest are kept,
+    /// because any caller can cause rejections.
     Rejected {
         event: Option<&'a str>,
         to: Option<&'a str>,
@@ -93,7 +94,8 @@ pub(crate) enum EventKind<'a> {
     Purged {
         from: &'a str,
     },
-    /// It makes no revision, so the history keeps its copy among the rejections.
+    /// A change to an incident. It creates no revision, so the history stores it with the
+    /// rejections.
     Incident {
         action: IncidentAction,
         incident: u64,
@@ -111,15 +113,15 @@ pub(crate) struct Details<'a> {
     pub(crate) request_id: Option<Cow<'a, str>>,
     pub(crate) data: Option<&'a str>,
     pub(crate) created_ms: Option<u64>,
-    /// If this is set, the fields above are not, because the signed text contains their values.
+    /// The signature of a signed proposal. The fields above are then unset: its text contains them.
     #[serde(borrow)]
     pub(crate) signed: Option<Signature<'a>>,
     /// The tasks that the change has ended or cancelled.
     pub(crate) tasks: Vec<EndedTask>,
     /// The other instance that has caused the change.
     pub(crate) origin: Option<Box<Origin>>,
-    /// If the event was deferred, when it arrived.
-    pub(crate) deferred_ms: Option<u64>,
+    /// If the event was deferred, the time of its arrival and its sequence number.
+    pub(crate) deferred: Option<(u64, u64)>,
 }
 
 /// A signed proposal, with the key that its principal had at that time.
@@ -149,7 +151,7 @@ impl<'a> EventKind<'a> {
 }
 
 impl<'a> Details<'a> {
-    /// Takes the actor and the request id from the log entry.
+    /// Creates the details, with the actor and the request id of the log entry.
     pub(crate) fn of(entry: &'a Context, data: Option<&'a str>) -> Details<'a> {
         let request_id = entry.request_id.as_ref().map(format_request_id);
         Details { actor: entry.actor.as_deref(), request_id, data, ..Details::default() }
@@ -211,7 +213,7 @@ impl<'a> Event<'a> {
             && matches_filter(filter, self.machine, self.id, self.kind.target().unwrap_or_default())
     }
 
-    /// The size of the parts that callers choose, in bytes.
+    /// The size of the user-supplied parts (context, data and task errors), in bytes.
     pub(crate) fn payload_bytes(&self) -> usize {
         let tasks: usize = self.details.tasks.iter().map(EndedTask::payload_bytes).sum();
         self.context.bytes() + self.details.data_bytes() + tasks
@@ -225,7 +227,7 @@ impl<'a> Event<'a> {
     /// Converts the event for a client. `base` is the result of [`read_base`](Self::read_base).
     pub(crate) fn to_record(&self, base: Option<&[u8]>) -> HistoryRecord<String> {
         let Event { index, term, time_ms, version, revision, .. } = *self;
-        let Details { actor, request_id, data, created_ms, signed, tasks, origin, deferred_ms } =
+        let Details { actor, request_id, data, created_ms, signed, tasks, origin, deferred } =
             &self.details;
         let context = self.context.to_json(base);
         let signed = signed.map(|signed| Proof {
@@ -248,16 +250,18 @@ impl<'a> Event<'a> {
             signed,
             tasks: tasks.iter().map(EndedTask::describe).collect(),
             cause: origin.as_deref().map(Origin::describe),
-            deferred_ms: *deferred_ms,
+            deferred_ms: deferred.map(|(time_ms, _)| time_ms),
+            deferred_sequence: deferred.map(|(_, sequence)| sequence),
         }
     }
 }
 
 /// Whether a filter selects an event that leads into the state `to`.
 pub(super) fn matches_filter(filter: &EventFilter, machine: &str, id: &str, to: &str) -> bool {
-    let fits = |expected: &Option<String>, found| expected.as_deref().is_none_or(|it| it == found);
-    fits(&filter.machine, machine)
-        && fits(&filter.id, id)
+    let matches =
+        |expected: &Option<String>, found| expected.as_deref().is_none_or(|it| it == found);
+    matches(&filter.machine, machine)
+        && matches(&filter.id, id)
         && filter.state.as_deref().is_none_or(|state| is_within_path(to, state))
 }
 

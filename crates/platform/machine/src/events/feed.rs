@@ -1,6 +1,6 @@
 //! The feed: the part of the event log that readers can still follow.
 //!
-//! Each machine has a start of its own in the feed, so that the traffic of one machine does not
+//! Each machine has its own start position in the feed, so that the traffic of one machine does not
 //! evict the events of another. The events of one machine in one block form a [`Segment`]. Segments
 //! are the unit of eviction, and let the readers of a quiet machine skip all other blocks.
 
@@ -18,7 +18,7 @@ use crate::storage::key::{Key, kind, last_number};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{SharedMap, SharedSet, Storage, broken_invariant, record};
 
-/// The extent of the feed.
+/// The metadata of the feed: its bounds and sizes, in total and for each machine.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Feed {
     /// The position of the newest event, or where the feed began.
@@ -29,7 +29,8 @@ pub(super) struct Feed {
     pub(super) len: u64,
     /// The size of the events that are not evicted, in bytes.
     pub(super) bytes: u64,
-    /// By name, because events outlive their machine. A deleted one stays until it has no events.
+    /// Keyed by name, because events outlive their machine. A deleted machine stays until all its
+    /// events are evicted.
     #[serde(with = "record::map")]
     machines: SharedMap<Arc<str>, MachineFeed>,
     /// The machines that have events in the open block.
@@ -54,11 +55,11 @@ pub(super) struct MachineFeed {
     pub(super) end: LogPosition,
     /// The number of events so far.
     pub(super) len: u64,
-    /// Its segment in the open block.
+    /// The machine's segment in the open block.
     open: Option<Segment>,
     /// The size of its segments in full blocks.
     closed_bytes: u64,
-    /// When the oldest of those ends. `None` if there is none.
+    /// The end time of its oldest segment in a full block, if it has one.
     oldest_ms: Option<u64>,
     /// No segment is in a block below this one.
     pub(super) first_block: u64,
@@ -74,7 +75,7 @@ pub(super) struct Segment {
     end: LogPosition,
     end_ms: u64,
     pub(super) bytes: u64,
-    /// The bytes of the event log that nothing needs once this segment is evicted.
+    /// The bytes of the event log that become garbage once this segment is evicted.
     pub(super) garbage_bytes: u64,
 }
 
@@ -84,7 +85,7 @@ pub(super) struct EventSize {
     pub(super) garbage_bytes: u64,
 }
 
-/// The machines that have a segment in a full block, sorted so that eviction need not look at all.
+/// The machines that have a segment in a full block, indexed by age and size for eviction.
 #[derive(Clone, Debug, Default)]
 struct EvictionOrder {
     by_age: SharedSet<(u64, Arc<str>)>,
@@ -143,7 +144,7 @@ impl Feed {
         self.machine(machine).map_or(self.start, |machine| machine.start)
     }
 
-    /// Numbers an event, has `write` add it to the block `open_block`, and accounts for it.
+    /// Assigns the event's numbers, calls `write` to add it to `open_block`, and updates the sizes.
     pub(super) fn append(
         &mut self,
         event: &mut Event<'_>,
@@ -179,7 +180,7 @@ impl Feed {
         segment.garbage_bytes += size.garbage_bytes;
     }
 
-    /// Moves the segments of the open block, which has this number, to the table.
+    /// Moves the segments of the open block, numbered `block`, to the table.
     pub(super) fn close_segments(&mut self, storage: &mut Storage, block: u64) {
         for name in std::mem::take(&mut self.open).iter() {
             self.update(name, |machine| {
@@ -198,8 +199,8 @@ impl Feed {
         });
     }
 
-    /// Lowers the times by which events are evicted and found to at most `max_ms`. Those of the
-    /// segments in the table are lowered when they are read.
+    /// Caps the times used for eviction and lookup at `max_ms`, after log time has been set back.
+    /// The times of segments in the table are capped when they are read.
     pub(super) fn cap_times(&mut self, max_ms: u64) {
         let cap = |time_ms: &mut Option<u64>| *time_ms = time_ms.map(|ms| ms.min(max_ms));
         cap(&mut self.start.time_ms);
@@ -214,8 +215,8 @@ impl Feed {
         }
     }
 
-    /// Returns the machine that must lose its oldest segment, if any. Segments that end before
-    /// `min_time_ms` are too old.
+    /// Returns the machine whose oldest segment must be evicted next, if any. Segments that end
+    /// before `min_time_ms` have expired.
     pub(super) fn next_victim(
         &self,
         min_time_ms: u64,
@@ -226,8 +227,8 @@ impl Feed {
         if *oldest_ms < min_time_ms {
             return Some(oldest);
         }
-        // Deleted machines count as one. Otherwise, defining and deleting machines under new names
-        // would make the feed grow without limit.
+        // All deleted machines count as a single machine. Otherwise, defining and deleting machines
+        // under new names would make the feed grow without limit.
         let oldest_deleted = || self.order.deleted_by_age.first().map(|(_, name)| name);
         if self.bytes > max_bytes {
             let (bytes, largest) = self.order.by_size.last()?;
@@ -287,7 +288,7 @@ impl Feed {
         }
     }
 
-    /// Changes a machine in a way that may affect the order of eviction. Returns the result.
+    /// Applies `change` to a machine's feed and updates the eviction order. Returns the new value.
     fn update(&mut self, name: &Arc<str>, change: impl FnOnce(&mut MachineFeed)) -> MachineFeed {
         let machine = self.machines.get_mut(name).expect("a machine outlives its events");
         self.order.remove(name, machine);

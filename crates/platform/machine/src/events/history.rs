@@ -32,7 +32,7 @@ pub(crate) struct History {
     oldest_revision: u64,
     /// The size of the events that are kept, in bytes.
     event_bytes: u64,
-    /// The number of the oldest rejection that is kept, and so the number of evicted ones.
+    /// The number of the oldest retained rejection, which equals the count of evicted ones.
     first_rejection: u64,
     next_rejection: u64,
     rejection_bytes: u64,
@@ -73,14 +73,14 @@ impl History {
         self.oldest_revision
     }
 
-    /// What the history adds to the storage quota, in bytes.
+    /// The bytes that the history counts against the storage quota.
     pub(crate) fn bytes(&self) -> u64 {
         // The current base stays even if the `history` limit drops the events that have stored it.
         let base_bytes = self.baseline.map_or(0, |baseline| baseline.base.bytes);
         self.event_bytes.max(base_bytes) + self.rejection_bytes
     }
 
-    /// Whether the history has the event `id`, which is about an instance with the same id.
+    /// Whether this history contains the event `id`. The event must have the instance's id.
     pub(super) fn contains(&self, id: EventId, event: &Event<'_>) -> bool {
         event.is_revision() && id >= self.created && event.revision >= self.oldest_revision
     }
@@ -122,14 +122,14 @@ impl History {
         Key::new(kind::REJECTION).number(self.created.0).number(number)
     }
 
-    /// Accounts for a new event of this size, and drops the oldest ones beyond `limit`. Returns
-    /// about how many bytes those had.
+    /// Accounts for a new event of `bytes`, and drops the oldest events beyond `limit`. Returns the
+    /// approximate size of the dropped events.
     fn push(&mut self, revision: u64, bytes: u64, limit: Option<u64>) -> u64 {
         let kept = revision - self.oldest_revision;
         let excess = limit.map_or(0, |limit| (kept + 1).saturating_sub(limit));
         let mut freed = 0;
         if excess > 0 {
-            // Reading the old events for their sizes would be slow, so they count as average ones.
+            // Estimate with the average event size, because reading the old events would be slow.
             let share = u128::from(self.event_bytes) * u128::from(excess) / u128::from(kept.max(1));
             freed = u64::try_from(share).unwrap_or(u64::MAX);
         }
@@ -207,7 +207,7 @@ impl EventLog {
         let mut history_bytes = history.event_bytes;
         self.history_bytes -= history_bytes;
         if self.is_last_of_instance(&event) {
-            // Nothing needs the history any more, so its space does not wait for this event.
+            // Nothing needs the history now, so free its space before this event is evicted.
             if let Some(base) = event.released_base.take() {
                 storage.delete(base.key());
                 self.on_removed(base.bytes);
@@ -273,11 +273,11 @@ impl EventLog {
             let pointer = storage.get(&skip_pointer_key(history.created, through));
             id = decode(&pointer.unwrap_or_else(|| broken_invariant("a skip pointer is missing")));
         }
-        (from..=through).zip(self.chain(storage, id)).map(|(_, stored)| stored).collect()
+        (from..=through).zip(self.chain(storage, history, id)).map(|(_, stored)| stored).collect()
     }
 
     /// Returns the events of a history that come after `after`, oldest first. Returns `None` if the
-    /// history does not reach back that far, or if they do not fit a page of `limit` events.
+    /// history does not reach back that far, or if they exceed a page of `limit` events.
     pub(crate) fn revisions_after(
         &self,
         storage: &Storage,
@@ -287,7 +287,7 @@ impl EventLog {
     ) -> Option<Vec<FeedEvent>> {
         let mut events = Vec::new();
         let mut bytes = 0;
-        for stored in self.chain(storage, history.last) {
+        for stored in self.chain(storage, history, history.last) {
             let event: Event<'_> = decode(&stored);
             if event.position() <= after {
                 break;
@@ -309,18 +309,25 @@ impl EventLog {
         Some(events)
     }
 
-    /// Iterates over the encoded events of a history, from `id` backwards. The caller must stop at the
-    /// oldest revision.
-    fn chain(&self, storage: &Storage, mut id: EventId) -> impl Iterator<Item = Slice> {
+    /// Iterates over the encoded events of a history, from `id` back to its oldest revision.
+    fn chain(
+        &self,
+        storage: &Storage,
+        history: &History,
+        id: EventId,
+    ) -> impl Iterator<Item = Slice> {
         let mut block: Option<Block> = None;
-        std::iter::repeat_with(move || {
+        let mut next = Some(id);
+        std::iter::from_fn(move || {
+            let id = next?;
             block = (block.take().filter(|block| block.number == id.block()))
                 .or_else(|| self.blocks.get(storage, id.block()));
             let frame = block.iter().flat_map(Block::frames).find(|frame| frame.id == id);
             let frame =
                 frame.unwrap_or_else(|| broken_invariant("an event of a history is missing"));
-            id = frame.event().previous;
-            Slice::new(frame.record())
+            let event = frame.event();
+            next = (event.revision > history.oldest_revision).then_some(event.previous);
+            Some(Slice::new(frame.record()))
         })
     }
 }

@@ -7,16 +7,16 @@
 //! | file | contents | keys |
 //! |---|---|---|
 //! | `event`, `ended_task`, `origin` | what an event holds | |
-//! | `context` | stores a large context as the difference from an earlier one | `BASE_CONTEXT` event |
+//! | `context` | stores a large context as a delta against a base | `BASE_CONTEXT` event |
 //! | `blocks` | packs events into blocks | `BLOCK` number |
 //! | `history` | the chain of an instance, and its rejections | `SKIP_POINTER` instance, revision; `REJECTION` instance, number |
-//! | `feed`, `read` | what is left of each machine's events, and the queries on that | `SEGMENT` machine, block |
+//! | `feed`, `read` | each machine's retained events, and queries | `SEGMENT` machine, block |
 //! | `retention` | evicts from the feed, and removes garbage from the log | |
 //! | `purge` | hides and removes the events of purged instances | see there |
 //! | `epochs`, `time_resets` | keep positions and times meaningful after a restore | |
 //!
-//! In keys, an instance is given by the event that created it, which tells it from earlier
-//! instances with the same id.
+//! In keys, an instance is identified by the event that created it, which distinguishes it from
+//! earlier instances with the same id.
 
 mod blocks;
 mod context;
@@ -85,7 +85,7 @@ impl EventLog {
         storage.put(Feature::Events.key(), to_slice(self));
     }
 
-    /// Takes note of the log entry that is about to be applied.
+    /// Updates the time and the epochs for the log entry that is about to be applied.
     pub(crate) fn begin(&mut self, entry: &Context) {
         if entry.timestamp_ms < self.now_ms {
             self.time_resets.record(entry);
@@ -103,7 +103,7 @@ impl EventLog {
         self.now_ms
     }
 
-    /// The id that the next event will get.
+    /// The id that the next event will have.
     pub(crate) fn next_id(&self) -> EventId {
         self.blocks.next_id()
     }
@@ -157,8 +157,8 @@ impl EventLog {
         self.append(storage, &mut event, |bytes| bytes);
     }
 
-    /// Appends an event to the log and the feed. `garbage` gets the size of the event, and returns
-    /// how many bytes of the log only the feed needs from now on.
+    /// Appends an event to the log and the feed. `garbage` receives the size of the event, and
+    /// returns how many bytes of the log only the feed needs from now on.
     fn append(
         &mut self,
         storage: &mut Storage,
@@ -182,7 +182,8 @@ impl EventLog {
     }
 
     pub(crate) fn audit(&self, storage: &Storage, audit: &mut Audit) {
-        // Garbage stays until a sweep, so a leak of these keys shows only once all is deleted.
+        // Accept any key of these kinds, because garbage stays until a sweep. A leak is therefore
+        // detected only once everything has been deleted.
         for kind in [kind::BLOCK, kind::SKIP_POINTER, kind::BASE_CONTEXT] {
             audit.records(storage, &Key::new(kind));
         }

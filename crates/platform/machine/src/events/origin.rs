@@ -20,7 +20,7 @@ pub(crate) struct Address {
     pub(crate) created: EventId,
 }
 
-/// The revision of an instance with which it has sent a message or invoked a child.
+/// The instance, and its revision, that sent a message or invoked a child.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Origin {
     pub(crate) kind: EventCauseKind,
@@ -37,7 +37,7 @@ impl Address {
 }
 
 impl Origin {
-    /// The `actor` of what the instance proposes.
+    /// The `actor` that is recorded for this instance's proposals: `machine/id`.
     pub(crate) fn actor(&self) -> String {
         [&*self.instance.machine, &*self.instance.id].join("/")
     }

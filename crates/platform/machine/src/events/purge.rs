@@ -1,4 +1,5 @@
-//! Purges: they hide the earlier events of an instance at once, and a later compaction removes them.
+//! A purge hides the earlier events of an instance immediately, and a later compaction removes
+//! them.
 //!
 //! | key | value |
 //! |---|---|
@@ -25,7 +26,7 @@ use crate::storage::{Storage, broken_invariant};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// How long after a purge a compaction starts by itself, in milliseconds.
+/// How long after a purge a compaction starts automatically, in milliseconds.
 pub const COMPACTION_DELAY_MS: u64 = DAY_MS;
 
 /// How long a [`Purge`] stays listed, so that a backup can copy it even after an outage.
@@ -61,12 +62,12 @@ pub(crate) struct Purges {
     pub(crate) count: u64,
     /// The purges below this number have no events left in the log.
     swept: u64,
-    /// The purges below this number are forgotten.
+    /// The records of the purges below this number have been removed.
     listed_from: u64,
-    /// When the oldest of the others can be forgotten, if it has been swept.
+    /// When the record of the oldest listed purge can be removed, if that purge has been swept.
     forget_at_ms: Option<u64>,
-    /// When a restored cluster was last resumed. The work that removes what is left of a purged instance
-    /// needs its mark, so the time before that does not count.
+    /// When a restored cluster was last resumed. The listing period restarts then, because the
+    /// background cleanup of a purged instance needs its mark and does not run during the pause.
     resumed_ms: u64,
     /// The position of the newest purge.
     pub(crate) last: LogPosition,
@@ -74,7 +75,7 @@ pub(crate) struct Purges {
     due_ms: Option<u64>,
     /// While a compaction sweeps, the number of purges at its start.
     sweeping: Option<u64>,
-    /// The log index at which the last such sweep has ended.
+    /// The log index at which the last compaction sweep ended.
     pub(crate) compaction_index: u64,
 }
 
@@ -101,7 +102,7 @@ impl Purges {
         self.due_ms = Some(self.due_ms.map_or(time_ms, |due_ms| due_ms.min(time_ms)));
     }
 
-    /// Keeps the deadlines within their delays after log time has been set back.
+    /// Caps the deadlines at their normal delays from `now_ms`, after log time has been set back.
     pub(super) fn cap_times(&mut self, now_ms: u64) {
         self.resumed_ms = self.resumed_ms.min(now_ms);
         self.due_ms = self.due_ms.map(|ms| ms.min(now_ms.saturating_add(COMPACTION_DELAY_MS)));
@@ -132,7 +133,7 @@ pub(crate) fn is_purged_after(
 }
 
 impl EventLog {
-    /// Appends the event that purges an id. An instance with it must have been deleted, from the
+    /// Appends the event that purges an id. The instance must already have been deleted, in the
     /// state `from` and at `revision`.
     pub(crate) fn append_purge(
         &mut self,
@@ -178,7 +179,7 @@ impl EventLog {
             && is_purged_after(storage, event.machine, event.id, position)
     }
 
-    /// Whether an instance was purged within the last days.
+    /// Whether an instance has a purge that is still listed.
     pub(crate) fn was_purged(&self, storage: &Storage, instance: &Address) -> bool {
         self.purges.listed_from < self.purges.count
             && read_mark(storage, &instance.machine, &instance.id)
@@ -195,7 +196,7 @@ impl EventLog {
         storage.range(&from, &purge_key(self.purges.count)).map(|(_, bytes)| decode(&bytes))
     }
 
-    /// Starts or ends the sweep of a compaction, in the timer entry at `index`.
+    /// Starts or ends the sweep of a compaction, in the wake entry at `index`.
     pub(super) fn advance_compaction(
         &mut self,
         storage: &mut Storage,
@@ -219,7 +220,7 @@ impl EventLog {
         }
     }
 
-    /// Removes some of the purges that need not be listed any longer.
+    /// Removes a batch of purge records whose listing period has ended.
     pub(super) fn forget_purges(&mut self, storage: &mut Storage) {
         for _ in 0..storage.limits.max_instances_per_timer_step {
             if self.purges.forget_at_ms.is_none_or(|time_ms| time_ms > self.now_ms) {
@@ -235,7 +236,7 @@ impl EventLog {
         }
     }
 
-    /// Keeps the listed purges for their whole period again, at the end of the cluster's pause.
+    /// Restarts the listing period of all listed purges, when the cluster is resumed.
     pub(crate) fn prolong_purges(&mut self, storage: &Storage) {
         self.purges.resumed_ms = self.now_ms;
         self.plan_forgetting(storage);

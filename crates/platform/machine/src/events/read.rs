@@ -18,7 +18,7 @@ const MAX_FEED_SCAN_BYTES: usize = 8 << 20;
 /// The most blocks that a query for the newest events looks at. Retention can leave them almost
 /// empty.
 const MAX_TAIL_BLOCKS: usize = 1_024;
-/// The memory of an event without its id, data and context.
+/// The approximate memory of an event without its id, data and context, in bytes.
 const EVENT_BYTES: usize = 400;
 
 /// One change to an instance or a machine. Cloning is cheap.
@@ -44,7 +44,7 @@ pub struct FeedPage {
 }
 
 impl FeedEvent {
-    /// `base` is the base of the event's context, if it has one.
+    /// Converts a stored event. `base` is the base of its context, if it has one.
     pub(crate) fn new(position: Position, event: &Event<'_>, base: Option<&[u8]>) -> FeedEvent {
         FeedEvent {
             position,
@@ -130,7 +130,8 @@ impl<'a> FeedReader<'a> {
         });
         let through = match through {
             Ok(through) => self.log.position(through),
-            // Another node may have damage further on, so a reader must get as far as it can here.
+            // Return the events before the read error. The reader can then continue on another
+            // node, whose own damage may lie elsewhere.
             Err(error) => events.last().ok_or(error)?.position,
         };
         Ok(FeedPage { events, through })
@@ -165,8 +166,8 @@ impl<'a> FeedReader<'a> {
         events
     }
 
-    /// Returns the position from which a reader gets the events at or after `time_ms`, or `None` if
-    /// the feed has evicted such an event.
+    /// Returns the position from which a reader receives the events at or after `time_ms`, or
+    /// `None` if the feed has evicted such an event.
     pub(crate) fn position_at(self, time_ms: u64, filter: &EventFilter) -> Option<LogPosition> {
         let start = self.last_evicted(filter);
         if start.time_ms.is_some_and(|evicted_ms| evicted_ms >= time_ms) {
@@ -226,7 +227,8 @@ impl<'a> FeedReader<'a> {
         feed.end
     }
 
-    /// Whether an event is in the feed. The log keeps evicted ones while a history needs them.
+    /// Whether an event is in the feed. The log also keeps evicted events while a history needs
+    /// them.
     fn contains(self, event: &Event<'_>) -> bool {
         event.position() > self.log.feed.start_of(event.machine).position
             && !self.log.is_purged(self.storage, event)
@@ -249,7 +251,7 @@ impl<'a> FeedReader<'a> {
             };
             events.was_deleted || machine.versions().any(|it| it.definition.state(state).is_some())
         };
-        // Looking at definitions is slow, so only machines that have lost events are considered.
+        // Only consider machines that have evicted events, because inspecting definitions is slow.
         let evicted = feed.machines().filter(|(_, events)| events.start > feed.start);
         evicted.filter(may_match).map(|(_, events)| events.start).max().unwrap_or(feed.start)
     }

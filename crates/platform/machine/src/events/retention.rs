@@ -1,16 +1,16 @@
-//! Retention: evicts events from the feed, and removes those from the log that no history needs.
+//! Retention: evicts events from the feed, and garbage-collects those that no history needs.
 //!
-//! Both are steps of the state machine, so all nodes keep the same events. Eviction only moves the
-//! start of a machine's feed. Removing events means rewriting blocks, so a *sweep* over the old
-//! blocks starts only when a quarter of the log is garbage.
+//! Both are deterministic steps of the state machine, so all nodes keep the same events. Eviction
+//! only moves the start of a machine's feed. Removing events means rewriting blocks, so a *sweep*
+//! over the old blocks starts only when a quarter of the log is garbage.
 //!
-//! Events that leave a history count as garbage once the event that has deleted or displaced them is
-//! evicted, because by then they are evicted too. That event may be small, and stay for days longer.
-//! So a sweep also starts when a quarter of the log is *excess*: more than the feed and all histories
-//! together can need.
+//! Events that leave a history count as garbage once the event that has deleted or displaced them
+//! is evicted, because by then they are evicted too. That event may be small, and stay for days
+//! longer. So a sweep also starts when a quarter of the log is *excess*: more than the feed and all
+//! histories together can need.
 //!
-//! Timer entries do this work when nothing else happens. But they could never keep up with busy
-//! writers, so whoever fills a block also cleans up in proportion to its size.
+//! Wake entries do this work when the cluster is idle. They could not keep up with busy writers,
+//! so each command that fills a block also does cleanup in proportion to the block's size.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ use crate::cost::{LOOKUP_COST, SEEK_COST};
 use crate::limits::Limits;
 use crate::storage::Storage;
 
-/// A sweep starts when garbage is this fraction of the log. It then reads this many bytes for each
-/// byte that is written, so the log grows by at most the same fraction until it ends.
+/// A sweep starts when garbage exceeds `1 / GARBAGE_FRACTION` of the log. It then reads this many
+/// bytes per byte written, so the log grows by at most that fraction until the sweep ends.
 const GARBAGE_FRACTION: u64 = 4;
 
 /// The progress of garbage collection.
@@ -37,12 +37,13 @@ const GARBAGE_FRACTION: u64 = 4;
 pub(super) struct Sweep {
     /// An estimate of the garbage that has accrued since the last sweep started, in bytes.
     pub(super) garbage_bytes: u64,
-    /// The excess that the last full sweep has found, less what was removed since. What a sweep cannot
-    /// remove, such as the base contexts of events in the feed, must not start one after another.
+    /// The excess at the last full sweep, minus what was removed since. It is discounted so that
+    /// data which no sweep can remove, such as the bases of events in the feed, does not trigger
+    /// endless sweeps.
     swept_excess_bytes: u64,
-    /// No block from this one on has evicted events.
+    /// An exclusive upper bound for the numbers of the blocks that have evicted events.
     evicted_below: u64,
-    /// The next block of the sweep in progress, and the block before which it ends.
+    /// The next block of the current sweep, which stops before the block `end`.
     next: u64,
     end: u64,
     /// The size of the blocks that the current command has filled.
@@ -59,7 +60,7 @@ impl Sweep {
 pub(crate) type FindHistory<'a> = dyn Fn(&Storage, &Event<'_>, &Meter) -> Option<History> + 'a;
 
 impl EventLog {
-    /// Whether retention has work left that no command should wait for.
+    /// Whether retention has pending work for wake entries: a sweep or an eviction.
     pub(crate) fn has_backlog(&self, settings: &StorageSettings, limits: &Limits) -> bool {
         self.sweep.is_running()
             || self.has_much_garbage()
@@ -71,8 +72,8 @@ impl EventLog {
         self.next_victim(settings, limits).is_some()
     }
 
-    /// Does the work that follows each command: evicts some of the segments that the settings no
-    /// longer cover, and makes up for the blocks that the command has filled.
+    /// Runs after each command: evicts some segments that exceed the retention settings, and sweeps
+    /// in proportion to the size of the blocks that the command has filled.
     pub(crate) fn clean_up(
         &mut self,
         storage: &mut Storage,
@@ -80,7 +81,8 @@ impl EventLog {
         histories: &FindHistory<'_>,
         meter: &Meter,
     ) {
-        // In a quiet cluster, the open block may not fill up for a long time.
+        // Close an expired open block, because in a quiet cluster it may not fill up for a long
+        // time.
         if self.blocks.opened_ms.is_some_and(|opened_ms| opened_ms < self.min_time_ms(settings)) {
             self.close_block(storage);
         }
@@ -94,14 +96,14 @@ impl EventLog {
         }
     }
 
-    /// Leaves the work of [`clean_up`](Self::clean_up) to later timer entries. Otherwise it would
-    /// add up, and the next call would do all of it in one entry.
+    /// Discards the sweep work that [`clean_up`](Self::clean_up) owes, and leaves it to timer
+    /// entries. Otherwise it would accumulate, and the next call would do all of it in one entry.
     pub(crate) fn postpone_clean_up(&mut self) {
         self.sweep.written_bytes = 0;
     }
 
-    /// Does one step of the work that only timer entries do: sweeps, and compactions. A compaction
-    /// ends only once `is_rest_removed`, which stands for the deleted data outside the event log.
+    /// Runs one step of sweeping and compaction, in a wake entry. A compaction ends only once
+    /// `is_rest_removed` says that the deleted data outside the event log is gone too.
     pub(crate) fn maintain(
         &mut self,
         storage: &mut Storage,
@@ -119,7 +121,7 @@ impl EventLog {
         self.forget_purges(storage);
     }
 
-    /// Starts a sweep over all events so far, in place of any that is running.
+    /// Starts a sweep over all events so far, replacing any running sweep.
     pub(super) fn start_full_sweep(&mut self, storage: &mut Storage) {
         if self.blocks.opened_ms.is_some() {
             self.close_block(storage);
@@ -180,7 +182,7 @@ impl EventLog {
         self.blocks.stored_bytes.saturating_sub(self.feed.bytes + self.history_bytes)
     }
 
-    /// Accounts for events or a base context that have left the table.
+    /// Updates the sizes after events or a base context were removed from the table.
     pub(super) fn on_removed(&mut self, bytes: u64) {
         self.blocks.stored_bytes -= bytes;
         self.sweep.swept_excess_bytes = self.sweep.swept_excess_bytes.saturating_sub(bytes);
@@ -201,7 +203,8 @@ impl EventLog {
             if self.has_much_garbage() {
                 self.start_sweep(self.sweep.evicted_below);
             } else if self.has_much_excess() {
-                // The deletions that release base contexts are still in the feed.
+                // The sweep must cover the whole log, because the deletion events that release base
+                // contexts are still in the feed.
                 self.start_full_sweep(storage);
             } else {
                 return None;
@@ -221,8 +224,8 @@ impl EventLog {
         Some(block.bytes.len() as u64)
     }
 
-    /// Whether an event deletes an instance whose other events have all left the feed. It is small, so
-    /// it can stay much longer than they do, and must not keep their large context alive.
+    /// Whether `event` deletes an instance whose other events have all been evicted. Such an event
+    /// is small and can stay in the feed much longer, so it must not keep their large base alive.
     pub(super) fn is_last_of_instance(&self, event: &Event<'_>) -> bool {
         let machine = self.feed.machine(event.machine).filter(|_| event.is_deletion());
         machine.is_some_and(|machine| event.previous.block() < machine.first_block)

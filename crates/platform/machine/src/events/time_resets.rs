@@ -1,15 +1,15 @@
 //! The points at which a restore has set log time back (ADR 72).
 //!
-//! Retention and the search of the feed by time rely on times that never decrease along the
-//! event log. After a reset, the log holds times that are still to come. These keep their recorded
-//! values, but *count* as the time of the reset, which puts all times in order again.
+//! Retention and lookups by time need timestamps that never decrease along the event log. After a
+//! reset, older events have timestamps in the future. They keep their recorded values, but are
+//! treated as if they happened at the time of the reset, which restores the order.
 
 use std::sync::Arc;
 
 use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
-/// All resets, oldest first. Each takes a restore, so there are few.
+/// All resets, oldest first. Each requires a restore, so there are few.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct TimeResets(Arc<Vec<Reset>>);
 
@@ -28,7 +28,7 @@ impl TimeResets {
         Arc::make_mut(&mut self.0).push(reset);
     }
 
-    /// The time that counts for something that the entry at `index` recorded at `time_ms`.
+    /// The effective time of `time_ms`, recorded by the entry at `index`: capped by later resets.
     pub(super) fn of_entry(&self, index: u64, time_ms: u64) -> u64 {
         let later = self.0.iter().filter(|reset| reset.index > index);
         later.map(|reset| reset.time_ms).fold(time_ms, u64::min)

@@ -13,32 +13,43 @@ use crate::events::{Address, COMPACTION_DELAY_MS};
 use crate::job::JobWriter;
 use crate::task::{TaskReader, TaskWriter};
 
-/// Applies one command, or the work of one timer entry.
+/// The context of one command, or of the work of one wake entry.
 ///
-/// Each later module adds the methods for its own commands, and calls only those of the modules
-/// that come before it in the [table](crate).
+/// It has no logic of its own. Each feature has functions that take it as their first parameter.
 pub(crate) struct Apply<'a> {
     pub(crate) db: &'a mut Database,
     /// The log entry, with its timestamp and its actor.
     pub(crate) entry: &'a Context,
     /// Counts the work that is done.
     pub(crate) meter: &'a Meter,
-    /// Is told of each step that the entry takes by its own choice.
+    /// A callback for each scheduling decision of the entry. See [`Choice`].
     pub(crate) on_step: &'a dyn Fn(Choice<'_>),
+    /// Whether this is inside a call of [`atomically`](Self::atomically).
+    has_savepoint: bool,
 }
 
-impl Apply<'_> {
-    /// Continues on behalf of another actor, whom `entry` names.
+impl<'a> Apply<'a> {
+    pub(crate) fn new(
+        db: &'a mut Database,
+        entry: &'a Context,
+        meter: &'a Meter,
+        on_step: &'a dyn Fn(Choice<'_>),
+    ) -> Apply<'a> {
+        Apply { db, entry, meter, on_step, has_savepoint: false }
+    }
+
+    /// Reborrows `self` with a different entry, to act on behalf of another actor.
     pub(crate) fn with_entry<'b>(&'b mut self, entry: &'b Context) -> Apply<'b> {
-        Apply { db: self.db, entry, meter: self.meter, on_step: self.on_step }
+        Apply { db: self.db, entry, ..*self }
     }
 
-    /// Continues with a separate budget.
+    /// Reborrows `self` with a different meter, for a separate budget.
     pub(crate) fn with_meter<'b>(&'b mut self, meter: &'b Meter) -> Apply<'b> {
-        Apply { db: self.db, entry: self.entry, meter, on_step: self.on_step }
+        Apply { db: self.db, meter, ..*self }
     }
 
-    /// Returns the entry without its actor, for work that a command only happens to find overdue.
+    /// Returns the entry without its actor, for overdue work that must not be attributed to the
+    /// caller.
     pub(crate) fn anonymous_entry(&self) -> Context {
         self.entry.clone().with_actor(None).with_request_id(None)
     }
@@ -56,15 +67,11 @@ impl Apply<'_> {
     }
 
     pub(crate) fn blocked_mut(&mut self) -> BlockedWriter<'_> {
-        self.db.blocked.writer(
-            &mut self.db.storage,
-            &mut self.db.quota,
-            self.meter,
-            self.entry.timestamp_ms,
-        )
+        self.db.blocked.writer(&mut self.db.storage, &mut self.db.quota, self.meter, self.entry)
     }
 
-    /// Does work in another machine unless that is suspended. A panic then names that machine.
+    /// Runs `work` for another machine, or fails if that is suspended. A panic then names that
+    /// machine.
     pub(crate) fn in_machine(
         &mut self,
         machine: &Arc<str>,
@@ -77,21 +84,27 @@ impl Apply<'_> {
         result.map_err(Reason::without_context)
     }
 
-    /// Call this after removing data of a deleted instance. The removal may have had to wait, so the
-    /// compaction after a purge may be over.
+    /// Schedules another compaction if `instance` was purged, for data that has only now been
+    /// removed. The purge's own compaction may have ended already.
     pub(crate) fn compact_if_purged(&mut self, instance: &Address) {
         if self.db.events.was_purged(&self.db.storage, instance) {
             self.db.events.compact_after(COMPACTION_DELAY_MS);
         }
     }
 
-    /// Runs a change to instances and tasks, and undoes it if it fails. Calls must not be nested.
+    /// Runs a change to instances and tasks, and undoes it if it fails. A nested call joins
+    /// the outer one, which undoes both changes when it receives the error.
     pub(crate) fn atomically<T>(
         &mut self,
         change: impl FnOnce(&mut Self) -> Applied<T>,
     ) -> Applied<T> {
+        if self.has_savepoint {
+            return change(self);
+        }
         let savepoint = self.db.savepoint();
+        self.has_savepoint = true;
         let result = change(self);
+        self.has_savepoint = false;
         if result.is_ok() {
             self.db.commit();
         } else {

@@ -36,8 +36,7 @@ pub struct ProposeCommand {
     pub create: Option<String>,
 }
 
-/// The stored form of a precondition. Its JSON leaves out fields, which a format without names
-/// cannot.
+/// The log encoding of a precondition. Its JSON form omits unset fields; postcard cannot.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Expect")]
 struct ExpectDef {
@@ -90,8 +89,8 @@ impl ProposeCommand {
     }
 }
 
-/// What an import sets besides the id and the context of an instance. Times are in milliseconds since
-/// the Unix epoch, and one in the future counts as now.
+/// What an import sets besides the id and the context of an instance. Times are in milliseconds
+/// since the Unix epoch, and one in the future counts as now.
 ///
 /// ```
 /// use quorate_machine::{Command, Import};
@@ -101,8 +100,8 @@ impl ProposeCommand {
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Import {
-    /// The present state. The instance rests there with exactly the given context: no assignment or
-    /// eventless transition runs. Limits apply, and timers and invocations start.
+    /// The state to import into. The instance rests there with exactly the given context: no
+    /// assignment or eventless transition runs. Limits apply, and timers and invocations start.
     pub state: String,
     /// When the instance was created. By default, `entered_ms`.
     pub created_ms: Option<u64>,
@@ -112,7 +111,7 @@ pub struct Import {
     pub allow_overdue: bool,
     /// Whether to accept [`Reason::Unlogged`](crate::Reason::Unlogged).
     pub skip_undo: bool,
-    /// The records that its streams have. Their offsets are reserved for [`ImportCommand::Records`].
+    /// The offsets in each of its streams, which are reserved for [`ImportCommand::Records`].
     pub streams: BTreeMap<String, StreamExtent>,
 }
 
@@ -122,7 +121,7 @@ impl Import {
         Import { state: state.into(), ..Import::default() }
     }
 
-    /// Takes the import out of a request. Returns `None` if that has no `state`.
+    /// Moves the import fields out of a request. Returns `None` if the request has no `state`.
     ///
     /// # Errors
     /// If the request has other fields of an import, but no `state`.
@@ -153,7 +152,7 @@ impl Import {
     }
 }
 
-/// Brings data from another system. It bypasses the definition, so the server accepts it only from
+/// Imports data from another system. It bypasses the definition, so the server accepts it only from
 /// operators.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ImportCommand {
@@ -169,7 +168,7 @@ pub enum ImportCommand {
         import: Import,
     },
     /// Fills the next reserved offsets of a stream, in the session that has reserved them. The
-    /// items must fit the stream's type, if the version of the instance declares the stream.
+    /// items must match the stream's type.
     Records {
         /// The machine's name.
         machine: String,

@@ -102,7 +102,7 @@ impl<'a> Condition<'a> {
 
     /// Whether the instance satisfies the condition. False if the expression cannot be evaluated
     /// for the instance.
-    pub(crate) fn holds(
+    pub(crate) fn matches(
         &mut self,
         Instance { id, record, definition, .. }: &Instance<'_>,
         meter: &Meter,
@@ -124,7 +124,8 @@ impl<'a> Condition<'a> {
     }
 }
 
-/// Refuses a misspelled state, with which the filter would silently match nothing, or everything.
+/// Rejects a filter that compares `state` with an unknown leaf, since it would silently match
+/// nothing, or everything.
 fn check_states(
     filter: &Expression,
     population: Population<'_>,
@@ -142,7 +143,7 @@ fn check_states(
 
 fn read(text: &str, definition: &Definition, meter: &Meter) -> Result<Expression, CompileError> {
     meter.charge(LOOKUP_COST + text.len());
-    // An error carries a copy of the field names.
+    // Charge for the copy of the field names that an error carries.
     Expression::parse_filter_metered(text, definition.context(), meter)
         .inspect_err(|_| meter.charge(FIELD_COST * definition.context().len()))
 }

@@ -4,10 +4,9 @@
 //! | key | value |
 //! |---|---|
 //! | `DEFERRED` instance, name of the event, sequence number | a [`Message`] |
-//! | `DEFERRED_BY` instance, sender, name of the event | how many of them this sender has sent |
 //!
-//! An instance is given by the event that created it. Each name has a queue of its own, so a change
-//! of state costs nothing for the events that stay deferred, however many there are.
+//! An instance is identified by the event that created it. Each name has a queue of its own, so a
+//! change of state costs nothing for the events that stay deferred, however many there are.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,10 +20,11 @@ use serde::{Deserialize, Serialize};
 use super::apply::Apply;
 use super::quota::Demand;
 use super::record::Instance;
+use super::write::save_without_revision;
 use crate::chart::Outgoing;
-use crate::cost::{LOOKUP_COST, SEEK_COST, record_cost};
+use crate::cost::{SEEK_COST, record_cost};
 use crate::error::Reason;
-use crate::events::{Details, EventId, Origin};
+use crate::events::{Details, EventId};
 use crate::job::{Message, OpenWork, Sender};
 use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind, last_number};
@@ -39,15 +39,21 @@ const MAX_LISTED: usize = 100;
 /// What the record of an instance holds about its deferred events.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct DeferredEvents {
+    /// One queue for each name that has a deferred event.
     queues: Vec<EventQueue>,
+    /// The sequence number of the next event. It is greater than all stored ones.
     next_sequence: u64,
+    /// The number of events in all queues.
     pub(super) len: u64,
-    /// The number and the size of those from callers. Nobody could send a message again, so messages
-    /// have no such limit.
+    /// The number of events from callers; `caller_bytes` is their size. Messages are exempt from
+    /// the limits on both, because their sender cannot retry a rejected one.
     from_callers: usize,
     caller_bytes: usize,
-    /// The log time at which they are to be offered.
+    /// The log time at which the events are next offered to the current state. `None` if there are
+    /// no events.
     pub(super) due_ms: Option<u64>,
+    /// The name of the parent's cancel event, while that event is deferred.
+    pub(super) cancellation: Option<Arc<str>>,
 }
 
 /// The deferred events with one name. It is never empty.
@@ -56,15 +62,15 @@ struct EventQueue {
     event: Arc<str>,
     /// The sequence number of the oldest event.
     first: u64,
-    /// That of the oldest event that the current state has not been offered.
+    /// The sequence number of the oldest event that has not been offered to the current state.
     unoffered: Option<u64>,
 }
 
-/// The deferred event whose turn it is.
+/// The next deferred event to offer to the current state.
 pub(crate) struct Offer {
     pub(crate) message: Message,
     queue: usize,
-    sequence: u64,
+    pub(crate) sequence: u64,
     bytes: usize,
 }
 
@@ -76,15 +82,22 @@ impl DeferredEvents {
         from_callers: 0,
         caller_bytes: 0,
         due_ms: None,
+        cancellation: None,
     };
+
+    pub(super) fn assert_invariants(&self) {
+        assert!(self.queues.is_empty() == (self.len == 0));
+        assert!(self.from_callers as u64 <= self.len);
+        assert!((self.from_callers == 0) == (self.caller_bytes == 0));
+        assert!(self.len > 0 || (self.due_ms.is_none() && self.cancellation.is_none()));
+        for EventQueue { first, unoffered, .. } in &self.queues {
+            assert!((*first..self.next_sequence).contains(&unoffered.unwrap_or(*first)));
+        }
+    }
 }
 
 fn events_of(instance: EventId) -> Key {
     Key::new(kind::DEFERRED).number(instance.0)
-}
-
-fn sender_key(instance: EventId, sender: &Origin, event: &str) -> Key {
-    Key::new(kind::DEFERRED_BY).number(instance.0).number(sender.instance.created.0).text(event)
 }
 
 impl Instance<'_> {
@@ -96,13 +109,18 @@ impl Instance<'_> {
         self.record.relations().deferred.len > 0
     }
 
+    /// Whether the parent has cancelled the instance, and no state has handled that event yet.
+    pub(crate) fn has_deferred_cancellation(&self) -> bool {
+        self.record.relations().deferred.cancellation.is_some()
+    }
+
     /// The log time at which the deferred events are to be offered.
     pub(crate) fn deferred_due_ms(&self) -> Option<u64> {
         self.record.relations().deferred.due_ms
     }
 
     pub(crate) fn set_deferred_due_ms(&mut self, due_ms: Option<u64>) {
-        self.record.relations_mut().deferred.due_ms = due_ms;
+        self.relations_mut().deferred.due_ms = due_ms;
     }
 
     /// Makes all events due that the current state does not defer.
@@ -112,11 +130,14 @@ impl Instance<'_> {
         }
         let state = self.record.state;
         let is_final = self.is_final();
-        let deferred = &mut self.record.relations_mut().deferred;
+        let definition = Arc::clone(&self.definition);
+        let deferred = &mut self.relations_mut().deferred;
         for queue in &mut deferred.queues {
-            let first_handler = self.definition.matching(state, &queue.event).next();
-            let stays =
-                !is_final && first_handler.is_some_and(|(_, handler)| *handler == Handler::Defer);
+            let first_handler = definition.matching(state, &queue.event).next();
+            // A cancellation is always offered, because each offer also updates its incident.
+            let stays = !is_final
+                && deferred.cancellation.as_ref() != Some(&queue.event)
+                && first_handler.is_some_and(|(_, handler)| *handler == Handler::Defer);
             queue.unoffered = (!stays).then_some(queue.first);
         }
         deferred.due_ms = Some(time_ms);
@@ -126,18 +147,10 @@ impl Instance<'_> {
         events_of(self.record.history.created()).text(event)
     }
 
-    /// Whether `sender` has sent some of the events that the current state has yet to be offered.
-    pub(crate) fn has_released_from(&self, storage: &Storage, sender: &Origin) -> bool {
-        let mut released = self
-            .record
-            .relations()
-            .deferred
-            .queues
-            .iter()
-            .filter(|queue| queue.unoffered.is_some());
-        released.any(|queue| {
-            storage.get(&sender_key(self.record.history.created(), sender, &queue.event)).is_some()
-        })
+    /// Whether the event with this sequence number is still deferred.
+    pub(crate) fn is_deferred(&self, storage: &Storage, sequence: u64) -> bool {
+        let key = |event| self.queue_key(event).number(sequence);
+        self.deferred_names().any(|event| storage.get(&key(event)).is_some())
     }
 
     /// The distinct names of the deferred events.
@@ -180,164 +193,137 @@ impl Instance<'_> {
     }
 }
 
-impl Apply<'_> {
-    /// Adds a proposed event to the deferred ones, and saves the instance.
-    pub(crate) fn defer(
-        &mut self,
-        instance: &mut Instance<'_>,
-        event: &str,
-        data: Option<&str>,
-        roles: Option<&[String]>,
-        details: &Details<'_>,
-    ) -> Result<(), Reason> {
-        let sender = match details.origin.as_deref() {
-            Some(origin) => Sender::Instance { origin: origin.clone(), creating_runs: Vec::new() },
-            None => Sender::Caller {
-                receiver: instance.address(),
-                actor: self.entry.actor.clone(),
-                request_id: details.request_id.as_deref().map(str::to_owned),
-                signed: details.signed.map(Into::into),
-            },
-        };
-        let message = Message {
-            event: Outgoing {
-                machine: instance.definition.shared_name(),
-                id: instance.id.to_owned(),
-                event: event.into(),
-                data: data.map(str::to_owned),
-                create: None,
-            },
-            sender,
-            roles: roles.map(<[String]>::to_vec),
-            time_ms: self.entry.timestamp_ms,
-        };
-        let record = to_slice(&message);
-        let prefix = instance.queue_key(event);
-        if let Some(origin) = message.origin() {
-            self.count_sender(instance.record.history.created(), origin, event, 1);
-        } else {
-            self.db.admit(Demand::NewData)?;
-            let DeferredEvents { from_callers, caller_bytes, .. } =
-                instance.record.relations().deferred;
-            if from_callers >= self.db.limits().max_deferred_events
-                || caller_bytes + record.len() > MAX_CALLER_BYTES
-            {
-                return Err(Reason::DeferredFull { events: from_callers as u64 });
-            }
-            let deferred = &mut instance.record.relations_mut().deferred;
-            deferred.from_callers += 1;
-            deferred.caller_bytes += record.len();
+/// Adds a proposed event to the deferred ones, and saves the instance. Returns its sequence number.
+pub(crate) fn defer_event(
+    apply: &mut Apply<'_>,
+    instance: &mut Instance<'_>,
+    event: &str,
+    data: Option<&str>,
+    roles: Option<&[String]>,
+    details: &Details<'_>,
+) -> Result<u64, Reason> {
+    let sender = match details.origin.as_deref() {
+        Some(origin) => Sender::Instance { origin: origin.clone(), creating_runs: Vec::new() },
+        None => Sender::Caller {
+            receiver: instance.address(),
+            actor: apply.entry.actor.clone(),
+            request_id: details.request_id.as_deref().map(str::to_owned),
+            signed: details.signed.map(Into::into),
+        },
+    };
+    let message = Message {
+        event: Outgoing {
+            machine: instance.definition.shared_name(),
+            id: instance.id.to_owned(),
+            event: event.into(),
+            data: data.map(str::to_owned),
+            create: None,
+        },
+        sender,
+        roles: roles.map(<[String]>::to_vec),
+        time_ms: apply.entry.timestamp_ms,
+    };
+    let record = to_slice(&message);
+    let prefix = instance.queue_key(event);
+    if message.origin().is_none() {
+        apply.db.admit(Demand::NewData)?;
+        let DeferredEvents { from_callers, caller_bytes, .. } =
+            instance.record.relations().deferred;
+        if from_callers >= apply.db.limits().max_deferred_events
+            || caller_bytes + record.len() > MAX_CALLER_BYTES
+        {
+            return Err(Reason::DeferredFull { events: from_callers as u64 });
         }
-
-        let deferred = &mut instance.record.relations_mut().deferred;
-        let sequence = deferred.next_sequence;
-        deferred.next_sequence += 1;
-        deferred.len += 1;
-        if deferred.queues.iter().all(|queue| *queue.event != *event) {
-            deferred.queues.push(EventQueue {
-                event: event.into(),
-                first: sequence,
-                unoffered: None,
-            });
-        }
-        self.meter.charge(record_cost(record.len()));
-        self.db.quota.resize(0, record.len() as u64);
-        self.db.storage.insert(prefix.number(sequence), record);
-        self.db.jobs.deferred_work.count_message(&message, 1);
-        self.save_without_revision(instance);
-        Ok(())
+        let deferred = &mut instance.relations_mut().deferred;
+        deferred.from_callers += 1;
+        deferred.caller_bytes += record.len();
     }
 
-    /// Reads the oldest deferred event that the current state has not been offered.
-    pub(crate) fn next_offer(&self, instance: &Instance<'_>) -> Option<Offer> {
-        let queues = &instance.record.relations().deferred.queues;
-        let (sequence, queue) = queues
-            .iter()
-            .enumerate()
-            .filter_map(|(index, queue)| Some((queue.unoffered?, index)))
-            .min()?;
-        let record =
-            self.db.storage.get(&instance.queue_key(&queues[queue].event).number(sequence));
-        let record = record.unwrap_or_else(|| broken_invariant("a deferred event is missing"));
-        self.meter.charge(queues.len() + record_cost(record.len()));
-        Some(Offer { message: decode(&record), queue, sequence, bytes: record.len() })
+    let deferred = &mut instance.relations_mut().deferred;
+    let sequence = deferred.next_sequence;
+    deferred.next_sequence += 1;
+    deferred.len += 1;
+    if deferred.queues.iter().all(|queue| *queue.event != *event) {
+        deferred.queues.push(EventQueue { event: event.into(), first: sequence, unoffered: None });
     }
-
-    /// Leaves an offered event deferred. The caller must then save the instance.
-    pub(crate) fn skip_offer(&self, instance: &mut Instance<'_>, offer: &Offer) {
-        self.meter.charge(SEEK_COST);
-        let prefix = instance.queue_key(&offer.message.event.event);
-        let next =
-            self.db.storage.scan_from(&prefix, &prefix.clone().number(offer.sequence + 1)).next();
-        instance.record.relations_mut().deferred.queues[offer.queue].unoffered =
-            next.map(|(key, _)| last_number(&key));
+    apply.meter.charge(record_cost(record.len()));
+    apply.db.quota.resize(0, record.len() as u64);
+    apply.db.storage.insert(prefix.number(sequence), record);
+    apply.db.jobs.deferred_work.count_message(&message, 1);
+    if message.is_cancellation() {
+        deferred.cancellation = Some(event.into());
+        instance.offer_deferred_at(apply.entry.timestamp_ms);
     }
-
-    /// Removes an offered event. The caller must then save the instance.
-    pub(crate) fn take_offer(&mut self, instance: &mut Instance<'_>, offer: &Offer) {
-        self.skip_offer(instance, offer);
-        let key = instance.queue_key(&offer.message.event.event).number(offer.sequence);
-        self.remove_deferred(
-            instance.record.history.created(),
-            key.into(),
-            &offer.message,
-            offer.bytes,
-        );
-
-        let deferred = &mut instance.record.relations_mut().deferred;
-        deferred.len -= 1;
-        if offer.message.origin().is_none() {
-            deferred.from_callers -= 1;
-            deferred.caller_bytes -= offer.bytes;
-        }
-        let queue = &mut deferred.queues[offer.queue];
-        if queue.first == offer.sequence {
-            match queue.unoffered {
-                Some(next) => queue.first = next,
-                None => drop(deferred.queues.remove(offer.queue)),
-            }
-        }
-        deferred.due_ms.take_if(|_| deferred.len == 0);
-    }
-
-    /// Removes one deferred event of a deleted instance, and returns it.
-    pub(crate) fn pop_deferred(&mut self, instance: EventId) -> Option<Message> {
-        let (key, record) = self.db.storage.scan(&events_of(instance)).next()?;
-        self.meter.charge(SEEK_COST + record_cost(record.len()));
-        let message = decode(&record);
-        self.remove_deferred(instance, key, &message, record.len());
-        Some(message)
-    }
-
-    fn remove_deferred(&mut self, instance: EventId, key: Slice, message: &Message, bytes: usize) {
-        self.db.quota.resize(bytes as u64, 0);
-        self.db.jobs.deferred_work.count_message(message, -1);
-        self.db.storage.delete(key);
-        if let Some(origin) = message.origin() {
-            self.count_sender(instance, origin, &message.event.event, -1);
-        }
-    }
-
-    fn count_sender(&mut self, instance: EventId, sender: &Origin, event: &str, change: i64) {
-        self.meter.charge(LOOKUP_COST);
-        let key = sender_key(instance, sender, event);
-        match self.db.storage.get(&key).map_or(0, |record| decode::<i64>(&record)) + change {
-            0 => self.db.storage.delete(key),
-            count => self.db.storage.put(key, to_slice(&count)),
-        }
-    }
+    save_without_revision(apply, instance);
+    Ok(sequence)
 }
 
-/// Recounts the deferred events of an instance, which may have been deleted, and returns their number.
-pub(crate) fn audit_deferred(storage: &Storage, instance: EventId, audit: &mut Audit) -> u64 {
-    let records = audit.records(storage, &events_of(instance));
-    for (_, record) in &records {
-        audit.quota_bytes += record.len() as u64;
-        let message: Message = decode(record);
-        if let Some(origin) = message.origin() {
-            audit.expect_key(sender_key(instance, origin, &message.event.event));
+/// Reads the oldest deferred event that the current state has not been offered.
+pub(crate) fn next_offer(apply: &Apply<'_>, instance: &Instance<'_>) -> Option<Offer> {
+    let queues = &instance.record.relations().deferred.queues;
+    let (sequence, queue) = queues
+        .iter()
+        .enumerate()
+        .filter_map(|(index, queue)| Some((queue.unoffered?, index)))
+        .min()?;
+    let record = apply.db.storage.get(&instance.queue_key(&queues[queue].event).number(sequence));
+    let record = record.unwrap_or_else(|| broken_invariant("a deferred event is missing"));
+    apply.meter.charge(queues.len() + record_cost(record.len()));
+    Some(Offer { message: decode(&record), queue, sequence, bytes: record.len() })
+}
+
+/// Leaves an offered event deferred.
+pub(crate) fn skip_offer(apply: &Apply<'_>, instance: &mut Instance<'_>, offer: &Offer) {
+    apply.meter.charge(SEEK_COST);
+    let prefix = instance.queue_key(&offer.message.event.event);
+    let next =
+        apply.db.storage.scan_from(&prefix, &prefix.clone().number(offer.sequence + 1)).next();
+    instance.relations_mut().deferred.queues[offer.queue].unoffered =
+        next.map(|(key, _)| last_number(&key));
+}
+
+/// Removes an offered event.
+pub(crate) fn take_offer(apply: &mut Apply<'_>, instance: &mut Instance<'_>, offer: &Offer) {
+    skip_offer(apply, instance, offer);
+    let key = instance.queue_key(&offer.message.event.event).number(offer.sequence);
+    remove_deferred(apply, key.into(), &offer.message, offer.bytes);
+
+    let deferred = &mut instance.relations_mut().deferred;
+    deferred.len -= 1;
+    deferred.cancellation.take_if(|_| offer.message.is_cancellation());
+    if offer.message.origin().is_none() {
+        deferred.from_callers -= 1;
+        deferred.caller_bytes -= offer.bytes;
+    }
+    let queue = &mut deferred.queues[offer.queue];
+    if queue.first == offer.sequence {
+        match queue.unoffered {
+            Some(next) => queue.first = next,
+            None => drop(deferred.queues.remove(offer.queue)),
         }
     }
+    deferred.due_ms.take_if(|_| deferred.len == 0);
+}
+
+/// Removes one deferred event of a deleted instance, and returns it.
+pub(crate) fn pop_deferred(apply: &mut Apply<'_>, instance: EventId) -> Option<Message> {
+    let (key, record) = apply.db.storage.scan(&events_of(instance)).next()?;
+    apply.meter.charge(SEEK_COST + record_cost(record.len()));
+    let message = decode(&record);
+    remove_deferred(apply, key, &message, record.len());
+    Some(message)
+}
+
+fn remove_deferred(apply: &mut Apply<'_>, key: Slice, message: &Message, bytes: usize) {
+    apply.db.quota.resize(bytes as u64, 0);
+    apply.db.jobs.deferred_work.count_message(message, -1);
+    apply.db.storage.delete(key);
+}
+
+/// Recounts the deferred events of a possibly deleted instance, and returns their number.
+pub(crate) fn audit_deferred(storage: &Storage, instance: EventId, audit: &mut Audit) -> u64 {
+    let records = audit.records(storage, &events_of(instance));
+    audit.quota_bytes += records.iter().map(|(_, record)| record.len() as u64).sum::<u64>();
     records.len() as u64
 }
 

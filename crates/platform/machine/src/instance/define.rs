@@ -1,4 +1,4 @@
-//! Adds versions of machines and deletes machines, as far as that concerns their instances.
+//! Adds versions and deletes machines, with the matching changes to counts, indexes and queues.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::error::{Applied, Reason, Rejected};
 use crate::events::EventKind;
 
 impl Database {
-    /// Decides whether a definition is new, and whether there is room for it. `catalog` also has the
-    /// definitions that come before it in the same command.
+    /// Decides whether a definition is new, and within the limits and the quota. `catalog` also has
+    /// the definitions that come before it in the same command.
     pub(crate) fn check_definition(
         &self,
         catalog: &Catalog,

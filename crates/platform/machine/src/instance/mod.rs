@@ -1,7 +1,7 @@
 //! Instances: their records and their indexes.
 //!
-//! A [`Database`] holds them together with everything that they stand on. Queries are its methods.
-//! Changes go through an [`Apply`].
+//! A [`Database`] holds them together with the lower modules that they depend on. Queries are its
+//! methods. Changes are functions that take an [`Apply`].
 //!
 //! | file | contents | keys |
 //! |---|---|---|
@@ -13,13 +13,14 @@
 //! | `apply` | the context in which a log entry changes the database | |
 //! | `write` | keeps record, history, indexes and counts consistent | |
 //! | `relations` | the parent of an instance, and the roles of its messages | |
-//! | `stalled` | its own steps that are blocked | |
+//! | `blocked_steps` | the blocked automatic transitions of an instance | |
 //! | `deferred` | events that wait for a later state | see there |
-//! | `streams` | how its streams follow an instance | |
+//! | `streams` | creates, migrates and deletes its streams | |
 //! | `define` | adds and deletes machines | |
 //! | `condition`, `query/` | `where` expressions, and reads | |
 
 mod apply;
+mod blocked_steps;
 mod command;
 mod condition;
 mod deferred;
@@ -31,7 +32,6 @@ mod quota;
 mod record;
 mod relations;
 mod reply;
-mod stalled;
 mod streams;
 mod write;
 
@@ -45,9 +45,14 @@ use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::apply::Apply;
+pub(crate) use self::blocked_steps::{BlockedStep, block_step, publish_notices, unblock_steps};
 pub use self::command::{Import, ImportCommand, ProposeCommand};
 pub(crate) use self::condition::Condition;
-pub(crate) use self::deferred::{Offer, audit_deferred, recount_deferred_work};
+pub(crate) use self::deferred::{
+    Offer, audit_deferred, defer_event, next_offer, pop_deferred, recount_deferred_work,
+    skip_offer, take_offer,
+};
+pub(crate) use self::index::queue::{admissible_head, audit_queues, describe_queues, set_queues};
 use self::index::{DeadlineCache, IndexWork};
 use self::population::Counts;
 pub(crate) use self::population::Leaf;
@@ -58,8 +63,11 @@ pub(crate) use self::record::{ActiveRun, Instance, InstanceHeader, Runs, UndoSta
 pub(crate) use self::relations::{LinkStatus, ParentLink};
 pub(crate) use self::reply::Accepted;
 pub use self::reply::{Committed, Created, Deferred, Deleted, Ignored};
-pub(crate) use self::stalled::Stalled;
-pub(crate) use self::write::{MigratingInstance, NewInstance};
+pub(crate) use self::streams::{streams_mut, write_appends, write_attempt_end};
+pub(crate) use self::write::{
+    MigratingInstance, NewInstance, change_state, change_version, count_revision, new_instance,
+    record_rejection, remove_instance, save_revision, save_without_revision,
+};
 use crate::blocked::BlockedWork;
 use crate::catalog::{Catalog, Machine, MachineId};
 use crate::events::{EventLog, FeedReader};
@@ -105,6 +113,7 @@ struct Instances {
     index_work: Arc<IndexWork>,
     last_run_number: u64,
     last_capture_number: u64,
+    last_ticket: u64,
     #[serde(skip)]
     deadlines: DeadlineCache,
 }
@@ -146,7 +155,8 @@ impl Instances {
             instances = Instances::new(catalog);
         }
         for machine in catalog.machines() {
-            let counts = instances.machines.get(&machine.id()).filter(|counts| counts.fit(machine));
+            let counts =
+                instances.machines.get(&machine.id()).filter(|it| it.is_consistent_with(machine));
             if counts.is_none() {
                 return Err(inconsistent("the counts of a machine do not match its definitions"));
             }
@@ -208,7 +218,7 @@ impl Database {
         self.storage.put(Feature::Instances.key(), to_slice(&self.instances));
     }
 
-    /// Begins a transaction, which must leave the catalog and the time zones alone. It ends with
+    /// Begins a transaction, which must not change the catalog or the time zones. It ends with
     /// [`commit`](Self::commit) or [`roll_back`](Self::roll_back).
     fn savepoint(&mut self) -> Savepoint {
         self.storage.table.savepoint();
@@ -249,13 +259,14 @@ impl Database {
         self.events.now_ms()
     }
 
-    /// Returns a number that no run of an invocation has had.
+    /// Allocates a unique number for a run.
     pub(crate) fn next_run_number(&mut self) -> u64 {
         self.instances.last_run_number += 1;
         self.instances.last_run_number
     }
 
-    /// Captures are numbered apart, because the numbers of runs show in the ids of children.
+    /// Allocates a capture number. It has its own counter, because run numbers show in children's
+    /// ids.
     pub(crate) fn next_capture_number(&mut self) -> u64 {
         self.instances.last_capture_number += 1;
         self.instances.last_capture_number
@@ -286,13 +297,13 @@ impl Database {
         self.test_clock.map_or(self.now_ms(), |clock| clock.log_ms)
     }
 
-    /// Does the retention work that follows each command and each timer entry.
+    /// Does the retention work that follows each command and each wake entry.
     pub(crate) fn clean_up(&mut self, meter: &Meter) {
         let histories = &history_finder(&self.catalog);
         self.events.clean_up(&mut self.storage, self.quota.settings(), histories, meter);
     }
 
-    /// Does one step of the housekeeping that only timer entries do.
+    /// Does one step of the housekeeping that only wake entries do.
     pub(crate) fn maintain(&mut self, entry: &Context) {
         self.maintain_streams(entry);
         let is_rest_removed = self.streams.are_awaited_removed();
@@ -310,7 +321,7 @@ impl Database {
 
     fn maintain_streams(&mut self, entry: &Context) {
         let Database { streams, storage, quota, events, .. } = self;
-        // Each has a budget of its own, so that neither can starve the other.
+        // Expiry and deletion have separate budgets, so that neither can starve the other.
         let budget = storage.limits.sweep_budget;
         streams.writer(storage, quota, entry, &Meter::new(budget)).remove_expired();
         streams.writer(storage, quota, entry, &Meter::new(budget)).remove_deleted();

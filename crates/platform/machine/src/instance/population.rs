@@ -30,6 +30,8 @@ pub(super) struct Counts {
     /// The instances of all older versions within each state, by path. With this sum, checking a
     /// limit does not depend on the number of versions.
     in_older_versions: BTreeMap<Arc<str>, u64>,
+    /// The number of instances that wait in the queue of some limit.
+    pub(super) queued: u64,
     pub(super) indexes: Indexes,
 }
 
@@ -44,15 +46,15 @@ struct VersionCounts {
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Occupants {
     pub(crate) count: u64,
-    /// For a leaf: none of them entered it before this. A search across many versions need
-    /// not read their index before it gets there.
+    /// For a leaf, a lower bound for when its instances entered it. It lets a search across many
+    /// versions open this leaf's index lazily.
     pub(super) oldest: Entered,
-    /// Likewise, none entered it after this.
+    /// The corresponding upper bound.
     pub(super) newest: Entered,
 }
 
 impl Counts {
-    /// Follows the catalog after it has added a version to `machine`.
+    /// Adds counts for the version that the catalog has just added to `machine`.
     pub(super) fn add_version(&mut self, machine: &Machine) {
         if let Some((version, previous)) = self.versions.pop_last()
             && previous.total > 0
@@ -71,13 +73,14 @@ impl Counts {
     }
 
     /// Whether stored counts belong to the versions of `machine`.
-    pub(super) fn fit(&self, machine: &Machine) -> bool {
-        let fits = |(number, counts): (&u64, &VersionCounts)| {
+    pub(super) fn is_consistent_with(&self, machine: &Machine) -> bool {
+        let is_consistent = |(number, counts): (&u64, &VersionCounts)| {
             machine
                 .version(*number)
                 .is_some_and(|it| it.definition.state_count() == counts.states.len())
         };
-        self.versions.contains_key(&machine.latest().version()) && self.versions.iter().all(fits)
+        self.versions.contains_key(&machine.latest().version())
+            && self.versions.iter().all(is_consistent)
     }
 
     /// Counts an instance that entered `leaf` at `entered`.
@@ -137,6 +140,7 @@ impl Counts {
 
     pub(super) fn audit(&self, recounted: &Counts, audit: &mut Audit) {
         audit.compare("instances of a machine", self.total, recounted.total);
+        audit.compare("queued instances", self.queued, recounted.queued);
         audit.compare("older instances", &self.in_older_versions, &recounted.in_older_versions);
         audit.compare("bytes of indexes", self.indexes.bytes(), recounted.indexes.bytes());
         audit.quota_bytes += recounted.indexes.bytes();
@@ -159,7 +163,7 @@ impl Counts {
 /// A machine with the counts of its instances.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Population<'a> {
-    pub(crate) machine: &'a Machine,
+    pub(super) machine: &'a Machine,
     pub(super) counts: &'a Counts,
 }
 

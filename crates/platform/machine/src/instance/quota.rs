@@ -2,12 +2,12 @@
 //!
 //! Above the quota, nothing new may begin, but what exists may end. Callers cannot create instances
 //! or definitions. An instance can still take as many steps as its definition has states. After
-//! that it must be going round in a loop, which is slowed down: it takes one step a minute,
-//! whatever drives it. A step into a final state never waits. Each invocation runs one item at a time,
-//! so that a backlog can finish and free its space.
+//! that it must be in a loop, and is throttled to one step a minute, whatever drives it. A step
+//! into a final state never waits. Each invocation runs one item at a time, so that a backlog can
+//! finish and free its space.
 //!
-//! The same rules hold while the disks are above their watermark. Free space differs between nodes, so
-//! the leader watches it, and sets a flag here through the log.
+//! The same rules hold while the disks are above their watermark. Free space differs between nodes,
+//! so the leader watches it, and sets a flag here through the log.
 
 use quorate_api::storage::StorageUsage;
 use quorate_definition::StateId;
@@ -17,17 +17,24 @@ use super::record::Instance;
 use crate::error::Reason;
 use crate::quota::LOOP_PAUSE_MS_OVER_QUOTA;
 
-/// Something that would use more storage.
+/// How much each attempt may append above the quota. It lets a handler that logs finish, but does
+/// not let it fill the disk.
+const APPEND_ALLOWANCE_BYTES: u64 = 256 << 10;
+
+/// An operation that would use more storage.
 #[derive(Copy, Clone)]
 pub(crate) enum Demand<'a> {
     /// An instance that no parent waits for, a definition, or an event that a caller defers.
     NewData,
     /// The instance that a message creates.
     Receiver,
-    /// The next item of a run that has `running` items. `slowed_ms` is when a loop has opened the run.
+    /// The next item of a run with `running` items. `slowed_ms` is set if a throttled loop opened
+    /// the run.
     Item { running: u32, slowed_ms: Option<u64> },
     /// A transition of an instance into this state.
     Step(&'a Instance<'a>, StateId),
+    /// An append by an attempt that has already stored this many bytes above the quota.
+    Append { used_allowance: u64 },
 }
 
 impl Instance<'_> {
@@ -55,17 +62,19 @@ impl Database {
         self.quota.data_bytes() + self.catalog.stored_bytes()
     }
 
-    /// The one function that decides what may happen above the quota. A caller is refused if it fails, and
-    /// any other work waits.
+    /// Decides whether an operation is allowed, given the quota. This is the only such check. On
+    /// failure, a caller is rejected, and any other work waits.
     pub(crate) fn admit(&self, demand: Demand<'_>) -> Result<(), Reason> {
         let Err(reason) = self.check_quota() else { return Ok(()) };
-        // After a restore, a time can seem to lie in the future.
+        // Use the absolute difference, because after a restore `since_ms` can lie in the future.
         let has_paused =
             |since_ms: u64| self.now_ms().abs_diff(since_ms) >= LOOP_PAUSE_MS_OVER_QUOTA;
         let is_allowed = match demand {
             Demand::NewData => false,
-            // Otherwise a backlog of messages could wait for the room that only its delivery frees.
-            // Messages can cause more messages, so the backlog is excused only up to the size of the quota.
+            Demand::Append { used_allowance } => used_allowance < APPEND_ALLOWANCE_BYTES,
+            // Exclude queued jobs from the usage, or a backlog of messages could wait for the space
+            // that only its delivery frees. Messages can cause more messages, so exclude at most
+            // one quota's worth.
             Demand::Receiver => {
                 let quota_bytes = self.quota.settings().quota_bytes;
                 let excused_bytes = self.quota.job_bytes().min(quota_bytes);
@@ -80,13 +89,13 @@ impl Database {
         if is_allowed { Ok(()) } else { Err(reason) }
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn is_within_quota(&self) -> bool {
         self.check_quota().is_ok()
     }
 
-    /// The least time between two steps of a loop. `None` while there is room.
+    /// The minimum time between two steps of a loop. `None` while below the quota.
     pub(crate) fn loop_pause_ms(&self) -> Option<u64> {
-        (!self.has_room()).then_some(LOOP_PAUSE_MS_OVER_QUOTA)
+        (!self.is_within_quota()).then_some(LOOP_PAUSE_MS_OVER_QUOTA)
     }
 
     /// The pause that must follow if the transition of an instance into `to` is a step of a loop.
@@ -97,7 +106,7 @@ impl Database {
         })
     }
 
-    /// Checks that the quota and the disks leave room for something new.
+    /// Checks that neither the quota nor the disk watermark has been reached.
     fn check_quota(&self) -> Result<(), Reason> {
         if self.quota.is_watermark_reached {
             return Err(Reason::DiskSpaceLow);

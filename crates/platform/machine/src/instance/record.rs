@@ -17,6 +17,7 @@ use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
 use super::Database;
+use super::blocked_steps::BlockedStep;
 use super::index::age::Entered;
 use super::relations::Relations;
 use crate::catalog::{Catalog, DefinitionId, Machine, MachineId, Version};
@@ -24,8 +25,9 @@ use crate::chart::{EvalContext, Timers, limit_cost};
 use crate::cost::{DECODED_ITEMS_PER_UNIT, LOOKUP_COST};
 use crate::error::{InstanceState, Reason, Rejected};
 use crate::events::{Address, Event, EventId, History};
+use crate::job::Step;
 use crate::storage::key::{Key, kind, text_of};
-use crate::storage::record::decode;
+use crate::storage::record::{SaveGuard, decode};
 use crate::storage::{Storage, broken_invariant};
 use crate::time_zone::TimeZones;
 
@@ -40,7 +42,8 @@ const MAX_ALLOWED_BYTES: usize = 4 << 10;
 /// One instance of a machine, as it is stored. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct InstanceRecord {
-    /// This and the next two come first, so that retention and streams need not decode the rest.
+    /// This field and the next two are first, so that retention and streams need not decode the
+    /// rest.
     pub(crate) history: History,
     /// The version of the definition.
     pub(crate) version: u64,
@@ -50,27 +53,28 @@ pub(crate) struct InstanceRecord {
     pub(crate) created_ms: u64,
     /// When the instance entered its state.
     pub(crate) since_ms: u64,
-    /// The event with which it did.
-    pub(crate) entered: EventId,
+    /// The event with which the instance entered its state.
+    pub(super) entered: EventId,
     /// If the instance has ended, the log time from which its retention period counts. It differs
     /// from `since_ms` if a migration ended it.
     pub(crate) ended_ms: u64,
     /// The timestamp and the position of the last revision.
-    pub(crate) changed_ms: u64,
+    pub(super) changed_ms: u64,
     pub(super) position: LogPosition,
     /// When the instance was created or took its last transition, if that differs from
     /// `changed_ms`: because it was imported, or because a migration has followed.
     pub(super) traversed_ms: Option<u64>,
-    /// What the instance has added to the storage quota, with its history.
+    /// The bytes that the instance and its history currently count against the storage quota.
     pub(super) bytes: u64,
-    /// How many revisions in a row it has got while the quota was exceeded.
+    /// The number of consecutive revisions made while the quota was exceeded.
     pub(super) revisions_over_quota: usize,
-    /// When the last of them was made by a caller or a message. Timers and tasks are slowed separately, or
-    /// they would use up every minute of a loop, and nobody could stop it.
+    /// When a caller or a message last made such a revision. Timers and tasks are throttled
+    /// separately; otherwise they would use up a loop's allowance, and no caller could stop it.
     pub(super) paced_ms: Option<u64>,
+    /// The running timers, in the order in which they expire.
     pub(crate) timers: Timers,
     pub(crate) runs: Runs,
-    /// The values of the fields that the definition declares.
+    /// One value for each field that the definition declares.
     #[serde(with = "crate::storage::values")]
     pub(crate) context: Box<[Data]>,
     /// `None` stands for the default, which keeps the records of most instances small.
@@ -82,8 +86,8 @@ pub(crate) struct InstanceRecord {
 pub(crate) struct Runs {
     /// One run for each invocation of the active states.
     pub(crate) active: Vec<ActiveRun>,
-    /// The number of the latest run of each invocation with children or with `forEach`. It is kept so that
-    /// clients can list its items.
+    /// The number of the latest run of each invocation with children or with `forEach`. It is kept
+    /// so that clients can list its items.
     pub(crate) latest: BTreeMap<Arc<str>, u64>,
     /// How many runs are cancelled and have not ended.
     pub(crate) stopping: usize,
@@ -91,20 +95,21 @@ pub(crate) struct Runs {
     pub(crate) undo_log: Vec<UndoStack>,
     /// The number of the run whose items are undo tasks. There is at most one at a time.
     pub(crate) undoing: Option<u64>,
-    /// The log time of the next compensation step. It is set only in a `compensate` state that waits for
-    /// nothing.
+    /// The log time of the next compensation step. It is set only in a `compensate` state that
+    /// waits for nothing.
     pub(crate) compensation_due_ms: Option<u64>,
 }
 
-/// The logged runs of the invocations with one name. Each run refers to the one before it, so the size of
-/// an instance's record does not depend on the length of its log.
+/// The logged runs of the invocations with one name. Each run refers to the one before it, so the
+/// size of an instance's record does not depend on the length of its log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct UndoStack {
-    /// The name in the instance's present version, or empty if a migration has given it to another step.
+    /// The invocation's name in the current version, or empty if a migration gave it to another
+    /// step.
     pub(crate) name: Arc<str>,
     /// The number of the newest run. `None` only while `is_undoing`.
     pub(crate) top: Option<u64>,
-    /// Whether a compensation has taken a run from the stack, and has not finished.
+    /// Whether a compensation has popped a run from the stack, and has not finished.
     pub(crate) is_undoing: bool,
 }
 
@@ -117,14 +122,15 @@ impl Runs {
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ActiveRun {
-    /// Its declaration in the instance's present version.
+    /// The run's invocation in the instance's current version.
     pub(crate) id: InvocationId,
     pub(crate) number: u64,
     /// Whether the instance has taken its `onDone` or `onError`.
     pub(crate) is_finished: bool,
 }
 
-/// An instance that was read from the table, or that is about to be added to it.
+/// An instance that was read from the table, or that is about to be added to it. Functions that
+/// change it in memory rely on a later write, and `guard` panics if there is none.
 #[derive(Debug)]
 pub(crate) struct Instance<'a> {
     pub(crate) id: &'a str,
@@ -133,12 +139,13 @@ pub(crate) struct Instance<'a> {
     pub(crate) machine_id: MachineId,
     pub(super) definition_id: DefinitionId,
     /// The length of each stream of `definition`, in their order.
-    pub(crate) stream_lengths: Vec<u64>,
-    /// How the table has the instance. `None` for a new one.
+    pub(super) stream_lengths: Vec<u64>,
+    /// The instance as it was last read or written. `None` for a new one.
     pub(super) stored: Option<Stored>,
+    pub(crate) guard: SaveGuard,
 }
 
-/// What can be known about an instance without decoding its context.
+/// The parts of an instance that can be read without decoding its context.
 pub(crate) struct InstanceHeader {
     /// The event that created it.
     pub(crate) created: EventId,
@@ -174,11 +181,37 @@ pub(super) struct IndexPosition {
 }
 
 impl InstanceRecord {
+    pub(super) fn assert_invariants(&self, definition: &Definition) {
+        assert!(self.revision > 0);
+        assert!(self.context.len() == definition.context().len());
+        assert!(self.timers.is_sorted());
+        assert!(self.runs.undo_log.iter().all(|stack| stack.top.is_some() || stack.is_undoing));
+        if self.runs.compensation_due_ms.is_some() {
+            assert!(definition.node(self.state).compensate.is_some());
+            assert!(!self.runs.is_winding_down());
+        }
+        let Some(relations) = &self.relations else { return };
+        relations.deferred.assert_invariants();
+        assert!(relations.queued.as_ref().is_none_or(|queued| !queued.limits.is_empty()));
+        if let Some(link) = &relations.parent {
+            assert!(link.ancestors.last() == Some(&link.item.run.owner));
+        }
+        for BlockedStep { step, timer, .. } in &relations.blocked_steps {
+            let is_consistent = match step {
+                Step::Timer(id) => timer.is_some_and(|timer| timer.id == *id),
+                Step::Compensation => self.runs.compensation_due_ms.is_none(),
+                Step::Always => relations.queued.is_none(),
+                Step::Cancel => relations.deferred.cancellation.is_some(),
+            };
+            assert!(is_consistent, "the blocked step {step:?} contradicts its instance");
+        }
+    }
+
     pub(super) fn index_position(&self, definition_id: DefinitionId) -> IndexPosition {
-        // An `at` in the past must not count as overdue at times before it has started.
+        // A timer whose `at` is in the past is due only from the time at which it started.
         let timer_ms =
             self.timers.scheduled().next().map(|timer| timer.at_ms.max(timer.started_ms));
-        // Released events are due at once, even after a restore has set the time back.
+        // Index released events at time 0, so they are due even if a restore has set the time back.
         let due_ms = [
             timer_ms,
             self.runs.compensation_due_ms,
@@ -214,7 +247,7 @@ impl Database {
             || record.timers.iter().any(|timer| usize::from(timer.id.0) >= definition.timer_count())
             || record.context.len() != definition.context().len()
         {
-            broken_invariant("an instance does not fit its definition");
+            broken_invariant("an instance does not match its definition");
         }
         Instance {
             id,
@@ -224,6 +257,7 @@ impl Database {
             stream_lengths: self.stream_lengths(record.history.created(), definition, meter),
             stored: Some(Stored::at(record.index_position(version.id))),
             record,
+            guard: SaveGuard::default(),
         }
     }
 
@@ -234,7 +268,7 @@ impl Database {
         meter: &Meter,
     ) -> Option<InstanceHeader> {
         let bytes = self.storage.get(&instance_key(machine.id(), id))?;
-        // The whole record may have to come from the disk.
+        // Charge for the whole record, because all of it may have to be read from disk.
         meter.charge(LOOKUP_COST + bytes.len() / COPY_BYTES_PER_UNIT);
         let (history, version, state): (History, u64, StateId) = decode(&bytes);
         let definition = Arc::clone(&machine.known_version(version).definition);
@@ -256,7 +290,7 @@ impl Instance<'_> {
         self.record.index_position(self.definition_id).due_ms
     }
 
-    /// What expressions read if they have no event.
+    /// Builds the scope for expressions that have no event.
     pub(crate) fn scope<'b>(
         &'b self,
         actor: Option<&'b str>,
@@ -337,7 +371,7 @@ pub(super) fn id_of(key: &[u8]) -> &str {
     text_of(key.get(1 + size_of::<MachineId>()..).unwrap_or_default())
 }
 
-/// Lets retention ask which events the histories still need.
+/// Returns a callback with which retention looks up the history that may need an event.
 pub(super) fn history_finder(
     catalog: &Catalog,
 ) -> impl Fn(&Storage, &Event<'_>, &Meter) -> Option<History> {
@@ -418,6 +452,7 @@ impl Database {
             meter,
             zones: &self.zones,
             occupancy: Some(self),
+            ticket: instance.ticket(),
         }
     }
 }

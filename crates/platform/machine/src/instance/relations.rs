@@ -4,21 +4,23 @@ use quorate_api::relations::{self as api, EventCauseKind};
 use serde::{Deserialize, Serialize};
 
 use super::Database;
+use super::blocked_steps::BlockedStep;
 use super::deferred::DeferredEvents;
+use super::index::queue::Queued;
 use super::record::{Instance, InstanceRecord};
-use super::stalled::Stalled;
 use crate::chart::Payload;
 use crate::events::{Address, EventId, Origin};
 use crate::job::{ItemKey, Message, RunKey};
 
 /// The part of an instance's record that most instances do not have.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Relations {
-    pub(crate) parent: Option<ParentLink>,
-    pub(super) stalled: Vec<Stalled>,
+pub(super) struct Relations {
+    pub(super) parent: Option<ParentLink>,
+    /// A blocked compensation step is not due, a blocked `always` is in no queue, and a blocked
+    /// cancellation is still deferred.
+    pub(super) blocked_steps: Vec<BlockedStep>,
     pub(super) deferred: DeferredEvents,
-    /// Whether it may have streams that its version does not declare, which only a scan can find.
-    pub(super) has_undeclared_streams: bool,
+    pub(super) queued: Option<Queued>,
 }
 
 /// Ties a child to its parent.
@@ -38,23 +40,19 @@ pub(crate) enum LinkStatus {
     /// The child has yet to report its outcome.
     Awaited,
     Reported,
-    /// The child runs on without its parent.
+    /// The child keeps running without its parent.
     Abandoned,
 }
 
 impl InstanceRecord {
-    pub(crate) fn relations(&self) -> &Relations {
+    pub(super) fn relations(&self) -> &Relations {
         static NONE: Relations = Relations {
             parent: None,
-            stalled: Vec::new(),
+            blocked_steps: Vec::new(),
             deferred: DeferredEvents::NONE,
-            has_undeclared_streams: false,
+            queued: None,
         };
         self.relations.as_deref().unwrap_or(&NONE)
-    }
-
-    pub(crate) fn relations_mut(&mut self) -> &mut Relations {
-        self.relations.get_or_insert_default()
     }
 }
 
@@ -80,6 +78,16 @@ impl Instance<'_> {
         self.record.relations().parent.as_ref()
     }
 
+    /// Lends the link of a child to its parent.
+    pub(crate) fn parent_mut(&mut self) -> &mut ParentLink {
+        self.relations_mut().parent.as_mut().expect("the instance is a child")
+    }
+
+    pub(super) fn relations_mut(&mut self) -> &mut Relations {
+        self.guard.note_change();
+        self.record.relations.get_or_insert_default()
+    }
+
     pub(crate) fn ancestors(&self) -> &[EventId] {
         self.parent().map_or(&[], |link| &link.ancestors)
     }
@@ -88,7 +96,7 @@ impl Instance<'_> {
         RunKey { owner: self.record.history.created(), number }
     }
 
-    /// Names the revision that the instance is about to get as a cause.
+    /// Returns the instance's next revision as the origin of a message or a child.
     pub(crate) fn next_origin(&self, kind: EventCauseKind) -> Origin {
         Origin {
             kind,
@@ -111,8 +119,8 @@ impl Database {
         ))
     }
 
-    /// Returns the data of a message. Unless a caller has sent it, the receiver does not get the optional
-    /// fields that only newer versions know.
+    /// Returns the payload of a message. If an instance sent it, optional fields that only newer
+    /// versions of the receiver know are dropped.
     pub(crate) fn payload_of<'a>(&'a self, message: &'a Message) -> Payload<'a> {
         Payload::new(message.event.data.as_deref())
             .sent_if(message.origin().is_some(), &self.catalog)

@@ -131,6 +131,8 @@ impl From<Ignored> for outcome::Ignored {
 pub struct Deferred {
     /// The name of the deferred event.
     pub event: String,
+    /// Numbers the deferred events of the instance, from 0.
+    pub sequence: u64,
     /// The instance's state, unchanged.
     pub state: String,
     /// The instance's revision, unchanged.
@@ -147,17 +149,18 @@ pub struct Deferred {
     pub etag: Etag,
 }
 
-impl From<Ignored> for Deferred {
-    fn from(reply: Ignored) -> Deferred {
-        let Ignored { event, state, revision, created, version, index, term, etag } = reply;
-        Deferred { event, state, revision, created, version, index, term, etag }
+impl Deferred {
+    pub(crate) fn new(unchanged: Ignored, sequence: u64) -> Deferred {
+        let Ignored { event, state, revision, created, version, index, term, etag } = unchanged;
+        Deferred { event, sequence, state, revision, created, version, index, term, etag }
     }
 }
 
 impl From<Deferred> for outcome::Deferred {
     fn from(reply: Deferred) -> outcome::Deferred {
-        let Deferred { event, state, revision, created, version, index, term, etag } = reply;
-        outcome::Deferred { event, state, revision, created, version, index, term, etag }
+        let Deferred { event, sequence, state, revision, created, version, index, term, etag } =
+            reply;
+        outcome::Deferred { event, sequence, state, revision, created, version, index, term, etag }
     }
 }
 

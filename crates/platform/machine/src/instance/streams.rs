@@ -1,22 +1,36 @@
-//! How [streams](crate::stream) follow their instance from its creation to its deletion.
+//! Keeps an instance's [streams](crate::stream) in step with its creation, migration and deletion.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use quorate_api::stream::{AttemptEnd, StreamExtent};
 use quorate_definition::Definition;
-use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
+use quorate_definition::meter::Meter;
 
 use super::{Apply, Database, Instance, NewInstance};
+use crate::catalog::Machine;
 use crate::chart::Appended;
 use crate::cost::{LOOKUP_COST, SEEK_COST};
 use crate::error::Reason;
 use crate::events::EventId;
 use crate::storage::audit::Audit;
-use crate::stream::{Head, MAX_KEPT_STREAMS, StreamKey, StreamWriter, admits_stored_items};
+use crate::stream::{Head, StreamKey, StreamWriter};
 use crate::task::Task;
 
 impl NewInstance<'_> {
-    /// The lengths with which the streams of `definition` start. Only an import has any but 0.
+    /// The imported streams that have ever had a record.
+    fn imported_streams(&self) -> impl Iterator<Item = (&String, &StreamExtent)> {
+        let all = self.import.into_iter().flat_map(|import| &import.streams);
+        all.filter(|(_, extent)| extent.next_offset > 0)
+    }
+
+    /// Checks that the machine declares each imported stream.
+    pub(crate) fn check_streams(&self, machine: &Machine) -> Result<(), Reason> {
+        let unknown = self.imported_streams().find(|(name, _)| machine.declaring(name).is_none());
+        unknown.map_or(Ok(()), |(name, _)| Err(Reason::StreamNotFound { stream: name.clone() }))
+    }
+
+    /// The initial lengths of the streams of `definition`. They are 0, except in an import.
     pub(crate) fn stream_lengths(&self, definition: &Definition) -> Vec<u64> {
         let length = |name: &str| Some(self.import?.streams.get(name)?.length);
         definition.streams().iter().map(|stream| length(&stream.name).unwrap_or(0)).collect()
@@ -26,10 +40,6 @@ impl NewInstance<'_> {
 impl Instance<'_> {
     fn stream_key<'a>(&self, name: &'a str) -> StreamKey<'a> {
         StreamKey { owner: self.record.history.created(), name }
-    }
-
-    fn has_streams(&self) -> bool {
-        !self.definition.streams().is_empty() || self.record.relations().has_undeclared_streams
     }
 
     /// Lets expressions see the lengths that the streams will have once `appends` are written.
@@ -53,64 +63,34 @@ impl Database {
         keys.map(|key| Head::read(&self.storage, key).map_or(0, |it| it.extent.length)).collect()
     }
 
-    /// Reads the streams of an instance that have ever had a record.
-    fn stream_heads(&self, instance: &Instance<'_>, meter: &Meter) -> Vec<(String, Head)> {
-        if instance.record.relations().has_undeclared_streams {
-            let heads = Head::read_all(&self.storage, instance.record.history.created());
-            meter.charge(SEEK_COST + LOOKUP_COST * heads.len());
-            return heads;
-        }
-        let read = |name: &str| {
-            meter.charge(LOOKUP_COST);
-            Some((name.to_owned(), Head::read(&self.storage, instance.stream_key(name))?))
-        };
-        instance.definition.streams().iter().filter_map(|stream| read(&stream.name)).collect()
+    /// The version whose declaration applies to a stream that is known to be declared.
+    fn declaring(&self, instance: &Instance<'_>, stream: &str) -> Arc<Definition> {
+        let declaring = self.catalog.known(instance.definition.name()).declaring(stream);
+        Arc::clone(declaring.expect("the machine declares the stream"))
     }
 
-    /// Lists the streams that an instance declares, and those that it has kept from other versions.
+    /// Reads the streams of an instance that have ever had a record.
+    fn stream_heads(&self, instance: &Instance<'_>, meter: &Meter) -> Vec<(String, Head)> {
+        if !self.catalog.known(instance.definition.name()).has_streams() {
+            return Vec::new();
+        }
+        let heads = Head::read_all(&self.storage, instance.record.history.created());
+        meter.charge(SEEK_COST + LOOKUP_COST * heads.len());
+        heads
+    }
+
+    /// Lists the streams of the instance's version and the newest one, and all that had records.
     pub(super) fn describe_streams(
         &self,
         instance: &Instance<'_>,
     ) -> BTreeMap<String, StreamExtent> {
-        let declared = instance.definition.streams().iter();
+        let latest = self.catalog.known(instance.definition.name()).latest();
+        let declared = instance.definition.streams().iter().chain(latest.streams());
         let mut extents: BTreeMap<_, _> =
             declared.map(|it| (it.name.to_string(), StreamExtent::default())).collect();
         let heads = self.stream_heads(instance, &Meter::default());
         extents.extend(heads.into_iter().map(|(name, head)| (name, head.extent)));
         extents
-    }
-
-    /// Checks that an instance can take its streams to the newest version. Items are never converted,
-    /// so their readers rely on the new type admitting all that the old one did.
-    pub(crate) fn check_streams_migrate(
-        &self,
-        instance: &Instance<'_>,
-        allow_data_loss: bool,
-        meter: &Meter,
-    ) -> Result<(), Reason> {
-        let machine = self.catalog.known(instance.definition.name());
-        let new = machine.latest();
-        let heads = self.stream_heads(instance, meter);
-        let kept = heads.iter().map(|(name, _)| name.as_str());
-        let names: BTreeSet<&str> = kept.chain(new.streams().iter().map(|it| &*it.name)).collect();
-        if names.len() > MAX_KEPT_STREAMS {
-            return Err(Reason::TooManyStreams { max: MAX_KEPT_STREAMS as u64 });
-        }
-        if heads.is_empty() || allow_data_loss {
-            return Ok(());
-        }
-        meter.charge(new.canonical_json().len() / JSON_BYTES_PER_UNIT);
-        for (stream, head) in heads {
-            if head.open_attempts > 0 && new.stream(&stream).is_none() {
-                return Err(Reason::StreamInUse { stream });
-            }
-            let Some(declared) = new.stream(&stream).filter(|_| head.has_items()) else { continue };
-            let old = head.version.and_then(|version| machine.definition(version).stream(&stream));
-            if !old.is_some_and(|old| admits_stored_items(&declared.items, &old.items)) {
-                return Err(Reason::StreamTypeChanged { stream });
-            }
-        }
-        Ok(())
     }
 
     pub(crate) fn audit_streams(
@@ -132,79 +112,64 @@ impl Database {
     }
 }
 
-impl Apply<'_> {
-    pub(crate) fn streams_mut(&mut self) -> StreamWriter<'_> {
-        self.db.streams.writer(&mut self.db.storage, &mut self.db.quota, self.entry, self.meter)
-    }
+pub(crate) fn streams_mut<'a>(apply: &'a mut Apply<'_>) -> StreamWriter<'a> {
+    apply.db.streams.writer(&mut apply.db.storage, &mut apply.db.quota, apply.entry, apply.meter)
+}
 
-    /// Reserves the offsets of the records that will be imported into a new instance.
-    pub(super) fn reserve_streams(&mut self, instance: &mut Instance<'_>, new: NewInstance<'_>) {
-        for (name, extent) in new.import.into_iter().flat_map(|import| &import.streams) {
-            if extent.next_offset > 0 {
-                self.streams_mut().reserve(
-                    instance.stream_key(name),
-                    &instance.definition,
-                    *extent,
-                );
-                if instance.definition.stream(name).is_none() {
-                    instance.record.relations_mut().has_undeclared_streams = true;
-                }
-            }
-        }
+/// Reserves the offsets of the records that will be imported into a new instance.
+pub(super) fn reserve_streams(
+    apply: &mut Apply<'_>,
+    instance: &Instance<'_>,
+    new: NewInstance<'_>,
+) {
+    for (name, extent) in new.imported_streams() {
+        let declaring = apply.db.declaring(instance, name);
+        streams_mut(apply).reserve(instance.stream_key(name), &declaring, *extent);
     }
+}
 
-    /// Writes what a revision appends.
-    pub(crate) fn write_appends(&mut self, instance: &Instance<'_>, appends: Vec<Appended>) {
-        if !appends.is_empty() || instance.is_final() {
-            self.wake_readers(instance);
-        }
-        let mut by_stream = BTreeMap::<_, Vec<_>>::new();
-        for Appended { stream, item } in appends {
-            by_stream.entry(stream).or_default().push(item);
-        }
-        for (name, items) in by_stream {
-            self.streams_mut().append(
-                instance.stream_key(&name),
-                &instance.definition,
-                items,
-                None,
-            );
-        }
+/// Writes the stream items that a revision appends.
+pub(crate) fn write_appends(
+    apply: &mut Apply<'_>,
+    instance: &Instance<'_>,
+    appends: Vec<Appended>,
+) {
+    if !appends.is_empty() || instance.is_final() {
+        wake_readers(apply, instance);
     }
-
-    /// Tells the readers of each stream to which the attempt of `task` has appended how it ends.
-    pub(crate) fn write_attempt_end(&mut self, task: &Task, end: AttemptEnd) {
-        for (name, first_offset) in task.first_offsets() {
-            let key = StreamKey { owner: task.item.run.owner, name };
-            let attempt = self.db.tasks.stream_attempt(task, *first_offset);
-            self.streams_mut().end_attempt(key, attempt, end);
-            self.db.streams.note_change(self.db.tasks.machine_of(task), &task.instance);
-        }
+    let mut by_stream = BTreeMap::<_, Vec<_>>::new();
+    for Appended { stream, item } in appends {
+        by_stream.entry(stream).or_default().push(item);
     }
-
-    /// Takes the streams of an instance, which still has its old version, to the version `new`.
-    pub(super) fn migrate_streams(&mut self, instance: &mut Instance<'_>, new: &Definition) {
-        self.wake_readers(instance);
-        for (name, head) in self.db.stream_heads(instance, self.meter) {
-            self.streams_mut().migrate(instance.stream_key(&name), &head, new);
-            if new.stream(&name).is_none() {
-                instance.record.relations_mut().has_undeclared_streams = true;
-            }
-        }
-        instance.stream_lengths =
-            self.db.stream_lengths(instance.record.history.created(), new, self.meter);
+    for (name, items) in by_stream {
+        let declaring = apply.db.declaring(instance, &name);
+        streams_mut(apply).append(instance.stream_key(&name), &declaring, items, None);
     }
+}
 
-    pub(super) fn delete_streams(&mut self, instance: &Instance<'_>) {
-        self.wake_readers(instance);
-        for (name, head) in self.db.stream_heads(instance, self.meter) {
-            self.streams_mut().delete(instance.stream_key(&name), &head);
-        }
+/// Writes the end of the attempt of `task` to each stream to which it has appended. Returns the
+/// task without those streams.
+pub(crate) fn write_attempt_end(apply: &mut Apply<'_>, task: &Task, end: AttemptEnd) -> Task {
+    let has_gap = end == AttemptEnd::Completed && task.appends.is_incomplete;
+    let end = if has_gap { AttemptEnd::Incomplete } else { end };
+    for (name, first_offset) in &task.appends.first_offsets {
+        let key = StreamKey { owner: task.item.run.owner, name };
+        let attempt = apply.db.tasks.stream_attempt(task, *first_offset);
+        streams_mut(apply).end_attempt(key, attempt, end);
+        apply.db.streams.note_change(apply.db.tasks.machine_of(task), &task.instance);
     }
+    task.without_appends()
+}
 
-    fn wake_readers(&mut self, instance: &Instance<'_>) {
-        if instance.has_streams() {
-            self.db.streams.note_change(instance.definition.name(), instance.id);
-        }
+pub(super) fn delete_streams(apply: &mut Apply<'_>, instance: &Instance<'_>) {
+    wake_readers(apply, instance);
+    for (name, head) in apply.db.stream_heads(instance, apply.meter) {
+        streams_mut(apply).delete(instance.stream_key(&name), &head);
+    }
+}
+
+fn wake_readers(apply: &mut Apply<'_>, instance: &Instance<'_>) {
+    if apply.db.catalog.known(instance.definition.name()).has_streams() {
+        apply.db.streams.note_change(instance.definition.name(), instance.id);
     }
 }

@@ -1,4 +1,4 @@
-//! Recounts runs, and checks that something will move each open item and each open run.
+//! Recounts runs, and checks that a job, task or child will advance each open item and run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use quorate_definition::meter::Meter;
 
 use super::capture::audit_captures;
 use super::record::{ItemStatus, Phase, Run, RunWork, Target, item_key};
-use crate::blocked::Hold;
+use crate::blocked::BlockHandle;
 use crate::events::EventId;
 use crate::instance::{Instance, LinkStatus};
 use crate::job::{ItemKey, Job};
@@ -16,14 +16,15 @@ use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::task::Task;
 
-/// `jobs` are all queued and waiting jobs. Returns the holds that runs and items have.
+/// Audits all runs, given all queued and waiting `jobs`. Returns the block handles of runs and
+/// items.
 pub(crate) fn audit_runs(
     storage: &Storage,
     instances: &[Instance<'_>],
     tasks: &[Task],
     jobs: &[&Job],
     audit: &mut Audit,
-) -> Vec<Hold> {
+) -> Vec<BlockHandle> {
     let meter = &Meter::default();
     let records = audit.records(storage, &Key::new(kind::RUN));
     let runs: Vec<Run> = records.iter().map(|(_, record)| Run::decode(record, meter)).collect();
@@ -47,11 +48,11 @@ pub(crate) fn audit_runs(
         }
     }
 
-    let mut holds = Vec::new();
+    let mut blocks = Vec::new();
     let mut open_tasks = BTreeSet::new();
     for run in &runs {
         audit.quota_bytes += run.bytes;
-        holds.extend(run.hold);
+        blocks.extend(run.block);
         audit.require(
             "a run with work is scheduled",
             !(run.needs_job() || run.is_queued) || scheduled.contains(&run.key),
@@ -61,7 +62,7 @@ pub(crate) fn audit_runs(
         let mut incidents = 0;
         for item in (0..run.started).map(|index| run.read_item(storage, index, meter)) {
             let key = run.item_key(item.index);
-            if run.only_item.is_none() {
+            if item.bytes > 0 {
                 audit.quota_bytes += item.bytes;
                 audit.expect_key(item_key(key));
             }
@@ -72,7 +73,7 @@ pub(crate) fn audit_runs(
             }
             let is_incident = matches!(item.status, ItemStatus::Incident(_));
             incidents += u32::from(is_incident);
-            holds.extend(item.hold);
+            blocks.extend(item.block);
             if let Target::Task { number, .. } = item.target {
                 open_tasks.insert((key, number, is_incident));
             } else {
@@ -91,7 +92,7 @@ pub(crate) fn audit_runs(
     let in_queues =
         tasks.iter().map(|task| (task.item, task.number, task.status() == TaskStatus::Failed));
     audit.compare("tasks of runs", open_tasks, in_queues.collect());
-    holds
+    blocks
 }
 
 fn audit_references(instances: &[Instance<'_>], runs: &[Run], audit: &mut Audit) {
@@ -127,7 +128,7 @@ fn audit_references(instances: &[Instance<'_>], runs: &[Run], audit: &mut Audit)
     audit.compare("references to runs", stored.collect(), references);
 }
 
-/// Checks that each logged run is in exactly one stack, is being undone, or will be dropped by a job.
+/// Checks that each logged run is in exactly one stack, being undone, or queued to be dropped.
 fn audit_undo_logs(instances: &[Instance<'_>], runs: &[Run], jobs: &[&Job], audit: &mut Audit) {
     let stacks = instances.iter().flat_map(|it| &it.record.runs.undo_log);
     let mut reached: Vec<u64> = stacks.filter_map(|stack| stack.top).collect();

@@ -1,6 +1,7 @@
-//! The copy of an instance from which its runs start their items.
+//! Captures: snapshots of an instance, from which its runs start their items.
 //!
-//! One transition can open hundreds of runs. They share one capture, which goes with the last of them.
+//! One transition can open hundreds of runs. They share one capture, which is deleted when the last
+//! of them releases it.
 //!
 //! | key | value |
 //! |---|---|
@@ -14,7 +15,7 @@ use quorate_definition::field;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use serde::{Deserialize, Serialize};
 
-use super::record::Run;
+use super::record::{Run, definition_of};
 use crate::cost::{LOOKUP_COST, record_cost};
 use crate::instance::Apply;
 use crate::storage::audit::Audit;
@@ -24,8 +25,8 @@ use crate::storage::{Storage, broken_invariant};
 use crate::task::Template;
 use crate::time_zone::TimeZones;
 
-/// What the expressions of a run read: the parent as it was when it entered the state. Items can start
-/// much later, and must not depend on what has happened to the parent since.
+/// A snapshot of the parent when it entered the state, for the expressions of a run. Items can
+/// start much later, and must not depend on what has happened to the parent since.
 #[derive(Debug, Serialize, Deserialize)]
 struct Capture {
     state: String,
@@ -36,16 +37,17 @@ struct Capture {
     streams: Vec<u64>,
     #[serde(with = "crate::storage::values")]
     context: Box<[Data]>,
-    /// The present rules, which are added when the capture is read.
+    /// The current time zone rules. They are not stored, but filled in when the capture is read.
     #[serde(skip)]
     zones: Arc<TimeZones>,
 }
 
-/// It is stored apart, so that counting does not rewrite the context.
+/// The reference count of a capture. It has its own key, so that updates do not rewrite the
+/// context.
 #[derive(Debug, Serialize, Deserialize)]
 struct Usage {
     runs: usize,
-    /// What the capture adds to the storage quota.
+    /// The bytes that the capture counts against the storage quota.
     bytes: u64,
 }
 
@@ -82,77 +84,80 @@ fn read_usage(storage: &Storage, number: u64) -> Usage {
     )
 }
 
-impl Apply<'_> {
-    /// Gives a run a capture of `scope`. `shared` has the number of that capture once it is stored.
-    pub(super) fn capture(&mut self, run: &mut Run, scope: &Scope<'_>, shared: &mut Option<u64>) {
-        let number = *shared.get_or_insert_with(|| self.insert_capture(scope));
-        let mut usage = read_usage(&self.db.storage, number);
-        usage.runs += 1;
-        self.db.storage.put(usage_key(number), to_slice(&usage));
-        run.capture = Some(number);
-    }
+/// Attaches a capture of `scope` to a run. The first call stores the capture and sets `shared`
+/// to its number, which later calls reuse.
+pub(super) fn capture_scope(
+    apply: &mut Apply<'_>,
+    run: &mut Run,
+    scope: &Scope<'_>,
+    shared: &mut Option<u64>,
+) {
+    let number = *shared.get_or_insert_with(|| insert_capture(apply, scope));
+    let mut usage = read_usage(&apply.db.storage, number);
+    usage.runs += 1;
+    apply.db.storage.put(usage_key(number), to_slice(&usage));
+    run.capture = Some(number);
+}
 
-    fn insert_capture(&mut self, scope: &Scope<'_>) -> u64 {
-        let number = self.db.next_capture_number();
-        let record = to_slice(&Capture {
-            state: scope.state.to_owned(),
-            id: scope.id.to_owned(),
-            now_ms: scope.now_ms,
-            created_ms: scope.created_ms,
-            streams: scope.streams.to_vec(),
-            context: scope.context.into(),
-            zones: Arc::clone(&self.db.zones),
-        });
-        self.meter.charge(record_cost(record.len()));
-        let usage = Usage { runs: 0, bytes: record.len() as u64 };
-        self.db.quota.resize(0, usage.bytes);
-        self.db.storage.insert(capture_key(number), record);
-        self.db.storage.insert(usage_key(number), to_slice(&usage));
-        number
-    }
+fn insert_capture(apply: &mut Apply<'_>, scope: &Scope<'_>) -> u64 {
+    let number = apply.db.next_capture_number();
+    let record = to_slice(&Capture {
+        state: scope.state.to_owned(),
+        id: scope.id.to_owned(),
+        now_ms: scope.now_ms,
+        created_ms: scope.created_ms,
+        streams: scope.streams.to_vec(),
+        context: scope.context.into(),
+        zones: Arc::clone(&apply.db.zones),
+    });
+    apply.meter.charge(record_cost(record.len()));
+    let usage = Usage { runs: 0, bytes: record.len() as u64 };
+    apply.db.quota.resize(0, usage.bytes);
+    apply.db.storage.insert(capture_key(number), record);
+    apply.db.storage.insert(usage_key(number), to_slice(&usage));
+    number
+}
 
-    /// Calls `work` with the template from which the items of a run start. The run must have a capture,
-    /// and its machine must exist.
-    pub(super) fn with_capture<T>(
-        &mut self,
-        run: &mut Run,
-        work: impl FnOnce(&mut Self, &mut Run, Template<'_>) -> T,
-    ) -> T {
-        let (Some(definition), Some(number)) = (self.definition_of(run).cloned(), run.capture)
-        else {
-            broken_invariant("a run has no template")
-        };
-        let (capture, actor) = (self.read_capture(number), run.actor.clone());
-        let scope = capture.scope(actor.as_deref(), self.meter);
-        let declared = definition.invocation(run.declaration.id);
-        work(self, run, Template { definition: &definition, declared, scope })
-    }
+/// Calls `work` with the template from which the items of a run start. The run must have a
+/// capture, and its machine must exist.
+pub(super) fn with_capture<T>(
+    apply: &mut Apply<'_>,
+    run: &mut Run,
+    work: impl FnOnce(&mut Apply<'_>, &mut Run, Template<'_>) -> T,
+) -> T {
+    let (Some(definition), Some(number)) = (definition_of(apply, run).cloned(), run.capture) else {
+        broken_invariant("a run has no template")
+    };
+    let (capture, actor) = (read_capture(apply, number), run.actor.clone());
+    let scope = capture.scope(actor.as_deref(), apply.meter);
+    let declared = definition.invocation(run.declaration.id);
+    work(apply, run, Template { definition: &definition, declared, scope })
+}
 
-    fn read_capture(&self, number: u64) -> Capture {
-        let record = self
-            .db
-            .storage
-            .get(&capture_key(number))
-            .unwrap_or_else(|| broken_invariant("a capture is missing"));
-        let capture = Capture { zones: Arc::clone(&self.db.zones), ..decode(&record) };
-        self.meter.charge(
-            LOOKUP_COST + record.len() / COPY_BYTES_PER_UNIT + field::size_cost(&capture.context),
-        );
-        capture
-    }
+fn read_capture(apply: &Apply<'_>, number: u64) -> Capture {
+    let record = apply
+        .db
+        .storage
+        .get(&capture_key(number))
+        .unwrap_or_else(|| broken_invariant("a capture is missing"));
+    let capture = Capture { zones: Arc::clone(&apply.db.zones), ..decode(&record) };
+    apply.meter.charge(
+        LOOKUP_COST + record.len() / COPY_BYTES_PER_UNIT + field::size_cost(&capture.context),
+    );
+    capture
+}
 
-    pub(super) fn release_capture(&mut self, run: &mut Run) {
-        let Some(number) = run.capture.take() else { return };
-        self.meter.charge(LOOKUP_COST);
-        let mut usage = read_usage(&self.db.storage, number);
-        usage.runs -= 1;
-        if usage.runs > 0 {
-            return self.db.storage.put(usage_key(number), to_slice(&usage));
-        }
-        self.db.quota.resize(usage.bytes, 0);
-        self.db.storage.delete(capture_key(number));
-        self.db.storage.delete(usage_key(number));
+pub(super) fn release_capture(apply: &mut Apply<'_>, run: &mut Run) {
+    let Some(number) = run.capture.take() else { return };
+    apply.meter.charge(LOOKUP_COST);
+    let mut usage = read_usage(&apply.db.storage, number);
+    usage.runs -= 1;
+    if usage.runs > 0 {
+        return apply.db.storage.put(usage_key(number), to_slice(&usage));
     }
+    apply.db.quota.resize(usage.bytes, 0);
+    apply.db.storage.delete(capture_key(number));
+    apply.db.storage.delete(usage_key(number));
 }
 
 pub(super) fn audit_captures(storage: &Storage, runs: &[Run], audit: &mut Audit) {

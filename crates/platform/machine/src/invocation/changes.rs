@@ -1,4 +1,4 @@
-//! Works out which runs a revision keeps, closes and opens. This changes nothing, so a migration can
+//! Computes which runs a revision keeps, closes and opens. This changes nothing, so a migration can
 //! still be refused afterwards.
 
 use std::sync::Arc;
@@ -12,15 +12,15 @@ use crate::instance::{ActiveRun, Instance};
 /// What a revision does to the runs of an instance.
 #[derive(Debug, Default)]
 pub(crate) struct RunChanges {
-    /// With their declarations in the instance's new version.
+    /// The runs that stay active, with their invocation ids in the instance's new version.
     pub(super) kept: Vec<ActiveRun>,
     pub(super) closed: Vec<ActiveRun>,
     pub(super) opened: Vec<InvocationId>,
 }
 
 impl RunChanges {
-    /// Works out the changes for an instance with the `active` runs, which has come to rest in `leaf` of
-    /// `definition`.
+    /// Computes the changes for an instance with the `active` runs, which has come to rest in
+    /// `leaf` of `definition`.
     pub(super) fn of(
         active: &[ActiveRun],
         definition: &Definition,
@@ -48,7 +48,7 @@ impl RunChanges {
         changes
     }
 
-    /// Works out the changes if an instance migrates to `leaf` of the version `new`.
+    /// Computes the changes if an instance migrates to `leaf` of the version `new`.
     pub(crate) fn in_migration(
         instance: &Instance<'_>,
         new: &Definition,

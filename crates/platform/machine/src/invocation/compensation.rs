@@ -1,8 +1,8 @@
-//! What a `compensate` state does: it waits for cancelled work, and undoes one logged run at a time.
+//! Runs a `compensate` state: waits for cancelled work, and undoes one logged run at a time.
 //!
-//! Its next step is due like a timer of the instance, and is in the same index. So the step survives any
-//! crash, precedes any later command, and a loop through it is slowed like one through timers. The entry
-//! that makes a step due also takes it, as far as its budget goes.
+//! Its next step is due like a timer of the instance, and is in the same index. So the step
+//! survives any crash, precedes any later command, and loops through it are throttled like timer
+//! loops. The entry that makes a step due also runs it, within its budget.
 
 use std::sync::Arc;
 
@@ -12,27 +12,29 @@ use quorate_definition::{Definition, StateId};
 use serde_json::Value;
 
 use super::decide::Decided;
-use super::record::{Item, LogLink, Run, RunWork};
+use super::record::{Item, LogLink, Run, RunWork, declaration_of, known_item, known_run, save_run};
+use super::start::{admit_item, create_task};
 use crate::chart::{Cause, StateChange};
 use crate::choice::{Choice, RunChoice};
 use crate::error::Reason;
-use crate::instance::{Apply, Instance};
+use crate::instance::{Apply, Instance, unblock_steps};
 use crate::job::{Outcome, Step};
 use crate::storage::broken_invariant;
 use crate::task::Arguments;
 
-/// Works out whether a step is due, after a change to an instance or to its cancelled or undo runs.
-pub(super) fn plan(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
+/// Schedules or clears the next compensation step, after a change to an instance or to its
+/// cancelled or undo runs.
+pub(super) fn schedule_step(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
     let is_ready = instance.definition.node(instance.record.state).compensate.is_some()
         && !instance.record.runs.is_winding_down();
     if !is_ready {
-        apply.lift_stalled(instance, |step| step == Step::Compensation);
+        unblock_steps(apply, instance, |step| step == Step::Compensation);
     }
-    let is_due = is_ready && instance.stalled(Step::Compensation).is_none();
+    let is_due = is_ready && instance.blocked_step(Step::Compensation).is_none();
     let now_ms = apply.db.now_ms();
     let earliest_ms = now_ms.saturating_add(instance.loop_pause_ms());
     let due_ms = &mut instance.record.runs.compensation_due_ms;
-    // Further changes to the instance must not extend a pause that is under way.
+    // Further changes to the instance must not extend a loop pause in progress.
     let paused_until_ms = due_ms.filter(|due_ms| *due_ms > now_ms);
     *due_ms = is_due.then_some(earliest_ms.min(paused_until_ms.unwrap_or(u64::MAX)));
     if is_due {
@@ -46,7 +48,7 @@ fn selection(definition: &Definition, leaf: StateId) -> &Compensate {
     compensate.unwrap_or_else(|| broken_invariant("a compensation is due in another state"))
 }
 
-/// Opens the undo run for the newest logged run that the state selects. Returns false if there is none.
+/// Opens the undo run for the newest logged run that the state selects. Returns false if none is.
 pub(crate) fn begin_undo(apply: &mut Apply<'_>, instance: &mut Instance<'_>) -> bool {
     let selection = selection(&instance.definition, instance.record.state);
     let log = &instance.record.runs.undo_log;
@@ -54,7 +56,7 @@ pub(crate) fn begin_undo(apply: &mut Apply<'_>, instance: &mut Instance<'_>) -> 
     let Some((top, index)) = selected.filter_map(|(index, it)| Some((it.top?, index))).max() else {
         return false;
     };
-    let mut source = apply.known_run(instance.run_key(top));
+    let mut source = known_run(apply, instance.run_key(top));
     assert!(source.ended == source.started, "undoing must not overtake the work of run {top}");
     let stack = &mut instance.record.runs.undo_log[index];
     stack.top = source.logged.replace(LogLink { previous: None }).and_then(|link| link.previous);
@@ -62,20 +64,20 @@ pub(crate) fn begin_undo(apply: &mut Apply<'_>, instance: &mut Instance<'_>) -> 
     if !stack.name.is_empty() {
         source.name = Arc::clone(&stack.name);
     }
-    let task = apply.declaration_of(&source).and_then(|declared| declared.undo.clone());
+    let task = declaration_of(apply, &source).and_then(|declared| declared.undo.clone());
     let task = task.unwrap_or_else(|| broken_invariant("a logged run has no undo task"));
     let number = apply.db.next_run_number();
     (apply.on_step)(Choice::Run(number, RunChoice::Open));
     let run = Run::undoing(instance, number, &source, &task.name);
     instance.record.runs.undoing = Some(number);
-    apply.save_run(source);
-    apply.save_run(run);
+    save_run(apply, source);
+    save_run(apply, run);
     true
 }
 
 /// Removes the stacks that the state has emptied, just before the instance takes its `onDone`.
 pub(crate) fn finish_compensation(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
-    apply.lift_stalled(instance, |step| step == Step::Compensation);
+    unblock_steps(apply, instance, |step| step == Step::Compensation);
     let selection = selection(&instance.definition, instance.record.state);
     instance.record.runs.undo_log.retain(|stack| !selection.selects(&stack.name));
 }
@@ -85,10 +87,10 @@ pub(super) fn start_undo_tasks(apply: &mut Apply<'_>, run: &mut Run) -> Result<(
     let RunWork::Undo { source, next: first, .. } = run.work else {
         broken_invariant("a run is no undo run")
     };
-    let source = apply.known_run(run.sibling(source));
+    let source = known_run(apply, run.sibling(source));
     for index in (first..source.started).take(apply.db.limits().max_items_per_step) {
-        apply.admit_item(run)?;
-        let original = apply.item_of(&source, index);
+        admit_item(apply, run)?;
+        let original = known_item(apply, &source, index);
         if let RunWork::Undo { next, .. } = &mut run.work {
             *next = index + 1;
         }
@@ -98,7 +100,7 @@ pub(super) fn start_undo_tasks(apply: &mut Apply<'_>, run: &mut Run) -> Result<(
             apply.meter.charge(input.len() / JSON_BYTES_PER_UNIT);
             let arguments = Arguments::new(original.placement.clone().unwrap_or_default(), input);
             let item = run.next_item(original.value[0].clone());
-            apply.create_task(run, item, arguments, 0);
+            create_task(apply, run, item, arguments, 0);
         }
         if !run.can_start() || apply.meter.is_exhausted() {
             break;
@@ -110,7 +112,7 @@ pub(super) fn start_undo_tasks(apply: &mut Apply<'_>, run: &mut Run) -> Result<(
 /// Returns the input of the task that undoes `original`, as JSON.
 fn undo_input(original: &Item, outcome: &Outcome) -> String {
     let id = Value::from(original.target.id().unwrap_or_default());
-    // An item has no input if that could not be computed, and an operator has resolved the incident.
+    // The input is missing if its expression failed and an operator resolved the incident.
     let input = original.input.as_deref().unwrap_or("{}");
     let common = format!(r#""id":{id},"input":{input},"outcome":"{}""#, outcome.kind.as_str());
     match &outcome.result {
@@ -122,10 +124,14 @@ fn undo_input(original: &Item, outcome: &Outcome) -> String {
     }
 }
 
-/// Returns the revision that records the end of an undo run in the history of its parent.
-pub(super) fn undone(apply: &Apply<'_>, run: &mut Run, parent: &Instance<'_>) -> Decided {
+/// Returns the transition that records the end of an undo run in its parent's history.
+pub(super) fn undone_transition(
+    apply: &Apply<'_>,
+    run: &mut Run,
+    parent: &Instance<'_>,
+) -> Decided {
     let RunWork::Undo { source, .. } = run.work else { broken_invariant("a run is no undo run") };
-    let source = apply.known_run(run.sibling(source));
+    let source = known_run(apply, run.sibling(source));
     let [invocation, task] = [source.name(), run.name()].map(Value::from);
     Decided {
         cause: Cause::Undone,

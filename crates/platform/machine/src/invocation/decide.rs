@@ -1,7 +1,7 @@
 //! Selects the transition for the outcome of an invocation.
 //!
 //! A transition is first decided and then written, so one that cannot be taken changes nothing. The
-//! quota is not checked: finishing tasks is how a full cluster gets room again.
+//! quota is not checked, because a full cluster frees space by finishing tasks.
 
 use quorate_definition::Transition;
 use quorate_definition::invocation::InvocationId;
@@ -14,17 +14,17 @@ use crate::error::{Failure, Reason};
 use crate::events::EndedTask;
 use crate::instance::{Apply, Instance};
 
-/// A transition that can be taken.
+/// A transition that has been selected and evaluated, but not yet written.
 pub(crate) struct Decided {
     pub(crate) cause: Cause,
     pub(crate) change: StateChange,
-    /// What its expressions saw as `event`, as JSON.
+    /// The value of `event` in the transition's expressions, as JSON.
     pub(crate) data: String,
     /// The task that ends with the transition.
     pub(crate) task: Option<EndedTask>,
 }
 
-/// Whether no transition was meant for an event, as opposed to one that was meant and failed.
+/// Whether `reason` means that no transition matched the event, rather than that one failed.
 pub(crate) fn is_unhandled(reason: &Reason) -> bool {
     matches!(reason, Reason::GuardFalse { .. } | Reason::NotHandled { .. })
 }
@@ -38,81 +38,80 @@ fn ends_last_run(instance: &Instance<'_>, cause: Cause) -> bool {
         && active.all(|other| other.id == id || other.is_finished || !is_of_leaf(other.id))
 }
 
-impl Apply<'_> {
-    /// Checks that the guard of some transition of `onError` holds. Otherwise returns the failure for the
-    /// incident.
-    pub(super) fn match_on_error(
-        &self,
-        instance: &Instance<'_>,
-        id: InvocationId,
-        failure: &Failure,
-    ) -> Result<(), Failure> {
-        let declared = instance.definition.invocation(id);
-        let event = declared.error_event(failure.code(), &failure.event_message());
-        self.meter.start_instance();
-        let eval = self.db.eval_context(instance, self.entry, None, self.meter);
-        let scope = scope(&instance.definition, &eval, &event.values);
-        for transition in declared.on_error.iter().filter(|_| failure.is_failure_of_work()) {
-            match permit(&eval, &scope, &event.name, transition) {
-                Ok(()) => return Ok(()),
-                Err(Reason::GuardFalse { .. }) => {}
-                Err(reason) => return Err(Failure::Transition(reason.into())),
-            }
+/// Checks that the guard of some `onError` transition is true. Otherwise returns the failure to
+/// record as an incident.
+pub(super) fn match_on_error(
+    apply: &Apply<'_>,
+    instance: &Instance<'_>,
+    id: InvocationId,
+    failure: &Failure,
+) -> Result<(), Failure> {
+    let declared = instance.definition.invocation(id);
+    let event = declared.error_event(failure.code(), &failure.event_message());
+    apply.meter.start_instance();
+    let eval = apply.db.eval_context(instance, apply.entry, None, apply.meter);
+    let scope = scope(&instance.definition, &eval, &event.values);
+    for transition in declared.on_error.iter().filter(|_| failure.is_failure_of_work()) {
+        match permit(&eval, &scope, &event.name, transition) {
+            Ok(()) => return Ok(()),
+            Err(Reason::GuardFalse { .. }) => {}
+            Err(reason) => return Err(Failure::Transition(reason.into())),
         }
-        Err(failure.clone())
     }
+    Err(failure.clone())
+}
 
-    /// Selects the first of `transitions` that its guard and the limits permit, as for a proposal.
-    /// If there is none, a real failure is reported rather than a guard that was merely false.
-    pub(crate) fn decide<'a>(
-        &self,
-        instance: &Instance<'_>,
-        cause: Cause,
-        transitions: impl IntoIterator<Item = &'a Transition>,
-        event: &TaskEvent<'_>,
-    ) -> Result<Decided, Reason> {
-        let definition = &*instance.definition;
-        self.meter.start_instance();
-        let max_spent = self.meter.spent().saturating_add(MACROSTEP_BUDGET);
-        let eval = self.db.eval_context(instance, self.entry, None, self.meter);
-        let scope = scope(definition, &eval, &event.values);
-        let payload = EventData { name: &event.name, fields: event.fields, values: &event.values };
-        let mut failure: Option<Reason> = None;
-        let mut limited_in = None;
-        for transition in transitions {
-            instance.check_not_timed_out()?;
-            if self.meter.spent() > max_spent {
-                return Err(Reason::OverBudget);
-            }
-            // Only guards fall through to an outer state, which must not undo a limit.
-            if limited_in.is_some_and(|source| source != transition.source) {
-                break;
-            }
-            let reason = match permit(&eval, &scope, &event.name, transition) {
-                Ok(()) => {
-                    let mut step = Macrostep::new(definition, &eval, Mode::Full);
-                    if transition.target.is_none() && ends_last_run(instance, cause) {
-                        step.raise_done();
-                    }
-                    let change = step.propose(transition, payload, &event.values)?;
-                    let Err(reason) = check_capacity(definition, &eval, &change) else {
-                        let data = event.to_json();
-                        self.meter.charge(data.len() / JSON_BYTES_PER_UNIT);
-                        return Ok(Decided { cause, change, data, task: None });
-                    };
-                    limited_in = Some(transition.source);
-                    reason
-                }
-                Err(reason @ Reason::Expression { .. }) => return Err(reason),
-                Err(reason) => reason,
-            };
-            if failure.as_ref().is_none_or(is_unhandled) || reason.passes() {
-                failure = Some(reason);
-            }
+/// Selects the first of `transitions` that its guard and the limits permit, as for a proposal.
+/// If there is none, a real failure is reported rather than a guard that was merely false.
+pub(crate) fn decide_transition<'a>(
+    apply: &Apply<'_>,
+    instance: &Instance<'_>,
+    cause: Cause,
+    transitions: impl IntoIterator<Item = &'a Transition>,
+    event: &TaskEvent<'_>,
+) -> Result<Decided, Reason> {
+    let definition = &*instance.definition;
+    apply.meter.start_instance();
+    let max_spent = apply.meter.spent().saturating_add(MACROSTEP_BUDGET);
+    let eval = apply.db.eval_context(instance, apply.entry, None, apply.meter);
+    let scope = scope(definition, &eval, &event.values);
+    let payload = EventData { name: &event.name, fields: event.fields, values: &event.values };
+    let mut failure: Option<Reason> = None;
+    let mut limited_in = None;
+    for transition in transitions {
+        instance.check_not_timed_out()?;
+        if apply.meter.spent() > max_spent {
+            return Err(Reason::OverBudget);
         }
-        Err(failure.unwrap_or_else(|| Reason::NotHandled {
-            state: instance.state_name().to_owned(),
-            event: event.name.to_string(),
-        }))
+        // After a full limit, try only transitions of the same state. An outer state's handler
+        // must not bypass the limit.
+        if limited_in.is_some_and(|source| source != transition.source) {
+            break;
+        }
+        let reason = match permit(&eval, &scope, &event.name, transition) {
+            Ok(()) => {
+                let mut step = Macrostep::new(definition, &eval, Mode::Full);
+                if transition.target.is_none() && ends_last_run(instance, cause) {
+                    step.raise_done();
+                }
+                let change = step.propose(transition, payload, &event.values)?;
+                let Err(reason) = check_capacity(definition, &eval, &change) else {
+                    let data = event.to_json();
+                    apply.meter.charge(data.len() / JSON_BYTES_PER_UNIT);
+                    return Ok(Decided { cause, change, data, task: None });
+                };
+                limited_in = Some(transition.source);
+                reason
+            }
+            Err(reason @ Reason::Expression { .. }) => return Err(reason),
+            Err(reason) => reason,
+        };
+        if failure.as_ref().is_none_or(is_unhandled) {
+            failure = Some(reason);
+        }
     }
+    Err(failure.unwrap_or_else(|| Reason::NotHandled {
+        state: instance.state_name().to_owned(),
+        event: event.name.to_string(),
+    }))
 }

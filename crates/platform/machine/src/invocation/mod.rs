@@ -1,8 +1,8 @@
-//! Invocations: which tasks and children an instance has, and what their outcomes mean for it (SCXML,
-//! section 6.4; `docs/reference/invocations.md`; ADR 99).
+//! Invocations: which tasks and children an instance has, and what their outcomes mean for it
+//! (SCXML, section 6.4; `docs/reference/invocations.md`; ADR 99).
 //!
-//! Entering a state opens a *run* of each of its invocations, and leaving the state closes it. A run
-//! has *items*, which are tasks or children. A plain `invoke` is a run with one item.
+//! Entering a state opens a *run* of each of its invocations, and leaving the state closes it. A
+//! run has *items*, which are tasks or children. A plain `invoke` is a run with one item.
 //!
 //! ```text
 //!                 ┌───────────── all items have ended: onDone ──────────────┐
@@ -13,22 +13,22 @@
 //!   compensate ──▶ undoing ─────────── all undo tasks have completed ───────────────┘
 //! ```
 //!
-//! A run with `undo` stays in the *undo log* of its instance after it has ended. A `compensate` state
-//! opens an *undo run* for it, whose items are the undo tasks.
+//! A run with `undo` stays in the *undo log* of its instance after it has ended. A `compensate`
+//! state opens an *undo run* for it, whose items are the undo tasks.
 //!
-//! Nothing here moves an instance. `transition` calls this module after each macrostep, and takes the
-//! transitions that this module decides.
+//! This module never changes the state of an instance. `transition` calls this module after each
+//! macrostep, and takes the transitions that this module decides.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `record`, `capture` | what is stored |
 //! | `changes`, `open` | open and close runs as an instance moves |
 //! | `start`, `item` | start items, and end or cancel them |
-//! | `tasks`, `children` | what is particular to each kind of item |
+//! | `tasks`, `children` | the handling of each kind of item |
 //! | `finish`, `decide` | select `onDone` and `onError` |
 //! | `undo_log`, `compensation` | keep the undo log, and undo its runs |
 //! | `migration` | matches runs with the invocations of a new version |
-//! | `remedy` | what an operator can do about an incident |
+//! | `repair` | the repair actions for incidents |
 //! | `usage` | counts the runs that keep a version in use |
 //! | `query`, `audit` | read, and recount for tests |
 
@@ -44,7 +44,7 @@ mod migration;
 mod open;
 mod query;
 mod record;
-mod remedy;
+mod repair;
 mod start;
 mod tasks;
 mod undo_log;
@@ -55,21 +55,32 @@ use quorate_replica::state_machine::Context;
 
 pub(crate) use self::audit::audit_runs;
 pub(crate) use self::changes::RunChanges;
-pub(crate) use self::children::Cancellation;
+pub(crate) use self::children::{
+    Cancellation, cancellation_of, detach_child, final_result, reported_outcome,
+    runs_with_named_children, settle_cancellation, settle_children, update_parent,
+};
 pub(crate) use self::compensation::{begin_undo, finish_compensation};
-pub(crate) use self::decide::{Decided, is_unhandled};
-pub(crate) use self::migration::Successors;
+pub(crate) use self::decide::{Decided, decide_transition, is_unhandled};
+pub(crate) use self::finish::{block_run, finish_run, work_on_items};
+pub(crate) use self::item::declares_output;
+pub(crate) use self::migration::{
+    Successors, count_migrated_items, find_successors, interrupted_run,
+};
+pub(crate) use self::open::{close_all_runs, update_runs};
 pub(crate) use self::query::{count_open_items, describe_runs, list_items};
-pub(crate) use self::record::Run;
-pub use self::remedy::Remedy;
+pub(crate) use self::record::{Run, known_run, save_run};
+pub use self::repair::RepairAction;
+pub(crate) use self::repair::{apply_item_repair, apply_run_repair, input_of, is_retry_waiting};
+pub(crate) use self::start::check_children_created;
+pub(crate) use self::tasks::{follow_run, is_cancelled, purge_tasks, settle_task};
 pub(crate) use self::undo_log::{
     drop_logged_runs, has_undo_entries, unlogged_step, unproven_entries,
 };
 pub(crate) use self::usage::recount_closed_runs;
 use crate::chart::{Cause, is_above};
 
-/// How an instance has come to its present states. `exited` is the outermost state that it has
-/// left, even if it has entered it again, and `commits` says whether it has entered a state with `commit`.
+/// How an instance reached its current states. `exited` is the outermost state that it left, even
+/// if it re-entered it. `commits` says whether it entered a state with `commit`.
 #[derive(Copy, Clone, Debug)]
 pub(crate) enum RevisionKind<'a> {
     Creation,
@@ -78,7 +89,7 @@ pub(crate) enum RevisionKind<'a> {
         exited: Option<StateId>,
         commits: bool,
     },
-    /// `exited` is a state of the new version, which an eventless transition has left.
+    /// A migration. `exited` is a state of the new version that an eventless transition has left.
     Migration {
         successors: &'a Successors<'a>,
         exited: Option<StateId>,
@@ -87,7 +98,7 @@ pub(crate) enum RevisionKind<'a> {
 }
 
 impl RevisionKind<'_> {
-    /// Whether a state that was active before, or is now, has been active throughout.
+    /// Whether `state` stayed active throughout the revision. It must be active before or after it.
     pub(crate) fn stays_in(self, definition: &Definition, state: StateId) -> bool {
         match self {
             RevisionKind::Creation => false,
@@ -105,12 +116,13 @@ impl RevisionKind<'_> {
         )
     }
 
-    /// Whether other handlers may be active now.
+    /// Whether the set of active states may have changed.
     pub(crate) fn may_change_state(self) -> bool {
         !matches!(self, RevisionKind::Transition { exited: None, .. })
     }
 
-    /// The `actor` for expressions. Whoever happens to set off a timer has nothing to do with it.
+    /// The `actor` for expressions. Timers, compensations and migrations have none, because the
+    /// caller whose command triggered them is not their author.
     pub(crate) fn actor(self, entry: &Context) -> Option<&str> {
         match self {
             RevisionKind::Migration { .. }

@@ -7,12 +7,12 @@ use quorate_definition::meter::Meter;
 
 use super::record::{Item, ItemStatus, Phase, Run, RunWork, Target, run_key};
 use super::undo_log::{self, Logged};
-use crate::blocked::Hold;
+use crate::blocked::BlockHandle;
 use crate::instance::{Database, Instance};
 
-/// The most stopping runs that the description of an instance has. The list of its items covers all runs.
+/// The most stopping runs in the description of an instance. Its list of items covers all runs.
 const MAX_DESCRIBED: usize = 512;
-/// The most runs of the undo log that it has.
+/// The most runs of the undo log in the description of an instance.
 const MAX_DESCRIBED_LOG: usize = 100;
 
 impl Run {
@@ -51,11 +51,8 @@ impl Run {
         let (machine, task) = self.work_names();
         let (status, outcome) = match item.status {
             ItemStatus::Running if !self.is_cancelled() => (api::ItemStatus::Running, None),
-            ItemStatus::Running if item.hold.is_some_and(Hold::is_waiting) => {
-                (api::ItemStatus::CancelRejected, None)
-            }
             ItemStatus::Running => (api::ItemStatus::Cancelling, None),
-            ItemStatus::Incident(_) if item.hold.is_some_and(Hold::is_waiting) => {
+            ItemStatus::Incident(_) if item.block.is_some_and(BlockHandle::is_waiting) => {
                 (api::ItemStatus::Running, None)
             }
             ItemStatus::Incident(outcome) => (api::ItemStatus::Incident, Some(outcome)),
@@ -78,9 +75,9 @@ impl Run {
             id: item.target.id(),
             status,
             incident: item
-                .hold
+                .block
                 .filter(|_| status == api::ItemStatus::Incident)
-                .map(|hold| hold.number),
+                .map(|block| block.number),
             output: outcome
                 .as_ref()
                 .and_then(|it| serde_json::from_str(it.result.as_ref().ok()?).ok()),
@@ -119,7 +116,7 @@ pub(crate) fn describe_runs(
     let mut runs: Vec<Run> = numbers
         .filter_map(|number| Run::read(&db.storage, instance.run_key(number), meter))
         .collect();
-    // Only this needs a seek, which a read of a recent instance must avoid to stay in memory.
+    // Scan only if runs are stopping: a seek would make reads of cached instances go to disk.
     if own.stopping > 0 {
         let stopping =
             runs_from(db, instance, 0, meter).filter(|run| run.phase == Phase::Cancelling);
@@ -129,8 +126,10 @@ pub(crate) fn describe_runs(
     runs.dedup_by_key(|run| run.key);
 
     let tasks = db.tasks.reader(&db.storage, meter);
-    for run in runs.iter().filter(|run| run.ended == 0) {
-        if let Some(Item { target: Target::Task { number, .. }, .. }) = run.only_item {
+    for run in
+        runs.iter().filter(|run| run.is_single() && run.ended == 0 && run.task_name().is_some())
+    {
+        if let Target::Task { number, .. } = run.read_item(&db.storage, 0, meter).target {
             described.tasks.push(tasks.describe_task(&tasks.indexed_task(number)));
         }
     }
@@ -185,8 +184,8 @@ pub(crate) fn count_open_items(
     count(kind::UNDO_ENTRIES, log.map(|it| u64::from(it.entries)).sum());
 }
 
-/// Implements [`View::children`](crate::View::children). `from` is the number of a run and the index of
-/// an item.
+/// Implements [`View::children`](crate::View::children). `from` is the number of a run and the
+/// index of an item.
 pub(crate) fn list_items(
     db: &Database,
     instance: &Instance<'_>,

@@ -5,7 +5,7 @@
 //! | `RUN` parent, number | a [`Run`] |
 //! | `ITEM` number of the run, index | an [`Item`] that has started, unless it is the only one |
 //!
-//! A parent is given by the event that created it.
+//! A parent is identified by the event that created it.
 
 use std::sync::Arc;
 
@@ -14,14 +14,14 @@ use quorate_api::relations::EventCauseKind;
 use quorate_api::task::TaskId;
 use quorate_definition::Definition;
 use quorate_definition::expr::Data;
-use quorate_definition::invocation::InvocationId;
-use quorate_definition::invocation::{Invocation, OutcomeKind, Work};
+use quorate_definition::invocation::{Invocation, InvocationId, OutcomeKind, Work};
 use quorate_definition::meter::Meter;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
 use super::changes::path_of;
-use crate::blocked::{Hold, Subject};
+use super::usage::count_closed_run;
+use crate::blocked::{BlockHandle, Subject};
 use crate::catalog::MachineId;
 use crate::cost::{LOOKUP_COST, record_cost};
 use crate::error::Failure;
@@ -29,7 +29,7 @@ use crate::events::{Address, EndedTask, EventId, Origin};
 use crate::instance::{Apply, Instance};
 use crate::job::{Declaration, DependencyKind, ItemKey, Job, Outcome, RunKey};
 use crate::storage::key::{Key, kind};
-use crate::storage::record::{decode, shared_text, to_slice};
+use crate::storage::record::{SaveGuard, decode, shared_text, to_slice};
 use crate::storage::{Storage, broken_invariant};
 use crate::task::Placement;
 
@@ -39,15 +39,17 @@ pub(super) const KEY_BYTES: u64 = 32;
 /// One run of an invocation, or of the tasks that undo such a run.
 ///
 /// It copies what it needs to cancel its items, because it can outlive its parent and even the
-/// parent's machine.
+/// parent's machine. Functions that borrow it change it only in memory; `guard` panics unless its
+/// owner then passes it to [`save_run`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
-    /// This comes first, because each task of a large run checks it without decoding the rest.
+    /// This field is first, so that each task of a large run can check it without decoding the
+    /// rest.
     pub(super) phase: Phase,
     /// The declaration that has opened the run. It supplies the items and their output type, and no
     /// migration changes it. The parent's version supplies `onDone` and `onError`.
     pub(super) declaration: Declaration,
-    /// Whether the parent has migrated since.
+    /// Whether the parent has migrated since the run was opened.
     pub(super) is_migrated: bool,
     pub(super) key: RunKey,
     pub(super) parent: Origin,
@@ -55,7 +57,7 @@ pub(crate) struct Run {
     pub(super) machine_id: MachineId,
     /// The number of the capture from which the items start, unless they all started with the run.
     pub(super) capture: Option<u64>,
-    /// The `actor` for all its expressions. It is kept only if they read it when the run is opened.
+    /// The `actor` for the run's expressions. It is stored only if they read it.
     pub(super) actor: Option<String>,
     #[serde(deserialize_with = "shared_text")]
     pub(super) name: Arc<str>,
@@ -63,9 +65,10 @@ pub(crate) struct Run {
     #[serde(deserialize_with = "shared_text")]
     pub(super) state: Arc<str>,
     pub(super) work: RunWork,
-    pub(super) max_running: u32,
+    max_running: u32,
     pub(super) fail_fast: bool,
-    /// If the parent was in a loop above the quota, the log time at which the run was opened.
+    /// When the run was opened, in log time, if the parent was then a throttled loop above the
+    /// quota.
     pub(super) slowed_ms: Option<u64>,
     /// Set while the run is in the undo log of its parent, or is being undone.
     pub(super) logged: Option<LogLink>,
@@ -73,34 +76,36 @@ pub(crate) struct Run {
     pub(super) error: Option<Failure>,
     /// The number of items. `None` until `forEach` has been evaluated.
     pub(super) total: Option<u32>,
-    /// Items start in order, so this is also the index of the next one.
+    /// The number of started items. They start in order, so it is also the index of the next one.
     pub(super) started: u32,
     /// How many items are incidents, or have been retried and wait for a limit or the quota.
     pub(super) incidents: u32,
     pub(super) ended: u32,
     /// How many of the ended items were begun. Those are the entries of a logged run.
     pub(super) begun: u32,
-    /// How many of those have completed with a valid output.
+    /// How many of the ended items have completed with a valid output.
     pub(super) completed: u32,
     /// Once the run is cancelled, the items before this index have been cancelled.
     pub(super) cancelled: u32,
-    /// Most runs have one item. Keeping it here saves them a record.
-    pub(super) only_item: Option<Item>,
-    /// The attempts of that item if it is a task, until the history takes them.
+    /// The item of a run that has exactly one, as most do. Storing it inline saves a record.
+    only_item: Option<Item>,
+    /// The attempts of the task of a [single](Run::is_single) run, until the history records them.
     pub(super) ended_task: Option<EndedTask>,
 
-    pub(super) hold: Option<Hold>,
+    pub(super) block: Option<BlockHandle>,
     /// Whether the queue has a job for the run.
     pub(super) is_queued: bool,
-    /// In how many of the parent's lists `active` and `latest` the run is. A run is removed once it has
-    /// ended, and neither these lists nor the undo log refer to it.
+    /// How many of the parent's lists `active` and `latest` contain the run. A run is removed once
+    /// it has ended, and neither these lists nor the undo log refer to it.
     pub(super) references: u32,
-    /// How the run kept its version in use when it was read.
+    /// The dependency on its version under which the run was counted when it was read.
     #[serde(skip)]
     pub(super) counted_as: Option<DependencyKind>,
     /// The logical size with which the run was read, or 0 if it is new.
     #[serde(skip)]
     pub(super) bytes: u64,
+    #[serde(skip)]
+    guard: SaveGuard,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -109,15 +114,16 @@ pub(super) enum RunWork {
         #[serde(deserialize_with = "shared_text")]
         name: Arc<str>,
     },
-    /// Without a `cancel_event`, they are abandoned. `roles` are the `sendRoles` for that event.
+    /// Child instances. Without a `cancel_event`, cancelling abandons them. `roles` are the
+    /// `sendRoles` for that event.
     Children {
         #[serde(deserialize_with = "shared_text")]
         machine: Arc<str>,
         cancel_event: Option<Arc<str>>,
         roles: Vec<String>,
     },
-    /// One task called `name` for each entry of the run `source`. `next` is the index of the first item
-    /// of that run that has not been examined.
+    /// One task called `name` for each entry of the run `source`. `next` is the index of the first
+    /// item of that run that has not been examined.
     Undo {
         #[serde(deserialize_with = "shared_text")]
         name: Arc<str>,
@@ -133,13 +139,13 @@ pub(super) struct LogLink {
     pub(super) previous: Option<u64>,
 }
 
-/// Where a run is in its life. [`Run::enter`] lists the legal moves.
+/// The lifecycle phase of a run. [`Run::enter`] lists the legal changes.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Phase {
     /// The invoking state is active, and waits for the outcome.
     Running,
-    /// An item has failed and the others are cancelled, but the parent has yet to take `onError`. The
-    /// phase outlasts its log entry only if that transition is blocked.
+    /// An item has failed and the others are cancelled, but the parent has yet to take `onError`.
+    /// The phase outlasts its log entry only if that transition is blocked.
     Failed,
     /// The items are undo tasks. They belong to the parent, and not to one of its states.
     Undoing,
@@ -157,16 +163,17 @@ pub(super) struct Item {
     pub(super) value: Box<[Data]>,
     pub(super) target: Target,
     pub(super) status: ItemStatus,
-    /// While a child is an incident, the output that it has reported. The child may be deleted meanwhile.
+    /// The output of a child that is an incident. It is copied, because the child may be deleted.
     pub(super) reported: Option<String>,
     /// The input as JSON, if an operator has given it to a child, or if an undo task will need it.
     pub(super) input: Option<String>,
     /// The key and the priority of a task that has ended, if an undo task will need them.
     pub(super) placement: Option<Placement>,
-    /// The incident that an operator has retried. Another failure continues it.
-    pub(super) retried: Option<Hold>,
-    /// Its incident, or its wait: for a limit after a retry, or for a child to take its cancellation.
-    pub(super) hold: Option<Hold>,
+    /// The incident that an operator has retried. If the item fails again, this incident is
+    /// reopened.
+    pub(super) retried: Option<BlockHandle>,
+    /// The block handle, while the item is an incident or waits.
+    pub(super) block: Option<BlockHandle>,
     /// The logical size with which the item was read, or 0 if it has no record.
     #[serde(skip)]
     pub(super) bytes: u64,
@@ -188,7 +195,7 @@ pub(super) enum Target {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum ItemStatus {
     Running,
-    /// The outcome is that with which the item ends if it is cancelled.
+    /// The item awaits an operator. If it is cancelled, it ends with this outcome.
     Incident(Outcome),
     Ended(Outcome),
 }
@@ -213,7 +220,7 @@ impl RunWork {
 }
 
 impl Item {
-    /// Returns the outcome if the item has ended after it was begun, and is thus an entry of a logged run.
+    /// Returns the outcome if the item was begun and has ended, which makes it an undo log entry.
     pub(super) fn entry(&self) -> Option<&Outcome> {
         let ItemStatus::Ended(outcome) = &self.status else { return None };
         (outcome.kind != OutcomeKind::NotStarted).then_some(outcome)
@@ -234,7 +241,8 @@ pub(super) fn run_key(key: RunKey) -> Key {
     Key::new(kind::RUN).number(key.owner.0).number(key.number)
 }
 
-/// The table compares keys fastest if they differ within 16 bytes, so this leaves out the parent.
+/// The table key of an item. It omits the parent, because keys that differ within their first 16
+/// bytes compare fastest.
 pub(super) fn item_key(key: ItemKey) -> Key {
     Key::new(kind::ITEM).number(key.run.number).bytes(&key.index.to_be_bytes())
 }
@@ -279,7 +287,7 @@ impl Run {
         RunKey { number, ..self.key }
     }
 
-    /// Returns a run without items, for the invocation `declared` of `parent`.
+    /// Returns a run without items, for the invocation `id` of `parent`.
     pub(super) fn new(parent: &Instance<'_>, number: u64, id: InvocationId) -> Run {
         let definition = &parent.definition;
         let declared = definition.invocation(id);
@@ -349,11 +357,12 @@ impl Run {
             cancelled: 0,
             only_item: None,
             ended_task: None,
-            hold: None,
+            block: None,
             is_queued: false,
             references: 1,
             counted_as: None,
             bytes: 0,
+            guard: SaveGuard::default(),
         }
     }
 
@@ -369,6 +378,12 @@ impl Run {
         };
         assert!(is_legal, "run {} cannot go from {:?} to {next:?}", self.key.number, self.phase);
         self.phase = next;
+        self.guard.note_change();
+    }
+
+    /// Drops a changed run without saving it, in a transaction that is about to be rolled back.
+    pub(crate) fn discard_changes(mut self) {
+        self.guard.release();
     }
 
     fn assert_invariants(&self) {
@@ -376,7 +391,12 @@ impl Run {
         assert!(self.ended + self.incidents <= self.started || self.is_obsolete());
         assert!(self.started <= self.total.unwrap_or(0));
         assert!(self.only_item.is_none() || self.total == Some(1));
-        assert!(self.phase != Phase::Ended || (self.hold.is_none() && self.capture.is_none()));
+        assert!(self.phase != Phase::Ended || (self.block.is_none() && self.capture.is_none()));
+    }
+
+    /// Whether the run has exactly one item, and that has started.
+    pub(super) fn is_single(&self) -> bool {
+        self.total == Some(1) && self.started == 1
     }
 
     /// The name of the task, unless the items are children.
@@ -394,7 +414,7 @@ impl Run {
 
     /// Whether the run itself is an incident, as opposed to one of its items.
     pub(crate) fn is_incident(&self) -> bool {
-        self.hold.is_some_and(Hold::is_incident)
+        self.block.is_some_and(BlockHandle::is_incident)
     }
 
     /// The number of open items that are not incidents.
@@ -423,7 +443,8 @@ impl Run {
             && matches!(self.work, RunWork::Children { cancel_event: None, .. })
     }
 
-    /// An incident keeps its slot under `maxConcurrency`, so a rollout stops at its first failure.
+    /// Whether `maxConcurrency` allows another item. An incident keeps its slot, so that a rollout
+    /// stops at its first failure.
     fn has_free_slot(&self) -> bool {
         self.started - self.ended < self.max_running
     }
@@ -447,10 +468,10 @@ impl Run {
     pub(super) fn needs_job(&self) -> bool {
         self.can_cancel()
             || self.is_obsolete()
-            || (self.hold.is_none() && (self.can_start() || self.can_finish()))
+            || (self.block.is_none() && (self.can_start() || self.can_finish()))
     }
 
-    /// Describes the run, or one of its items.
+    /// Describes the run, or one of its items, as the subject of blocked work.
     pub(super) fn subject(&self, item: Option<&Item>) -> Subject {
         let id = item.and_then(|item| item.target.id());
         let (kind, target) = match &self.work {
@@ -471,104 +492,114 @@ impl Run {
     }
 }
 
-impl Instance<'_> {
-    /// Returns the invocation of the present version that has the `onDone` and `onError` of an open run.
-    pub(super) fn handlers_of(&self, run: &Run) -> InvocationId {
-        let active = self.record.runs.active.iter().find(|it| it.number == run.key.number);
-        active.unwrap_or_else(|| broken_invariant("a parent has lost a run")).id
+/// Returns the invocation of the parent's current version that has the `onDone` and `onError`
+/// of an open run.
+pub(super) fn handlers_of(instance: &Instance<'_>, run: &Run) -> InvocationId {
+    let active = instance.record.runs.active.iter().find(|it| it.number == run.key.number);
+    active.unwrap_or_else(|| broken_invariant("a parent has lost a run")).id
+}
+
+/// Reads a run that an instance, an item or another run refers to.
+pub(crate) fn known_run(apply: &Apply<'_>, key: RunKey) -> Run {
+    Run::read(&apply.db.storage, key, apply.meter)
+        .unwrap_or_else(|| broken_invariant("a run is missing"))
+}
+
+pub(super) fn known_item(apply: &Apply<'_>, run: &Run, index: u32) -> Item {
+    run.read_item(&apply.db.storage, index, apply.meter)
+}
+
+/// Reads the parent of a run that is neither cancelling nor ended.
+pub(super) fn known_parent<'a>(apply: &Apply<'_>, address: &'a Address) -> Instance<'a> {
+    apply
+        .db
+        .load_at(address, apply.meter)
+        .unwrap_or_else(|| broken_invariant("an open run has no parent"))
+}
+
+pub(super) fn phase_of(apply: &Apply<'_>, key: RunKey) -> Phase {
+    apply.meter.charge(LOOKUP_COST);
+    let record = apply.db.storage.get(&run_key(key));
+    decode(&record.unwrap_or_else(|| broken_invariant("a run is missing")))
+}
+
+/// Returns the version that has opened a run, unless the machine has been deleted.
+pub(super) fn definition_of<'a>(apply: &'a Apply<'_>, run: &Run) -> Option<&'a Arc<Definition>> {
+    let machine = apply.db.catalog.get(&run.parent().machine)?;
+    (machine.id() == run.machine_id).then(|| machine.definition(run.declaration.version))
+}
+
+pub(super) fn declaration_of<'a>(apply: &'a Apply<'_>, run: &Run) -> Option<&'a Invocation> {
+    Some(definition_of(apply, run)?.invocation(run.declaration.id))
+}
+
+/// Stores an item, inline in `run` if it is the only one.
+pub(super) fn save_item(apply: &mut Apply<'_>, run: &mut Run, item: Item) {
+    run.guard.note_change();
+    if run.total == Some(1) && item.bytes == 0 {
+        run.only_item = Some(item);
+    } else {
+        write_record(apply, item_key(run.item_key(item.index)), to_slice(&item), item.bytes);
     }
 }
 
-impl Apply<'_> {
-    /// Reads a run that an instance, an item or another run refers to.
-    pub(crate) fn known_run(&self, key: RunKey) -> Run {
-        Run::read(&self.db.storage, key, self.meter)
-            .unwrap_or_else(|| broken_invariant("a run is missing"))
+/// Saves a run, and queues a job if the run has work to do. An obsolete run without records of
+/// items is removed immediately.
+pub(crate) fn save_run(apply: &mut Apply<'_>, mut run: Run) {
+    run.guard.release();
+    if !run.is_obsolete() || (run.started > 0 && run.only_item.is_none()) {
+        return write_run(apply, run);
     }
+    count_closed_run(apply, &run);
+    apply.db.quota.resize(run.bytes, 0);
+    apply.db.storage.delete(run_key(run.key));
+    apply.compact_if_purged(run.parent());
+}
 
-    pub(super) fn item_of(&self, run: &Run, index: u32) -> Item {
-        run.read_item(&self.db.storage, index, self.meter)
+fn write_run(apply: &mut Apply<'_>, mut run: Run) {
+    run.assert_invariants();
+    if run.needs_job() && !run.is_queued {
+        run.is_queued = true;
+        apply.jobs_mut().push(&run.parent().machine, &Job::AdvanceRun(run.key));
     }
+    count_closed_run(apply, &run);
+    write_record(apply, run_key(run.key), to_slice(&run), run.bytes);
+}
 
-    /// Reads the parent of a run that is neither cancelling nor ended.
-    pub(super) fn known_parent<'a>(&self, address: &'a Address) -> Instance<'a> {
-        self.db
-            .load_at(address, self.meter)
-            .unwrap_or_else(|| broken_invariant("an open run has no parent"))
+fn write_record(apply: &mut Apply<'_>, key: Key, record: Slice, old_bytes: u64) {
+    apply.meter.charge(record_cost(record.len()));
+    apply.db.quota.resize(old_bytes, KEY_BYTES + record.len() as u64);
+    if old_bytes == 0 {
+        apply.db.storage.insert(key, record);
+    } else {
+        apply.db.storage.put(key, record);
     }
+}
 
-    pub(super) fn phase_of(&self, key: RunKey) -> Phase {
-        self.meter.charge(LOOKUP_COST);
-        let record = self.db.storage.get(&run_key(key));
-        decode(&record.unwrap_or_else(|| broken_invariant("a run is missing")))
-    }
+/// Reads a run, lends it to `change`, and saves it.
+pub(super) fn update_run<T>(
+    apply: &mut Apply<'_>,
+    key: RunKey,
+    change: impl FnOnce(&mut Apply<'_>, &mut Run) -> T,
+) -> T {
+    let mut run = known_run(apply, key);
+    let result = change(apply, &mut run);
+    save_run(apply, run);
+    result
+}
 
-    /// Returns the version that has opened a run, unless the machine has been deleted.
-    pub(super) fn definition_of(&self, run: &Run) -> Option<&Arc<Definition>> {
-        let machine = self.db.catalog.get(&run.parent().machine)?;
-        (machine.id() == run.machine_id).then(|| machine.definition(run.declaration.version))
-    }
+pub(super) fn release_run(apply: &mut Apply<'_>, key: RunKey) {
+    update_run(apply, key, |_, run| run.references -= 1);
+}
 
-    pub(super) fn declaration_of(&self, run: &Run) -> Option<&Invocation> {
-        Some(self.definition_of(run)?.invocation(run.declaration.id))
-    }
-
-    /// The caller must then save the run.
-    pub(super) fn save_item(&mut self, run: &mut Run, item: Item) {
-        if run.total == Some(1) && item.bytes == 0 {
-            run.only_item = Some(item);
-        } else {
-            self.write_record(item_key(run.item_key(item.index)), to_slice(&item), item.bytes);
-        }
-    }
-
-    /// Saves a run, and queues a job if the run has work to do. An obsolete run without records of items
-    /// is removed at once.
-    pub(crate) fn save_run(&mut self, run: Run) {
-        if !run.is_obsolete() || (run.started > 0 && run.only_item.is_none()) {
-            return self.write_run(run);
-        }
-        self.count_closed_run(&run);
-        self.db.quota.resize(run.bytes, 0);
-        self.db.storage.delete(run_key(run.key));
-        self.compact_if_purged(run.parent());
-    }
-
-    fn write_run(&mut self, mut run: Run) {
-        run.assert_invariants();
-        if run.needs_job() && !run.is_queued {
-            run.is_queued = true;
-            self.jobs_mut().push(&run.parent().machine, &Job::AdvanceRun(run.key));
-        }
-        self.count_closed_run(&run);
-        self.write_record(run_key(run.key), to_slice(&run), run.bytes);
-    }
-
-    fn write_record(&mut self, key: Key, record: Slice, old_bytes: u64) {
-        self.meter.charge(record_cost(record.len()));
-        self.db.quota.resize(old_bytes, KEY_BYTES + record.len() as u64);
-        if old_bytes == 0 {
-            self.db.storage.insert(key, record);
-        } else {
-            self.db.storage.put(key, record);
-        }
-    }
-
-    pub(super) fn release_run(&mut self, key: RunKey) {
-        let mut run = self.known_run(key);
-        run.references -= 1;
-        self.save_run(run);
-    }
-
-    /// Removes the last items of an obsolete run, as far as the budget goes.
-    pub(super) fn remove_items(&mut self, run: &mut Run) {
-        while run.started > 0 && run.only_item.is_none() {
-            run.started -= 1;
-            self.db.quota.resize(self.item_of(run, run.started).bytes, 0);
-            self.db.storage.delete(item_key(run.item_key(run.started)));
-            if self.meter.is_exhausted() {
-                return;
-            }
+/// Removes the last items of an obsolete run, within the budget.
+pub(super) fn remove_items(apply: &mut Apply<'_>, run: &mut Run) {
+    while run.started > 0 && run.only_item.is_none() {
+        run.started -= 1;
+        apply.db.quota.resize(known_item(apply, run, run.started).bytes, 0);
+        apply.db.storage.delete(item_key(run.item_key(run.started)));
+        if apply.meter.is_exhausted() {
+            return;
         }
     }
 }

@@ -1,123 +1,121 @@
-//! What is particular to the items that are tasks.
+//! The handling of items that are tasks.
 
 use quorate_api::stream::AttemptEnd;
 use quorate_api::task::TaskOutcome;
 
-use super::record::{Item, Run};
+use super::item::{accept_output, end_item, output_text, settle_item};
+use super::record::{Item, Run, known_item, phase_of, update_run};
 use crate::error::Failure;
 use crate::events::Attempt;
-use crate::instance::Apply;
+use crate::instance::{Apply, write_attempt_end};
 use crate::job::Outcome;
 use crate::task::{Ending, Task};
 
-impl Apply<'_> {
-    /// Gives a run the last attempt of one of its tasks. If the item ends, the task is removed. If the
-    /// item becomes an incident, the task stays in its queue as failed, and keeps its output. The caller
-    /// must then save the run.
-    pub(crate) fn settle_task(
-        &mut self,
-        run: &mut Run,
-        task: &Task,
-        ending: Ending<'_>,
-        mut attempts: Vec<Attempt>,
-    ) -> Result<(), Failure> {
-        let result = match ending {
-            Ending::Completed(output) => self.output_text(run, output),
-            Ending::Failed { failure, .. } => Err(failure.clone()),
-            Ending::Released { .. } => Err(Failure::Cancelled),
-        };
-        let reported = result.as_ref().ok().cloned();
-        let item = self.with_arguments(run, self.item_of(run, task.item.index), task);
-        if let Some(failure) = self.settle_item(run, item, Outcome { kind: task.outcome(), result })
-        {
-            if let Some(attempt) = attempts.last_mut() {
-                attempt.error.get_or_insert_with(|| failure.clone());
-            }
-            self.tasks_mut().fail(task, &failure, &attempts, reported.as_deref());
-            return Err(failure);
+/// Applies a task's final attempt to its run. If the item ends, the task is removed. If the
+/// item becomes an incident, the task stays in its queue as failed, and keeps its output.
+pub(crate) fn settle_task(
+    apply: &mut Apply<'_>,
+    run: &mut Run,
+    task: &Task,
+    ending: Ending<'_>,
+    mut attempts: Vec<Attempt>,
+) -> Result<(), Failure> {
+    let result = match ending {
+        Ending::Completed(output) => output_text(apply, run, output),
+        Ending::Failed { failure, .. } => Err(failure.clone()),
+        Ending::Released { .. } => Err(Failure::Cancelled),
+    };
+    let reported = result.as_ref().ok().cloned();
+    let item = with_arguments(apply, run, known_item(apply, run, task.item.index), task);
+    if let Some(failure) = settle_item(apply, run, item, Outcome { kind: task.outcome(), result }) {
+        if let Some(attempt) = attempts.last_mut() {
+            attempt.error.get_or_insert_with(|| failure.clone());
         }
-
-        self.remove_ended_task(run, task, ending, attempts);
-        Ok(())
+        apply.tasks_mut().fail(task, &failure, &attempts, reported.as_deref());
+        return Err(failure);
     }
 
-    /// Copies the arguments of a task that is about to be removed into its item, if its undo task will need
-    /// them.
-    pub(super) fn with_arguments(&self, run: &Run, item: Item, task: &Task) -> Item {
-        if run.logged.is_none() {
-            return item;
-        }
-        Item { input: self.tasks().input_text(task), placement: Some(task.placement()), ..item }
-    }
+    remove_ended_task(apply, run, task, ending, attempts);
+    Ok(())
+}
 
-    /// Removes the task of an item that ends, and keeps its attempts for the history.
-    pub(super) fn remove_ended_task(
-        &mut self,
-        run: &mut Run,
-        task: &Task,
-        ending: Ending<'_>,
-        attempts: Vec<Attempt>,
-    ) {
-        self.tasks_mut().remove(task);
-        let outcome = match ending {
-            _ if task.is_cancelling() => TaskOutcome::Cancelled,
-            Ending::Completed(_) => {
-                self.tasks_mut().count_completed(task);
-                // Only an operator can complete a task that no worker holds.
-                if task.lease().is_some() { TaskOutcome::Completed } else { TaskOutcome::Resolved }
-            }
-            Ending::Failed { .. } | Ending::Released { .. } => TaskOutcome::Failed,
-        };
-        if run.only_item.is_some() {
-            run.ended_task = Some(self.tasks().ended_task(task, outcome, attempts));
-        }
+/// Copies the arguments of a task that is about to be removed into its item, if its undo task
+/// will need them.
+pub(super) fn with_arguments(apply: &Apply<'_>, run: &Run, item: Item, task: &Task) -> Item {
+    if run.logged.is_none() {
+        return item;
     }
+    Item { input: apply.tasks().input_text(task), placement: Some(task.placement()), ..item }
+}
 
-    pub(super) fn cancel_task(&mut self, run: &mut Run, item: Item, task: &Task) {
-        self.write_attempt_end(task, AttemptEnd::Cancelled);
-        // A purge erases the input, so the worker loses its lease at once.
-        let is_purged = self.db.events.was_purged(&self.db.storage, run.parent());
-        if run.only_item.is_some() && !task.is_cancelling() {
-            let attempts = self.tasks().recent_attempts(task);
-            run.ended_task = Some(self.tasks().ended_task(task, TaskOutcome::Cancelled, attempts));
+/// Removes the task of an item that ends, and keeps its attempts for the history.
+pub(super) fn remove_ended_task(
+    apply: &mut Apply<'_>,
+    run: &mut Run,
+    task: &Task,
+    ending: Ending<'_>,
+    attempts: Vec<Attempt>,
+) {
+    apply.tasks_mut().remove(task);
+    let outcome = match ending {
+        _ if task.is_cancelling() => TaskOutcome::Cancelled,
+        Ending::Completed(_) => {
+            apply.tasks_mut().count_completed(task);
+            // Only an operator can complete a task that no worker holds.
+            if task.lease().is_some() { TaskOutcome::Completed } else { TaskOutcome::Resolved }
         }
-        if !is_purged && self.tasks_mut().cancel_attempt(task) {
-            return;
-        }
-        let result = match self.tasks().kept_output(task) {
-            Some(output) => self.accept_output(run, &output),
-            None => Err(self.tasks().last_failure(task).unwrap_or(Failure::Cancelled)),
-        };
-        let item = self.with_arguments(run, item, task);
-        self.tasks_mut().remove(task);
-        self.end_item(run, item, Outcome { kind: task.outcome(), result });
+        Ending::Failed { .. } | Ending::Released { .. } => TaskOutcome::Failed,
+    };
+    if run.is_single() {
+        run.ended_task = Some(apply.tasks().ended_task(task, outcome, attempts));
     }
+}
 
-    /// Whether a task was cancelled, or will be once the job of its run gets to it.
-    pub(crate) fn is_cancelled(&self, task: &Task) -> bool {
-        task.is_cancelling() || (task.item.index > 0 && self.phase_of(task.item.run).is_cancelled())
+pub(super) fn cancel_task(apply: &mut Apply<'_>, run: &mut Run, item: Item, task: &Task) {
+    let task = &write_attempt_end(apply, task, AttemptEnd::Cancelled);
+    // A purge erases the input, so the worker loses its lease immediately.
+    let is_purged = apply.db.events.was_purged(&apply.db.storage, run.parent());
+    if run.is_single() && !task.is_cancelling() {
+        let attempts = apply.tasks().recent_attempts(task);
+        run.ended_task = Some(apply.tasks().ended_task(task, TaskOutcome::Cancelled, attempts));
     }
-
-    /// Cancels a task if its run is stopping, and returns the task as it is then. The job of a large run
-    /// takes many entries to reach all tasks, but none of them may start or complete meanwhile.
-    pub(crate) fn follow_run(&mut self, task: Task) -> Option<Task> {
-        if task.is_cancelling() || !self.is_cancelled(&task) {
-            return Some(task);
-        }
-        let mut run = self.known_run(task.item.run);
-        let item = self.item_of(&run, task.item.index);
-        self.cancel_task(&mut run, item, &task);
-        self.save_run(run);
-        self.tasks().read_task(task.number)
+    if !is_purged && apply.tasks_mut().cancel_attempt(task) {
+        return;
     }
+    let result = match apply.tasks().kept_output(task) {
+        Some(output) => accept_output(apply, run, &output),
+        None => Err(apply.tasks().last_failure(task).unwrap_or(Failure::Cancelled)),
+    };
+    let item = with_arguments(apply, run, item, task);
+    apply.tasks_mut().remove(task);
+    end_item(apply, run, item, Outcome { kind: task.outcome(), result });
+}
 
-    /// Removes the cancelling tasks of all instances that have had this id, which has just been purged.
-    pub(crate) fn purge_tasks(&mut self, machine: &str, id: &str) {
-        for task in self.tasks().cancelling_tasks_of(machine, id) {
-            let mut run = self.known_run(task.item.run);
-            let item = self.item_of(&run, task.item.index);
-            self.cancel_task(&mut run, item, &task);
-            self.save_run(run);
-        }
+fn cancel_in_run(apply: &mut Apply<'_>, task: &Task) {
+    update_run(apply, task.item.run, |apply, run| {
+        let item = known_item(apply, run, task.item.index);
+        cancel_task(apply, run, item, task);
+    });
+}
+
+/// Whether a task was cancelled, or will be once the job of its run reaches it.
+pub(crate) fn is_cancelled(apply: &Apply<'_>, task: &Task) -> bool {
+    task.is_cancelling() || (task.item.index > 0 && phase_of(apply, task.item.run).is_cancelled())
+}
+
+/// Cancels a task if its run is stopping, and returns the updated task. Cancelling a large run
+/// needs many entries, and none of its tasks may start or complete meanwhile.
+pub(crate) fn follow_run(apply: &mut Apply<'_>, task: Task) -> Option<Task> {
+    if task.is_cancelling() || !is_cancelled(apply, &task) {
+        return Some(task);
+    }
+    cancel_in_run(apply, &task);
+    apply.tasks().read_task(task.number)
+}
+
+/// Removes the cancelling tasks of all instances that have had this id, after its purge.
+pub(crate) fn purge_tasks(apply: &mut Apply<'_>, machine: &str, id: &str) {
+    for task in apply.tasks().cancelling_tasks_of(machine, id) {
+        cancel_in_run(apply, &task);
     }
 }

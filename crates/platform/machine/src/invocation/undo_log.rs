@@ -2,8 +2,8 @@
 //! (`docs/reference/compensation.md`).
 //!
 //! The log has no records of its own. Its entries are the items of those runs, and the runs of one
-//! invocation form a linked list whose head is in the instance's record. Adding a run, taking the newest
-//! one and emptying the log therefore take bounded work.
+//! invocation form a linked list whose head is in the instance's record. Adding a run, popping the
+//! newest one and emptying the log therefore take bounded work.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use quorate_definition::invocation::OutcomeKind;
 use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, StateId};
 
-use super::record::{LogLink, Run, RunWork, Target};
+use super::record::{LogLink, Run, RunWork, Target, update_run};
 use crate::cost::MACROSTEP_BUDGET;
 use crate::instance::{Apply, Database, Instance, Runs, UndoStack};
 use crate::job::{Job, RunKey};
@@ -39,7 +39,8 @@ pub(super) fn clear(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
     }
 }
 
-/// Does [`Job::DropUndoLog`].
+/// Runs [`Job::DropUndoLog`]: releases the runs of a stack, and requeues itself if the budget is
+/// spent.
 pub(crate) fn drop_logged_runs(apply: &mut Apply<'_>, mut key: RunKey) {
     while let Some((machine, previous)) = release(apply, key) {
         if apply.meter.is_exhausted() {
@@ -49,14 +50,13 @@ pub(crate) fn drop_logged_runs(apply: &mut Apply<'_>, mut key: RunKey) {
     }
 }
 
-/// Takes a run out of the log. Returns the next older run of its stack, with the machine of both.
+/// Removes a run from the log. Returns the next older run of its stack, with the machine of both.
 pub(super) fn release(apply: &mut Apply<'_>, key: RunKey) -> Option<(Arc<str>, RunKey)> {
-    let mut run = apply.known_run(key);
-    let link =
-        run.logged.take().unwrap_or_else(|| broken_invariant("a run has left the log twice"));
-    let previous = link.previous.map(|it| (Arc::clone(&run.parent().machine), run.sibling(it)));
-    apply.save_run(run);
-    previous
+    update_run(apply, key, |_, run| {
+        let link =
+            run.logged.take().unwrap_or_else(|| broken_invariant("a run has left the log twice"));
+        link.previous.map(|it| (Arc::clone(&run.parent().machine), run.sibling(it)))
+    })
 }
 
 /// A run in the log, as queries see it.
@@ -66,7 +66,7 @@ pub(super) struct Logged {
     pub(super) entries: u32,
 }
 
-/// Iterates over the log, starting with the run that is being undone, and then from the newest run on.
+/// Iterates over the log: first the run that is being undone, and then the others, newest first.
 pub(super) fn iter(
     db: &Database,
     instance: &Instance<'_>,
@@ -90,7 +90,7 @@ pub(super) fn iter(
         let (number, name) = tops.pop_last()?;
         let mut run = read(number);
         tops.extend(run.logged.and_then(|link| link.previous).map(|previous| (previous, name)));
-        // A migration renames only the stack.
+        // Use the stack's name, because a migration renames only the stack and not its runs.
         if !name.is_empty() {
             run.name = Arc::clone(name);
         }
@@ -98,7 +98,8 @@ pub(super) fn iter(
     }))
 }
 
-/// Whether some item of a logged run has been begun. A log that is too long to search counts as such.
+/// Whether some item of a logged run has been begun. A log that is too long to search counts as
+/// begun.
 pub(crate) fn has_undo_entries(
     db: &Database,
     instance: &Instance<'_>,
@@ -126,9 +127,9 @@ pub(crate) fn has_undo_entries(
     has_entries
 }
 
-/// Returns the name of a logged invocation for which the proof fails if an operator places the instance
-/// in `leaf` of `definition`. `rename` translates names for that version, and `is_entered` says which of
-/// its states the instance enters.
+/// Returns the name of a logged invocation that `definition` cannot be proved to undo or commit, if
+/// an operator puts the instance in `leaf`. `rename` translates names for that version, and
+/// `is_entered` says which of its states the instance enters.
 pub(crate) fn unproven_entries<'a>(
     instance: &'a Instance<'_>,
     definition: &Definition,
@@ -137,7 +138,7 @@ pub(crate) fn unproven_entries<'a>(
     is_entered: impl Fn(StateId) -> bool,
     entry_meter: &Meter,
 ) -> Option<String> {
-    // The proof has a budget of its own, so that its result does not depend on the rest of the entry.
+    // Use a fresh budget, so that the result does not depend on the rest of the entry.
     let meter = &Meter::default();
     let unproven = instance.record.runs.undo_log.iter().find(|stack| {
         let name = rename(&stack.name).unwrap_or_default();
@@ -147,7 +148,7 @@ pub(crate) fn unproven_entries<'a>(
     unproven.map(|stack| stack.name.to_string())
 }
 
-/// Returns the name of a step with `undo` whose effects an instance that is imported into `leaf` may have.
+/// Returns the name of a step with `undo` that may precede `leaf`, the state of an import.
 pub(crate) fn unlogged_step(
     definition: &Definition,
     leaf: StateId,

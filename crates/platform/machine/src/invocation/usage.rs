@@ -1,5 +1,5 @@
-//! Counts the runs that keep their version in use: those that may outlast their parent's stay in that
-//! version. Other runs need no count, because their parent is an unfinished instance of it.
+//! Counts the runs that keep their version in use, because they may outlive their parent's use of
+//! it. Other runs need no count, because their parent is an unfinished instance of that version.
 
 use quorate_definition::meter::Meter;
 
@@ -39,18 +39,16 @@ impl Run {
     }
 }
 
-impl Apply<'_> {
-    /// Updates the count for a run that is being written or removed.
-    pub(super) fn count_closed_run(&mut self, run: &Run) {
-        let kind = run.dependency_kind();
-        if kind != run.counted_as {
-            run.count_in(&mut self.db.jobs.open_work, run.counted_as.clone(), -1);
-            run.count_in(&mut self.db.jobs.open_work, kind, 1);
-        }
+/// Updates the count for a run that is being written or removed.
+pub(super) fn count_closed_run(apply: &mut Apply<'_>, run: &Run) {
+    let kind = run.dependency_kind();
+    if kind != run.counted_as {
+        run.count_in(&mut apply.db.jobs.open_work, run.counted_as.clone(), -1);
+        run.count_in(&mut apply.db.jobs.open_work, kind, 1);
     }
 }
 
-/// Counts all such runs again, for the audit.
+/// Recounts the runs that keep a version in use, for the audit.
 pub(crate) fn recount_closed_runs(storage: &Storage) -> OpenWork {
     let mut work = OpenWork::default();
     for (_, record) in storage.scan(&Key::new(kind::RUN)) {

@@ -1,7 +1,8 @@
-//! An event that the cluster has accepted, and that its receiver has yet to take.
+//! Messages: events that the cluster has accepted, but that their receiver has not handled yet.
 
 use std::borrow::Cow;
 
+use quorate_api::relations::EventCauseKind;
 use serde::{Deserialize, Serialize};
 
 use crate::chart::Outgoing;
@@ -15,7 +16,7 @@ pub(crate) struct Message {
     pub(crate) sender: Sender,
     /// The roles that the sender had. `None` stands for every role.
     pub(crate) roles: Option<Vec<String>>,
-    /// When it was sent, or else deferred.
+    /// When the event was sent or, for a caller's event, deferred.
     pub(crate) time_ms: u64,
 }
 
@@ -65,7 +66,13 @@ impl Message {
         if let Sender::Instance { origin, .. } = &self.sender { Some(origin) } else { None }
     }
 
-    /// The instance that answers for the message: its sender, or the receiver of a caller's event.
+    /// Whether this is the event with which a parent cancels its child.
+    pub(crate) fn is_cancellation(&self) -> bool {
+        self.origin().is_some_and(|origin| origin.kind == EventCauseKind::Parent)
+    }
+
+    /// The instance to which the message's incidents belong: its sender, or for a caller the
+    /// receiver.
     pub(crate) fn owner(&self) -> &Address {
         match &self.sender {
             Sender::Instance { origin, .. } => &origin.instance,
@@ -87,11 +94,11 @@ impl Message {
     }
 
     /// What the history records when the message is released after it was deferred.
-    pub(crate) fn details<'a>(&'a self, actor: Option<&'a str>) -> Details<'a> {
+    pub(crate) fn details<'a>(&'a self, sequence: u64, actor: Option<&'a str>) -> Details<'a> {
         let mut details = Details {
             signed: self.signature(),
             origin: self.origin().cloned().map(Box::new),
-            deferred_ms: Some(self.time_ms),
+            deferred: (!self.is_cancellation()).then_some((self.time_ms, sequence)),
             ..Details::default()
         };
         if details.signed.is_none() {

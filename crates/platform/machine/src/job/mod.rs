@@ -1,7 +1,7 @@
 //! Jobs: the work that one log entry leaves to a later one (ADR 99).
 //!
-//! A job is written together with the change that causes it, and removed in the entry that does it.
-//! Both are steps of the state machine, so a job is done exactly once.
+//! A job is written together with the change that causes it, and removed in the entry that runs it.
+//! Both are steps of the state machine, so a job runs exactly once.
 //!
 //! This module only stores jobs. `scheduler` runs them, and `blocked` keeps those that cannot run.
 
@@ -28,25 +28,36 @@ pub(crate) enum Job {
     Deliver(Box<Message>),
     /// Tells the sender of an event why the receiver has rejected it.
     Return(Box<Message>, Reason),
-    /// Starts or cancels the items of a run, gives its parent the outcome, or removes it.
+    /// Starts or cancels the items of a run, delivers its outcome to the parent, or removes it.
     AdvanceRun(RunKey),
-    /// Gives a run the outcome of a child.
+    /// Reports the outcome of a child to its run.
     ReportChild(Box<ChildReport>),
     /// Asks a child to stop.
     CancelChild(ItemKey),
-    /// Repairs an item that has failed. An operator starts this job, which may then wait for a limit.
+    /// Repairs a failed item. An operator starts this job, which may then have to wait.
     RepairItem(ItemKey),
-    /// Tries a step of an instance again. It is always blocked, and its hold identifies the step.
+    /// Retries a step of an instance. It is never queued; its block handle identifies the step.
     RetryStep(Address),
     /// Removes the deferred events of a deleted instance.
     DropDeferred(Address),
-    /// Runs the jobs that a waiting job has held up.
+    /// Runs the jobs that were queued behind a waiting job of this channel.
     Drain(Channel),
-    /// Discards the incidents of a purged instance, or without an id those of a deleted machine, up to
-    /// the number `last`.
+    /// Discards the incidents of a purged instance, or without an id those of a deleted machine, up
+    /// to the number `last`.
     EraseIncidents { id: Option<Arc<str>>, last: u64 },
     /// Removes this run and the older ones of its stack from an undo log that has been emptied.
     DropUndoLog(RunKey),
+    /// Gives the free slots of a limit to the instances at the head of its queue.
+    ServeQueue(LimitKey),
+}
+
+/// Identifies a limit and its queue across the versions of a machine.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct LimitKey {
+    /// The path of the state.
+    pub(crate) state: Arc<str>,
+    /// The value of the `per` field, encoded as in the keys of indexes.
+    pub(crate) per_value: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,21 +67,23 @@ pub(crate) struct ChildReport {
     pub(crate) version: u64,
     pub(crate) parent: Address,
     pub(crate) item: ItemKey,
-    /// `None` if an operator has taken the child out of its final state.
+    /// `None` if an operator has forced the child out of its final state.
     pub(crate) outcome: Option<Outcome>,
-    /// Whether the child has ended while its cancelled items were still at work. The report waits for
-    /// them, so that the undoing of the parent does not overtake them.
+    /// Whether the child ended while its cancelled items were still running. The report then waits
+    /// for them, so that the parent's compensation does not overtake them.
     pub(crate) awaits_items: bool,
 }
 
-/// A transition that an instance takes by itself.
+/// A transition that an instance takes on its own, rather than for a proposal.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Step {
     Timer(TimerId),
     /// The `onDone` of a `compensate` state.
     Compensation,
-    /// The next deferred event.
-    Deferred,
+    /// An `always` transition that has waited for a limit.
+    Always,
+    /// The transition for the deferred cancel event of its parent.
+    Cancel,
 }
 
 /// Identifies one run of an invocation.
@@ -78,7 +91,7 @@ pub(crate) enum Step {
 pub(crate) struct RunKey {
     /// The event that created the parent.
     pub(crate) owner: EventId,
-    /// No two runs have the same number, and later runs have greater numbers.
+    /// A unique number. Later runs have greater numbers.
     pub(crate) number: u64,
 }
 
@@ -99,14 +112,14 @@ pub(crate) struct ItemKey {
 /// How an item has ended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Outcome {
-    /// What is known about its effect. An item that has done its work is `Completed` even if it has no
-    /// valid output.
+    /// What is known about the item's side effects. An item that has done its work is `Completed`
+    /// even if it has no valid output.
     pub(crate) kind: OutcomeKind,
     /// The output as a JSON object, or why there is none.
     pub(crate) result: Result<String, Failure>,
 }
 
-/// The way from one instance to another. The jobs of a channel are done in order.
+/// A FIFO channel from one instance to another. Its jobs run in order.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Channel {
     sender: EventId,
@@ -138,7 +151,8 @@ impl Outcome {
 }
 
 impl Job {
-    /// A cancellation has no channel: a child may need a later message before it can stop.
+    /// The channel that orders this job, if any. A cancellation has none, because a child may need
+    /// a later message before it can stop.
     pub(crate) fn channel(&self) -> Option<Channel> {
         if let Job::ReportChild(report) = self {
             let ChildReport { child, parent, .. } = &**report;

@@ -11,20 +11,20 @@ use crate::storage::{SharedMap, broken_invariant};
 /// Open work through which one version of a machine depends on another machine.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Dependency {
-    /// The other machine. It comes first, so that all that is on its way to it forms a range.
+    /// The other machine. This field is first, so that all dependencies on one peer form a range.
     pub(crate) peer: Arc<str>,
-    /// Work can outlive its machine, so that is given by name.
+    /// The owning machine, by name rather than id, because work can outlive its machine.
     pub(crate) machine: Arc<str>,
     pub(crate) version: u64,
     pub(crate) kind: DependencyKind,
-    /// Set for a closed run. It does not keep its machine from being deleted, so the name may belong
-    /// to another machine by now.
+    /// The owning machine's id, set for a closed run. Such a run does not keep its machine from
+    /// being deleted, so the name may belong to another machine by now.
     pub(crate) machine_id: Option<MachineId>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum DependencyKind {
-    /// The outcome of a child, on its way to the parent.
+    /// The in-flight outcome of a child.
     Report,
     /// A run whose parent has left the state or the version.
     Children {
@@ -33,13 +33,13 @@ pub(crate) enum DependencyKind {
     },
     /// A message with this event.
     Message(Arc<str>),
-    /// An open run of tasks whose parent has migrated, or a run that has yet to be undone. The peer is the
-    /// machine itself.
+    /// An open run of tasks whose parent has migrated, or a run that has yet to be undone. The peer
+    /// is the machine itself.
     Tasks,
 }
 
-/// How many there are of each [`Dependency`]. It grows with the definitions, not with the work. A clone is
-/// cheap.
+/// A count for each [`Dependency`]. Its size grows with the definitions, not with the work. A clone
+/// is cheap.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct OpenWork {
     #[serde(with = "crate::storage::record::map")]
@@ -113,7 +113,8 @@ impl Job {
 
 impl Message {
     fn dependency(&self) -> Option<Dependency> {
-        let origin = self.origin()?;
+        // A cancellation adds no dependency, because the run that sends it is counted already.
+        let origin = self.origin().filter(|_| !self.is_cancellation())?;
         Some(Dependency {
             peer: self.event.machine.clone(),
             machine: origin.instance.machine.clone(),

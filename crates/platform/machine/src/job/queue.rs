@@ -26,14 +26,14 @@ pub(crate) struct Jobs {
     /// The sequence numbers of each machine's jobs. No range is empty.
     #[serde(with = "crate::storage::record::map")]
     queues: SharedMap<Arc<str>, Range<u64>>,
-    /// While this is 0, a job need not look for its channel.
+    /// The number of blocked channels. While it is 0, jobs skip the lookup of their channel.
     blocked_channels: u64,
     /// Counts the queued and held jobs, and the closed runs.
     pub(crate) open_work: OpenWork,
     /// Counts the messages that their receivers have deferred. One that is rejected later becomes a
     /// job again, and its retry may reach any version of the receiver.
     pub(crate) deferred_work: OpenWork,
-    /// How many more jobs the current turn of the scheduler may take. It is 0 between turns.
+    /// How many more jobs the current turn of the scheduler may pop. It is 0 between turns.
     #[serde(skip)]
     allowance: u64,
 }
@@ -59,7 +59,7 @@ impl Channel {
         storage.get(&self.key(kind::CHANNEL)).map(|record| decode(&record))
     }
 
-    /// The number of jobs that the waiting job of this channel holds up.
+    /// The number of jobs that are queued behind the waiting job of this channel.
     pub(crate) fn held_len(&self, storage: &Storage) -> u64 {
         self.held(storage).map_or(0, |held| held.end - held.start)
     }
@@ -80,7 +80,7 @@ impl Jobs {
         self.queues.keys()
     }
 
-    /// Sets how many jobs can be taken from the queues from now on.
+    /// Sets how many jobs may be popped from now on.
     pub(crate) fn allow(&mut self, len: u64) {
         self.allowance = len;
     }
@@ -153,7 +153,7 @@ impl JobWriter<'_> {
         self.pop_if(machine, |_, _| true)
     }
 
-    /// Takes the next job of a machine if it is a report to `run` that need not wait.
+    /// Pops the next job of a machine if it is a report to `run` that need not wait.
     pub(crate) fn pop_report(&mut self, machine: &str, run: RunKey) -> Option<Box<ChildReport>> {
         let job = self.pop_if(machine, |jobs, job| {
         matches!(job, Job::ReportChild(report) if report.item.run == run && !report.awaits_items)
@@ -179,7 +179,7 @@ impl JobWriter<'_> {
         Some(job)
     }
 
-    /// The sequence numbers of the jobs that a channel holds, if it is blocked.
+    /// The sequence numbers of the jobs that are queued in a channel, if it is blocked.
     fn held_in(&self, channel: &Channel) -> Option<Range<u64>> {
         if self.jobs.blocked_channels == 0 {
             return None;
@@ -188,7 +188,7 @@ impl JobWriter<'_> {
         channel.held(self.storage)
     }
 
-    /// Holds up the later jobs of a channel, because one of its jobs has begun to wait.
+    /// Blocks the later jobs of a channel, because one of its jobs has begun to wait.
     pub(crate) fn block(&mut self, channel: &Channel) {
         self.jobs.blocked_channels += 1;
         self.storage.insert(channel.key(kind::CHANNEL), to_slice(&(0..0_u64)));
@@ -202,7 +202,7 @@ impl JobWriter<'_> {
         true
     }
 
-    /// Takes the next job from a blocked channel. If there is none, the channel is free again.
+    /// Pops the next job from a blocked channel. If there is none, this unblocks the channel.
     pub(crate) fn pop_held(&mut self, channel: &Channel) -> Option<Job> {
         self.meter.charge(LOOKUP_COST);
         let mut held =

@@ -7,17 +7,17 @@ use quorate_definition::{Definition, StateId, Transition};
 use super::MigrateCommand;
 use crate::catalog::{Edge, Route};
 use crate::chart::timers::{self, MigratedTimers};
-use crate::chart::{EvalContext, Macrostep, Mode, fields, scope};
+use crate::chart::{AwaitedLimits, EvalContext, Macrostep, Mode, fields, scope};
 use crate::cost::LOOKUP_COST;
 use crate::error::{Hazard, Reason};
 use crate::events::EventId;
 use crate::instance::{ActiveRun, Apply, Database, Instance, MigratingInstance};
-use crate::invocation::{RunChanges, Successors};
+use crate::invocation::{RunChanges, Successors, find_successors, interrupted_run};
 
-/// What a migration will make of one instance.
+/// The computed result of migrating one instance, before it is written.
 pub(super) struct Plan<'a> {
     pub(super) to: MigratingInstance,
-    /// Its new state before any eventless transition.
+    /// The instance's new state, before any eventless transition.
     pub(super) mapped_leaf: StateId,
     pub(super) successors: Successors<'a>,
     pub(super) runs: RunChanges,
@@ -34,8 +34,8 @@ pub(super) fn plan<'a>(
     route: &'a Route<'a>,
     command: &MigrateCommand,
 ) -> Result<Plan<'a>, Reason> {
-    // The chain has a budget of its own, so that an instance does not fail because of its position in
-    // the step.
+    // Use a fresh budget, so that the result does not depend on the instance's position in the bulk
+    // step.
     let meter = &Meter::default();
     let fixed = Circumstances {
         id: instance.id,
@@ -43,26 +43,26 @@ pub(super) fn plan<'a>(
         now_ms: apply.entry.timestamp_ms,
         db: apply.db,
         created: instance.record.history.created(),
+        ticket: instance.ticket(),
         meter,
         allow_data_loss: command.allow_data_loss,
     };
     let new = route.0.last().expect("the instance has an older version").new;
     let plan = fixed.map(instance, route, new).and_then(|(mapped, changed_timers, of_timers)| {
-        apply.db.check_streams_migrate(instance, command.allow_data_loss, meter)?;
         let mapped_leaf = mapped.state;
         let (successors, mut hazards) =
-            apply.find_successors(instance, (new, mapped_leaf), route, command.restart);
+            find_successors(apply, instance, (new, mapped_leaf), route, command.restart);
         hazards.extend(of_timers);
         let to = fixed.settle(instance, new, mapped, &successors)?;
         let runs = RunChanges::in_migration(instance, new, to.state, to.exited, &successors);
-        hazards.extend(apply.interrupted_run(instance, &runs, &successors));
+        hazards.extend(interrupted_run(apply, instance, &runs, &successors));
         Ok(Plan { to, mapped_leaf, successors, runs, changed_timers, hazards })
     });
     apply.meter.charge(meter.spent());
     plan
 }
 
-/// What stays the same in all steps of one instance's migration.
+/// The inputs that are the same for all versions on one instance's migration route.
 struct Circumstances<'a> {
     id: &'a str,
     created_ms: u64,
@@ -70,12 +70,13 @@ struct Circumstances<'a> {
     db: &'a Database,
     /// The event that has created the instance.
     created: EventId,
+    ticket: Option<u64>,
     meter: &'a Meter,
     allow_data_loss: bool,
 }
 
 impl Circumstances<'_> {
-    /// A migration has no actor, and ignores the limits of states.
+    /// Returns the inputs for the expressions of a migration, which has no actor.
     fn eval_context<'a>(
         &'a self,
         state: StateId,
@@ -94,7 +95,8 @@ impl Circumstances<'_> {
             meter: self.meter,
             streams,
             zones: &self.db.zones,
-            occupancy: None,
+            occupancy: Some(self.db),
+            ticket: self.ticket,
         }
     }
 
@@ -122,7 +124,8 @@ impl Circumstances<'_> {
     }
 
     /// Maps the state, the context and the timers to `new`. Also returns the number of timers that
-    /// change, and their hazards. The timers of the versions in between never run, so they do not count.
+    /// change, and their hazards. The timers of intermediate versions are ignored, since they never
+    /// run.
     fn map(
         &self,
         instance: &Instance<'_>,
@@ -150,7 +153,7 @@ impl Circumstances<'_> {
         let MigratedTimers { timers, changed, hazards } =
             timers::migrate(&before, new, &eval, predecessor)?;
         let successor = |id| new.timers(state).find(|later| predecessor(*later) == Some(id));
-        let stalled = instance.stalled_steps().iter().filter_map(|it| it.migrated(successor));
+        let blocked = instance.blocked_steps().iter().filter_map(|it| it.migrated(successor));
         let ended_ms = match (instance.is_final(), new.is_final(state)) {
             (_, false) => 0,
             (false, true) => self.now_ms,
@@ -158,7 +161,7 @@ impl Circumstances<'_> {
         };
         let mapped = MigratingInstance {
             state,
-            stalled: stalled.collect(),
+            blocked_steps: blocked.collect(),
             context,
             ended_ms,
             timers,
@@ -166,6 +169,7 @@ impl Circumstances<'_> {
             commits: false,
             messages: Vec::new(),
             appends: Vec::new(),
+            awaited: AwaitedLimits::default(),
         };
         Ok((mapped, changed, hazards))
     }
@@ -179,7 +183,7 @@ impl Circumstances<'_> {
         mut migrated: MigratingInstance,
         successors: &Successors<'_>,
     ) -> Result<MigratingInstance, Reason> {
-        // The new version may lack the last of the invocations that the state was waiting for.
+        // The state may be done now, if the new version lacks the last invocation it waited for.
         let runs = RunChanges::in_migration(instance, definition, migrated.state, None, successors);
         let leaf = definition.node(migrated.state);
         let done = (runs.is_done(definition, migrated.state).then_some(migrated.state))
@@ -198,6 +202,7 @@ impl Circumstances<'_> {
         migrated.commits = change.commits;
         migrated.messages = change.messages;
         migrated.appends = change.appends;
+        migrated.awaited = change.awaited;
         if let Some(context) = change.context {
             migrated.context = context.into();
         }
@@ -208,9 +213,9 @@ impl Circumstances<'_> {
     }
 }
 
-/// Whether an instance rests in a finished state whose `onDone` has had its chance. It gets another only
-/// if the `new` transitions have other guards, and if it cannot have taken one without a target, whose
-/// assignments and messages would be repeated.
+/// Whether the instance's finished state has already tried its `onDone`, and must not try it again.
+/// It tries again only if the `new` transitions have different guards and no old one is targetless,
+/// since the assignments and messages of such a transition would be repeated.
 fn has_handled_done(
     Instance { record, definition, .. }: &Instance<'_>,
     new: &[Transition],

@@ -8,8 +8,8 @@ use crate::error::{CheckError, Reason, at_most, check_machine, malformed};
 
 /// Starts a bulk job that moves instances to the newest version of their machine.
 ///
-/// An instance whose work would be repeated or dropped is refused with a [`Hazard`](crate::Hazard), and
-/// stays as it is.
+/// An instance whose work would be repeated or dropped is refused with a [`Hazard`](crate::Hazard),
+/// and stays as it is.
 ///
 /// ```
 /// use quorate_machine::{Command, MigrateCommand};
@@ -27,19 +27,18 @@ pub struct MigrateCommand {
     pub condition: Option<String>,
     /// The most instances to migrate. With it, only unfinished ones are selected.
     pub limit: Option<u64>,
-    /// Whether to cancel the runs that do not correspond to the new invocations or that have an
-    /// incident, and to start the new invocations.
+    /// Whether to cancel the runs that match no new invocation or have an incident, and to start
+    /// the new invocations.
     pub restart: bool,
-    /// Whether to migrate instances even if work may be repeated, skipped or become an incident, or a
-    /// timer would fire.
+    /// Whether to migrate instances even if work may be repeated, skipped or become an incident, or
+    /// a timer would fire.
     pub force: bool,
-    /// Whether to accept [`Reason::DataLoss`], [`Reason::StreamTypeChanged`] and
-    /// [`Reason::StreamInUse`].
+    /// Whether to accept [`Reason::DataLoss`].
     pub allow_data_loss: bool,
 }
 
 impl MigrateCommand {
-    /// Migrates all instances that can keep their work.
+    /// Builds a command that migrates all instances, and overrides no hazard.
     pub fn new(machine: impl Into<String>) -> MigrateCommand {
         MigrateCommand {
             machine: machine.into(),
@@ -62,7 +61,7 @@ impl MigrateCommand {
     }
 }
 
-/// Instances that had the same version and state, and have the same new state or were all refused.
+/// A summary of the instances that had the same version and state, and the same migration result.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MigratedGroup {
     /// The old version.
@@ -76,7 +75,7 @@ pub struct MigratedGroup {
     pub outcome: Result<String, (String, Reason)>,
     /// The number of instances.
     pub instances: u64,
-    /// What has happened to their items.
+    /// The counts of their kept, cancelled and started items.
     #[serde(with = "MigrationCountsDef")]
     pub items: MigrationCounts,
 }
@@ -105,10 +104,7 @@ impl From<MigratedGroup> for MigrationRow {
 }
 
 fn override_for(reason: &Reason) -> Option<MigrationOverride> {
-    if matches!(
-        reason,
-        Reason::DataLoss { .. } | Reason::StreamTypeChanged { .. } | Reason::StreamInUse { .. }
-    ) {
+    if matches!(reason, Reason::DataLoss { .. }) {
         return Some(MigrationOverride::AllowDataLoss);
     }
     let Reason::Hazard(hazard) = reason else { return None };

@@ -1,4 +1,4 @@
-//! Refuses an instance whose migration would repeat or drop work or fire a timer, unless the operator allows that.
+//! Refuses to migrate an instance if that would repeat or drop work or fire a timer, unless forced.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,18 @@ use quorate_definition::{Definition, Handler, StateId};
 use super::MigrateCommand;
 use super::chain::Plan;
 use crate::catalog::{Machine, Route};
+use crate::deployment::incompatible_messages;
 use crate::error::{Hazard, Reason};
 use crate::instance::{Apply, Instance, Leaf};
 use crate::invocation::unproven_entries;
 
-/// Checks the instances of one step, and remembers what is the same for many of them.
+/// Checks the instances of one bulk step for hazards, and caches the results that many share.
 pub(super) struct Guard<'a> {
     machine: &'a Machine,
     command: &'a MigrateCommand,
     /// For each old leaf, an invocation that its instances would repeat, skip or be unable to undo.
     order: BTreeMap<Leaf, Option<Hazard>>,
-    /// For each old version, the messages that fit it and not the new one.
+    /// For each old version, in-flight messages that it accepts and the new version does not.
     messages: BTreeMap<u64, Option<Hazard>>,
 }
 
@@ -51,7 +52,8 @@ impl<'a> Guard<'a> {
             order_hazard(old, new, route).or_else(|| unlogged_step(old, new, route, apply.meter))
         });
         hazards.extend(order.clone());
-        // A migration enters no state, so it commits nothing. `Hazard::Started` covers a restart.
+        // Pass no entered states, because a migration enters none and so commits nothing.
+        // `Hazard::Started` covers a restart.
         let unproven = unproven_entries(
             instance,
             new,
@@ -65,7 +67,7 @@ impl<'a> Guard<'a> {
             hazards.extend(deferred_hazard(apply, instance, new, to.state)?);
             let messages = self.messages.entry(leaf.version).or_insert_with(|| {
                 let (sender, version, event) =
-                    apply.db.misfit_of_messages(old, new, apply.meter)?;
+                    incompatible_messages(apply.db, old, new, apply.meter)?;
                 Some(Hazard::Messages { sender, version, event })
             });
             hazards.extend(messages.clone());
@@ -83,7 +85,8 @@ impl<'a> Guard<'a> {
     }
 }
 
-/// Finds an invocation that is behind an instance in one version, and ahead of it in the other.
+/// Finds an invocation that precedes the instance's state in one version, and follows it in the
+/// other.
 fn order_hazard(
     (old, old_leaf): (&Definition, StateId),
     (new, new_leaf): (&Definition, StateId),
@@ -100,15 +103,15 @@ fn order_hazard(
     })
 }
 
-/// Finds a step with `undo` that is behind an instance in the new version, but that the old version has
-/// not logged.
+/// Finds a step with `undo` that precedes the instance's state in the new version, but that the old
+/// version has not logged.
 fn unlogged_step(
     (old, old_leaf): (&Definition, StateId),
     (new, new_leaf): (&Definition, StateId),
     route: &Route<'_>,
     entry_meter: &Meter,
 ) -> Option<Hazard> {
-    // The search has a budget of its own, so that its result does not depend on the rest of the entry.
+    // Use a fresh budget, so that the result does not depend on the rest of the entry.
     let meter = &Meter::default();
     let mut steps = new.undo_steps_before(new_leaf, meter);
     if !steps.is_empty() {
@@ -128,8 +131,7 @@ fn deferred_hazard(
     leaf: StateId,
 ) -> Result<Option<Hazard>, Reason> {
     let old = &instance.definition;
-    // The events have a budget of their own, so that an instance does not fail because of its position in
-    // the step.
+    // Use a fresh budget, so that the result does not depend on the position in the bulk step.
     let meter = Meter::default();
     let find = || {
         for event in instance.deferred_names() {
@@ -168,7 +170,8 @@ fn deferred_hazard(
     found
 }
 
-/// Whether the roles of a deferred `event` rule out a transition of `new`, and permit fewer than before.
+/// Whether the sender's roles for a deferred `event` permit fewer transitions in `new` than before,
+/// and not all of them.
 fn loses_permission(
     apply: &Apply<'_>,
     instance: &Instance<'_>,

@@ -2,8 +2,8 @@
 //! may pass through several versions, along their `migrate` tables, but its history
 //! records a single migration.
 //!
-//! `chain` computes what becomes of one instance, and `guard` refuses it if that would repeat or drop
-//! work. A bulk job selects the instances (ADR 101).
+//! `chain` computes the result for one instance, and `guard` refuses it if that would repeat or
+//! drop work. A bulk job selects the instances (ADR 101).
 
 mod chain;
 mod command;
@@ -16,6 +16,8 @@ pub use self::command::{MigrateCommand, MigratedGroup};
 use self::guard::Guard;
 use crate::catalog::{Machine, Route, Routes};
 use crate::instance::{Apply, Instance};
+use crate::invocation::count_migrated_items;
+use crate::transition::{check_caught_up, write_migration};
 
 /// A group lists at most this many versions, because replies are cached and must stay small.
 const MAX_LISTED_RULES: usize = 16;
@@ -41,7 +43,7 @@ impl<'a> Migration<'a> {
         let version = instance.record.version;
         let state = instance.state_name().to_owned();
         let route = self.routes.from(version);
-        let plan = instance.check_caught_up(apply.entry.timestamp_ms).and_then(|()| {
+        let plan = check_caught_up(&instance, apply.entry.timestamp_ms).and_then(|()| {
             let route = route.as_ref().map_err(Clone::clone)?;
             let plan = chain::plan(apply, &instance, route, self.command)?;
             self.guard.check(apply, &instance, route, &plan).map(|()| plan)
@@ -49,9 +51,9 @@ impl<'a> Migration<'a> {
         let mut items = MigrationCounts::default();
         let outcome = match plan {
             Ok(Plan { to, successors, runs, changed_timers, .. }) => {
-                items = apply.count_old_items(&instance, &runs);
-                apply.write_migration(&mut instance, to, &successors);
-                items.started = apply.count_new_items(&instance, &runs);
+                items = count_migrated_items(apply, &mut instance, &runs, |apply, instance| {
+                    write_migration(apply, instance, to, &successors);
+                });
                 items.timers = changed_timers;
                 Ok(instance.state_name().to_owned())
             }

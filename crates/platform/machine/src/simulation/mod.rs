@@ -59,7 +59,7 @@ impl Simulation {
     /// Creates a registry that has `definition`, with the clock at `now_ms`.
     pub fn new(definition: &Definition, now_ms: u64) -> Simulation {
         let machine = definition.name().to_owned();
-        // Waiting work must go on as soon as it can, although the clock stands still.
+        // Retry blocked work without a pause, because the simulated clock does not run.
         let registry = Registry::with_limits(Limits { retry_pause_ms: 0, ..Limits::default() });
         let mut simulation = Simulation { registry, machine, index: 0, now_ms };
         simulation.define(definition);
@@ -84,7 +84,7 @@ impl Simulation {
     pub fn mutate(&mut self, mutation: Mutation, Caller { actor, roles }: Caller) -> Outcome {
         let command = match self.command(mutation, roles) {
             Ok(command) => command,
-            // The registry would reject it too, but without the details.
+            // Reject here, because the registry's rejection would lack the details.
             Err(error) => {
                 let rejection = Rejection::new(RejectionCode::PayloadInvalid, error.to_string());
                 return Outcome::Rejected(rejection);

@@ -1,4 +1,4 @@
-//! Plays one step. The callers differ only in what they observe meanwhile.
+//! Executes one step of a simulation. Callers differ only in their [`Observer`].
 
 use quorate_api::batch::Mutation;
 use quorate_api::history::MAX_TIME_MS;
@@ -10,17 +10,17 @@ use serde_json::{Map, Value};
 use super::step::{Action, Step};
 use super::worker::TaskAction;
 use super::{Simulation, SimulationError};
-use crate::invocation::Remedy;
+use crate::invocation::RepairAction;
 use crate::repair::RepairCommand;
 use crate::state::{Command, Reply};
 
-/// Ends a step in which timers keep starting each other.
+/// The most wake entries in one step. This stops timers that keep starting each other.
 pub(super) const MAX_TIMERS_PER_STEP: usize = 100_000;
 
-/// What the action of a step has led to.
+/// The result of a step's action.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Played {
-    /// It has taken effect.
+    /// The action has taken effect.
     Done,
     /// The state has ignored the event.
     Ignored,
@@ -28,16 +28,16 @@ pub enum Played {
     Deferred,
     /// A worker has acted on a task.
     Worked {
-        /// The input that the worker got.
+        /// The input that the worker received.
         input: Map<String, Value>,
         /// `started`, or the result of its report, such as `completed`.
         result: &'static str,
     },
-    /// It was rejected.
+    /// The action was rejected.
     Rejected {
         /// The code of the rejection, or of the error with which a repair has failed.
         code: String,
-        /// The reason, for people.
+        /// A human-readable reason.
         detail: String,
     },
 }
@@ -59,8 +59,8 @@ impl From<Outcome> for Played {
     }
 }
 
-/// Is called after an action with its result, and with `None` after each timer entry. An error ends
-/// the step.
+/// A callback that receives the result of each action, and `None` after each wake entry. An error
+/// ends the step.
 pub type Observer<'a> = dyn FnMut(&Simulation, Option<&Played>) -> Result<(), SimulationError> + 'a;
 
 impl Simulation {
@@ -92,7 +92,7 @@ impl Simulation {
                 },
                 Err(rejection) => (*rejection).into(),
             },
-            Action::Repair(name, remedy) => self.repair(id, &name, remedy),
+            Action::Repair(name, action) => self.repair(id, &name, action),
         };
         observe(self, Some(&played))?;
         self.wait(self.now_ms, observe)?;
@@ -175,7 +175,7 @@ impl Simulation {
         self.mutate(append, step.caller.clone()).into()
     }
 
-    fn repair(&mut self, id: &str, name: &str, remedy: Remedy) -> Played {
+    fn repair(&mut self, id: &str, name: &str, action: RepairAction) -> Played {
         let machine = self.machine.clone();
         let is_meant =
             |it: &Incident| it.machine == machine && it.instance == id && it.name == name;
@@ -185,7 +185,7 @@ impl Simulation {
         };
         let command = Command::Repair(Box::new(RepairCommand {
             machine,
-            remedy,
+            action,
             ids: vec![incident.id],
             filter: IncidentFilter::default(),
         }));

@@ -17,8 +17,8 @@ use crate::storage::record::decode;
 
 /// The most instances of one machine in a result, beside the simulated one.
 const MAX_OTHERS: usize = 100;
-/// The most that all instances, tasks and messages together may come to take, in bytes. Only the
-/// simulated instance has records, so their limits would not stop a large fan-out.
+/// The most bytes that all instances, tasks and messages together may store. The limits on records
+/// cover only the simulated instance, so they would not stop a large fan-out.
 const MAX_STORED_BYTES: u64 = 8 << 20;
 /// The most records in a result, and likewise the most stops of the clock at a timer.
 const MAX_RECORDS: usize = 5_000;
@@ -43,7 +43,7 @@ pub enum SimulationError {
         "the simulation exceeds {MAX_RECORDS} records or timers, or 4 MiB of data; timers that start each other fire for as long as the clock advances"
     )]
     TooLong,
-    /// The caller's time is up.
+    /// The caller's deadline has passed.
     #[error("the simulation takes too long")]
     OutOfTime,
 }
@@ -120,7 +120,7 @@ struct Run<'a> {
     machine: &'a str,
     /// The feed has been copied to `records` up to here.
     position: LogPosition,
-    /// The same for rejections, as the index of a log entry.
+    /// The log index up to which rejections have been copied to `records`.
     recorded_index: u64,
     records: Vec<HistoryRecord>,
     /// The size of the data and the contexts in `records`.
@@ -131,8 +131,8 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Copies the records of the entries since the last call. The history at the end would not do,
-    /// because retention shortens or deletes it.
+    /// Copies the records of the entries since the last call. Reading the history only at the end
+    /// would miss those that retention has removed.
     fn record_entries(&mut self, simulation: &Simulation) -> Result<(), SimulationError> {
         let Simulation { registry, index, .. } = simulation;
         let machine = self.machine;

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::Caller;
 use super::worker::{Failure, TaskAction};
-use crate::invocation::Remedy;
+use crate::invocation::RepairAction;
 
 /// The instance of a step that names none.
 pub const DEFAULT_ID: &str = "1";
@@ -47,7 +47,7 @@ pub enum Action {
     /// Acts on the task of this name.
     Work(String, TaskAction),
     /// Repairs the oldest incident of this name.
-    Repair(String, Remedy),
+    Repair(String, RepairAction),
     /// Advances the clock by this many milliseconds.
     Skip(u64),
     /// Advances the clock to this time, in milliseconds since the Unix epoch.
@@ -100,11 +100,11 @@ impl TryFrom<SimulationStep> for Step {
             let failure = Failure { code: step.code, message: step.message, permanent };
             Action::Work(task, TaskAction::Fail(failure))
         } else if let Some(name) = step.retry {
-            Action::Repair(name, Remedy::Retry { rerun: step.rerun.unwrap_or(false) })
+            Action::Repair(name, RepairAction::Retry { rerun: step.rerun.unwrap_or(false) })
         } else if let Some(name) = step.resolve {
-            Action::Repair(name, Remedy::Resolve(step.output.map(Value::Object).into()))
+            Action::Repair(name, RepairAction::Resolve(step.output.map(Value::Object).into()))
         } else if let Some(name) = step.discard {
-            Action::Repair(name, Remedy::Discard)
+            Action::Repair(name, RepairAction::Discard)
         } else if let Some(delay) = step.skip {
             Action::Skip(parse_delay_ms(&delay)?)
         } else if let Some(time) = step.until {

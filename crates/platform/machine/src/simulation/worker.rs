@@ -38,9 +38,9 @@ pub struct Failure {
 /// The result of a [`TaskAction`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Worked {
-    /// The input that the worker got.
+    /// The input that the worker received.
     pub input: Map<String, Value>,
-    /// What its report led to. `None` for [`TaskAction::Start`].
+    /// The result of the worker's report. `None` for [`TaskAction::Start`].
     pub report: Option<ReportResult>,
 }
 
@@ -105,7 +105,7 @@ impl Simulation {
         instance
     }
 
-    /// Finds the task that a step means, and starts it unless it is running.
+    /// Finds the task that a step names, and starts it unless it is running.
     pub(super) fn running_task(
         &mut self,
         id: &str,
@@ -116,8 +116,8 @@ impl Simulation {
         if task.lease.is_some() { Ok(task) } else { self.start_task(id, name) }
     }
 
-    /// Finds the task that a step means. A cancelled task and its successor can have the same
-    /// name; an outcome is then meant for the one that is running.
+    /// Finds the task that a step names. A cancelled task and its successor can have the same name;
+    /// an outcome is then meant for the one that is running.
     fn open_task(
         &self,
         id: &str,
@@ -125,12 +125,12 @@ impl Simulation {
         may_be_running: bool,
     ) -> Result<Task, Box<Rejection>> {
         let tasks = self.open_tasks(id);
-        let fits = |task: &&Task| match task.status {
+        let is_eligible = |task: &&Task| match task.status {
             TaskStatus::Scheduled | TaskStatus::Ready => true,
             TaskStatus::Running | TaskStatus::Cancelling => may_be_running,
             TaskStatus::Failed => false,
         };
-        let candidates = tasks.iter().filter(|task| task.task == name).filter(fits);
+        let candidates = tasks.iter().filter(|task| task.task == name).filter(is_eligible);
         candidates.min_by_key(|task| task.lease.is_none()).cloned().ok_or_else(|| {
             let detail = format!(
                 "no task {} waits for a worker; the instance has [{}]",
@@ -178,16 +178,18 @@ impl TaskAction {
     fn into_report(self, lease: Lease) -> Option<Report> {
         match self {
             TaskAction::Start => None,
-            TaskAction::Complete(output) => {
-                Some(Report::Complete { lease, output: output.map(Value::Object) })
-            }
+            TaskAction::Complete(output) => Some(Report::Complete {
+                lease,
+                output: output.map(Value::Object),
+                append_failed: false,
+            }),
             TaskAction::Fail(Failure { code, message, permanent }) => {
                 let error = TaskError {
                     code: code.unwrap_or_else(|| error_code::DEFAULT.to_owned()),
                     message: message.unwrap_or_default(),
                     stack: None,
                 };
-                Some(Report::Fail { lease, error, permanent, delay_ms: None })
+                Some(Report::Fail { lease, error, permanent, delay_ms: None, append_failed: false })
             }
         }
     }

@@ -57,7 +57,7 @@ impl View {
         })
     }
 
-    /// The end of a snapshot, and the summary of a checkpoint.
+    /// Encodes the totals that end a snapshot, and that are the summary of a checkpoint.
     pub(super) fn totals(&self) -> Vec<u8> {
         let definitions = self.db.catalog.definition_count() as u64;
         [&definitions.to_le_bytes()[..], &self.db.instance_count().to_le_bytes(), &MAGIC].concat()

@@ -10,8 +10,8 @@ use super::view::View;
 use crate::error::TableOutcome;
 use crate::test_clock::{ClockCommand, PendingWork, TestClock};
 
-/// Watches run in real time, so an advance must not age events out of the feed before they
-/// are read. This is 200 years, which is further than the clock can move.
+/// The feed's maximum age under a test clock: 200 years, further than the clock can move. Watches
+/// run in real time, so advancing the clock must not evict events before they are read.
 const FEED_MAX_AGE_MS: u64 = 200 * 31_557_600_000;
 
 impl View {
@@ -33,10 +33,11 @@ impl Registry {
             return Some(PendingWork::Background);
         }
         waits_for_tasks
-            .then(|| self.db.tasks.pending_work(&self.db.suspensions, self.db.has_room()))?
+            .then(|| self.db.tasks.pending_work(&self.db.suspensions, self.db.is_within_quota()))?
     }
 
-    /// Returns the entry as machines see it.
+    /// Returns the entry with its timestamp replaced by the time of the test clock, if there is
+    /// one.
     pub(super) fn with_machine_time<'a>(&mut self, log_entry: &'a Context) -> Cow<'a, Context> {
         let mut entry = Cow::Borrowed(log_entry);
         if let Some(clock) = &mut self.view.db.test_clock {
@@ -46,7 +47,8 @@ impl Registry {
         entry
     }
 
-    /// The log time of the next timer entry. Waiting brings no work closer, except the end of a lease.
+    /// The log time of the next wake entry under a test clock. Only leases expire in real time, so
+    /// all other work is either due now or waits for the clock to move.
     pub(super) fn wake_with_test_clock_ms(&self, clock: TestClock) -> Option<u64> {
         if self.pending_work(false).is_some() {
             return Some(clock.log_ms);
@@ -74,14 +76,15 @@ impl Registry {
         };
         let log_ms = self.db.log_ms();
         self.view.db.test_clock = Some(TestClock { now_ms, log_ms });
-        // A separate timer entry would make each step wait for a tick and a second write.
+        // Run the due work in this entry. A separate wake entry would cost a tick and a second
+        // write.
         let mut timer_entry = entry.clone().with_actor(None).with_request_id(None);
         timer_entry.timestamp_ms = log_ms;
         self.wake(&timer_entry);
         TableOutcome::Done
     }
 
-    /// Whether there is nothing but the built-in machine.
+    /// Whether the registry has no instances, and no machine except the built-in one.
     fn is_unused(&self) -> bool {
         self.db.instance_count() == 0 && self.db.catalog.machines().count() == 1
     }

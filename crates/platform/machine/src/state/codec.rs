@@ -1,8 +1,8 @@
 //! The encoding of commands and replies: postcard, derived from the types as they are declared.
 //!
-//! Unlike a stored record, a command is decoded strictly. A node that skipped bytes, or made some
-//! up, would apply another command than its peers. So a new release adds a variant at the end of an
-//! enum rather than a field (`docs/reference/compatibility.md`).
+//! Unlike a stored record, a command is decoded strictly. A node that skipped bytes, or padded
+//! missing ones, would apply a different command from its peers. So a new release adds a variant at
+//! the end of an enum rather than a field (`docs/reference/compatibility.md`).
 //!
 //! Replies are hashed to compare nodes, so equal values must have equal bytes. Tests pin them.
 
@@ -42,7 +42,7 @@ fn decode_exactly<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     }
 }
 
-/// Stores the steps or the replies of a transaction, each as bytes of its own.
+/// Encodes the steps or the replies of a transaction, each as a separate byte string.
 ///
 /// These are the only recursive types. With the derived encoding, a few kilobytes of nested
 /// transactions would overflow the stack, and a list of tiny steps could take much memory.
@@ -53,7 +53,7 @@ pub(super) mod steps {
     use crate::state::command::MAX_TRANSACTION_STEPS;
     use crate::storage::record::to_slice;
 
-    /// The number of `Command::Transact`, and also of `Reply::Transacted`.
+    /// The variant number of both `Command::Transact` and `Reply::Transacted`.
     const TRANSACTION_VARIANT: u32 = 6;
 
     pub(in crate::state) fn serialize<T, S>(steps: &[T], out: S) -> Result<S::Ok, S::Error>

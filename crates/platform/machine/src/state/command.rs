@@ -31,7 +31,7 @@ pub const MAX_TRANSACTION_STEPS: usize = 128;
 /// The log stores a variant by its number, so add new ones at the end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Command {
-    /// Adds versions of machines atomically, if they fit the versions in use.
+    /// Adds versions of machines atomically, if they are compatible with the versions in use.
     Define(DefineCommand),
     /// Creates an instance in the initial state of the newest version.
     Create {
@@ -47,7 +47,7 @@ pub enum Command {
     Propose(ProposeCommand),
     /// Proposes a transition that a principal has signed.
     Signed(SignedProposal),
-    /// Creates an instance in its present state, or fills its streams.
+    /// Imports an instance in a given state, or records of its streams.
     Import(ImportCommand),
     /// Starts, ends or manages tasks.
     Task(TaskCommand),
@@ -73,7 +73,7 @@ pub enum Command {
     Drop {
         /// The machine's name.
         machine: String,
-        /// Whether to delete it even if other machines name it, or its messages are on their way.
+        /// Whether to delete it even if other machines name it, or its messages are in flight.
         force: bool,
     },
     /// Starts a bulk job that moves instances of older versions to the newest version.
@@ -86,24 +86,25 @@ pub enum Command {
     AccessBy {
         /// The change to apply.
         change: AccessChange,
-        /// The caller, as the node that took the request has authenticated it.
+        /// The caller, as authenticated by the node that received the request.
         requester: Requester,
     },
     /// Changes the storage quota or the retention of the feed.
     Configure(#[serde(with = "StorageChangeDef")] StorageChange),
     /// Adopts the rules of time zones, unless the registry has the same release or a later one.
     UpdateTimeZones(Arc<TimeZones>),
-    /// Lets a child run on without its parent, which takes that as its failure. It has no effect if
-    /// the child has reported its outcome already.
+    /// Detaches a child from its parent. The child keeps running, and the parent treats it as
+    /// failed. This has no effect if the child has already reported its outcome.
     Abandon {
         /// The machine of the child.
         machine: String,
         /// The id of the child.
         id: String,
     },
-    /// Like `Delete`, but also hides the instance's events from the feed, and ends its tasks at once.
-    /// A compaction then removes its data from the disks. Without an `etag`, it also succeeds if the
-    /// instance has been deleted already; the reply then has an empty state and revision 0.
+    /// Like `Delete`, but also hides the instance's events from the feed, and ends its tasks
+    /// immediately. A compaction then removes its data from the disks. Without an `etag`, it also
+    /// succeeds if the instance has been deleted already; the reply then has an empty state and
+    /// revision 0.
     Purge {
         /// The machine's name.
         machine: String,
@@ -119,7 +120,7 @@ pub enum Command {
     /// Starts to remove all deleted and purged data from the event log, and then from the files of
     /// every node. [`View::storage_usage`](crate::View::storage_usage) shows the progress.
     Compact,
-    /// Says whether the disks are so full that nothing new may begin, as above the storage quota.
+    /// Sets whether the disk watermark is reached. New work is then rejected, as above the quota.
     Watermark {
         /// Whether too few nodes have free space.
         is_reached: bool,
@@ -134,14 +135,15 @@ pub enum Command {
     Repair(Box<RepairCommand>),
     /// Records where the continuous backup is, so that every leader notices if it has vanished.
     SetBackupLocation {
-        /// Identifies the location. [`View::backup_location`](crate::View::backup_location) returns it.
+        /// The location's hash, for [`View::backup_location`](crate::View::backup_location).
         hash: u64,
     },
-    /// Suspends all machines and housekeeping. It is the first command of a restored cluster, whose open
-    /// work may have been done since the backup. See [`View::is_paused`](crate::View::is_paused).
-    /// It also ends the leases of running tasks in machines that have streams.
+    /// Suspends all machines and housekeeping. It is the first command of a restored cluster, whose
+    /// open work may be done already. See [`View::is_paused`](crate::View::is_paused). It also
+    /// marks the appends of running attempts as incomplete.
     PauseCluster,
-    /// Ends that pause. The outcome is [`Unknown`](crate::TableOutcome::Unknown) if there is none.
+    /// Undoes `PauseCluster`. The outcome is [`Unknown`](crate::TableOutcome::Unknown) if the
+    /// cluster is not paused.
     ResumeCluster,
     /// Appends items to a stream of an instance.
     Append(AppendCommand),
@@ -163,7 +165,7 @@ pub enum Command {
     },
 }
 
-/// The stored form of a change. Its JSON leaves out fields, which a format without names cannot.
+/// The log encoding of a `StorageChange`. Its JSON form omits unset fields; postcard cannot.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "StorageChange")]
 struct StorageChangeDef {
@@ -173,7 +175,7 @@ struct StorageChangeDef {
 }
 
 impl Command {
-    /// Builds the command that adds one definition, whether or not it fits the other machines.
+    /// Builds the command that adds one definition, even if it is incompatible with other machines.
     pub fn force_define(definition: &Definition) -> Command {
         Command::Define(DefineCommand::new([definition], true))
     }
@@ -193,7 +195,7 @@ impl Command {
         }
     }
 
-    /// Builds an append by a caller with every role, which is an import if `body` has records.
+    /// Builds an append that is exempt from role checks, or an import if `body` has records.
     ///
     /// # Errors
     /// If records come with items or a lease, are not consecutive, or are neither items nor ends.
@@ -263,8 +265,8 @@ impl Command {
         }
     }
 
-    /// The machine whose suspension rejects this command, because the command relies on overdue
-    /// timers firing first. Signed proposals and transactions are checked as they are taken apart.
+    /// The machine that must not be suspended for this command, which relies on its overdue timers
+    /// firing first. Signed proposals and transaction steps are checked separately, when applied.
     pub(super) fn machine_that_must_run(&self) -> Option<&str> {
         match self {
             Command::Create { machine, .. }
@@ -278,8 +280,8 @@ impl Command {
             Command::Propose(proposal) => Some(&proposal.machine),
             Command::Bulk(bulk) => Some(&bulk.machine),
             Command::Repair(repair) => Some(&repair.machine),
-            // Workers keep their leases, so that they can report once the machine is resumed.
-            // The other operations touch no instance.
+            // Renewals are allowed, so that workers keep their leases and can report once the
+            // machine is resumed. The other operations touch no instance.
             Command::Task(TaskCommand {
                 operation:
                     Operation::Update { .. }

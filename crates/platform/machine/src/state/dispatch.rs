@@ -1,4 +1,4 @@
-//! Passes each command to the feature that carries it out.
+//! Dispatches each command to the module that applies it.
 //!
 //! Every node runs this code and must store the same reply. Replies therefore hold data, never
 //! message text or suggestions.
@@ -11,14 +11,17 @@ use quorate_replica::state_machine::Context;
 use super::command::Command;
 use super::registry::Registry;
 use super::reply::{Reply, TableChanged};
-use super::transaction::check_running;
+use super::transaction::{apply_step, check_running, transact};
 use crate::access::{AccessChange, Authenticated, SignedProposal, principal_of};
 use crate::catalog::DefineOutcome;
-use crate::deployment::Defined;
+use crate::deployment::{Defined, check_unneeded, deploy};
 use crate::error::{Applied, CheckError, Reason, Rejected, TableOutcome};
 use crate::events::Signature;
 use crate::instance::Accepted;
-use crate::transition::Source;
+use crate::transition::{
+    Source, abandon_child, delete_instance, erase_incidents_later, propose_or_create,
+    purge_instance,
+};
 
 impl Registry {
     /// Validates and applies a command.
@@ -36,31 +39,28 @@ impl Registry {
         match command {
             Command::Propose(proposal) => self
                 .with_apply(entry, meter, |apply| {
-                    apply.propose_or_create(&proposal, Source::Caller)
+                    propose_or_create(apply, &proposal, Source::Caller)
                 })
                 .into(),
             Command::Signed(signed) => self.propose_signed(entry, &signed, meter).into(),
-            Command::Task(step) if step.is_step() => self.with_apply(entry, meter, |apply| {
-                apply.atomically(|apply| apply.apply_task_command(step)).into()
-            }),
             Command::Create { .. } | Command::Import(_) | Command::Append(_) | Command::Task(_) => {
-                self.with_apply(entry, meter, |apply| apply.apply_step(command))
+                self.with_apply(entry, meter, |apply| apply_step(apply, command))
             }
             Command::Transact(steps) => {
-                Reply::Transacted(self.with_apply(entry, meter, |apply| apply.transact(steps)))
+                Reply::Transacted(self.with_apply(entry, meter, |apply| transact(apply, steps)))
             }
             Command::Delete { machine, id, force, skip_undo, etag } => {
                 self.with_apply(entry, meter, |apply| {
-                    apply.delete(machine, id, force, skip_undo, etag).into()
+                    delete_instance(apply, machine, id, force, skip_undo, etag).into()
                 })
             }
             Command::Purge { machine, id, force, skip_undo, etag } => {
                 self.with_apply(entry, meter, |apply| {
-                    apply.purge(machine, id, force, skip_undo, etag).into()
+                    purge_instance(apply, machine, id, force, skip_undo, etag).into()
                 })
             }
             Command::Abandon { machine, id } => self.with_apply(entry, meter, |apply| {
-                apply.abandon(&machine, &id).map(|()| Reply::Abandoned).into()
+                abandon_child(apply, &machine, &id).map(|()| Reply::Abandoned).into()
             }),
             Command::Bulk(_)
             | Command::Migrate(_)
@@ -78,7 +78,7 @@ impl Registry {
             }
             Command::Define(command) => {
                 let author = entry.actor.as_deref().map(principal_of);
-                define_reply(entry, self.view.db.deploy(entry, &command, author))
+                define_reply(entry, deploy(&mut self.view.db, entry, &command, author))
             }
             Command::Drop { machine, force } => self.drop_machine(entry, &machine, force).into(),
             Command::Access(change) => table_reply(entry, self.change_access(change)),
@@ -110,7 +110,7 @@ impl Registry {
             Command::Resume { machine } => table_reply(entry, self.resume(&machine)),
             Command::PauseCluster => {
                 self.view.db.suspensions.is_cluster_paused = true;
-                self.with_apply(entry, meter, |apply| apply.revoke_leases_of_writers());
+                self.with_apply(entry, meter, crate::append::note_restore);
                 table_reply(entry, TableOutcome::Done)
             }
             Command::ResumeCluster => table_reply(entry, self.resume_cluster()),
@@ -144,26 +144,31 @@ impl Registry {
         signed: &SignedProposal,
         meter: &Meter,
     ) -> Applied<Accepted> {
-        let Authenticated { proposal, signer, public_key } =
-            self.view.access.authenticate(&mut self.view.db, entry, signed)?;
-        check_running(&self.db, entry, Some(&proposal.machine))?;
+        let Authenticated { statement, public_key } =
+            self.access.authenticate(&self.db, entry, signed)?;
+        check_running(&self.db, entry, Some(&statement.proposal.machine))?;
         let signature =
             Signature { text: &signed.text, signature: &signed.signature, public_key: &public_key };
-        let entry = entry.clone().with_actor(Some(signer));
-        self.with_apply(&entry, meter, |apply| {
-            apply.propose_or_create(&proposal, Source::Signed(signature))
-        })
+        let entry = entry.clone().with_actor(statement.by.clone());
+        let result = self.with_apply(&entry, meter, |apply| {
+            propose_or_create(apply, &statement.proposal, Source::Signed(signature))
+        });
+        // After a transient rejection, the caller retries with the same signed text.
+        if !result.as_ref().is_err_and(|rejected| rejected.reason.code().is_transient()) {
+            self.view.access.use_signature(&mut self.view.db, &signed.text, &statement);
+        }
+        result
     }
 
     fn drop_machine(&mut self, entry: &Context, name: &str, force: bool) -> Applied<Reply> {
         self.db.check_empty(entry, name)?;
         if !force {
-            self.db.check_unneeded(name).map_err(|reason| Rejected::new(entry, name, reason))?;
+            check_unneeded(&self.db, name).map_err(|reason| Rejected::new(entry, name, reason))?;
         }
         let machine = self.view.db.drop_machine(entry, name);
         self.view.db.tasks.drop_machine(name);
         self.view.scheduler.bulk_jobs.drop_machine(name);
-        self.with_apply(entry, &Meter::default(), |apply| apply.erase_incidents_later(name, None));
+        self.with_apply(entry, &Meter::default(), |apply| erase_incidents_later(apply, name, None));
         self.dropped.extend(machine.versions().map(|version| Arc::clone(&version.definition)));
         Ok(Reply::Dropped { index: entry.entry.index.0, term: entry.entry.term.0 })
     }

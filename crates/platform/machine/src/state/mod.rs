@@ -5,8 +5,8 @@
 //! |---|---|
 //! | `command`, `reply`, `codec` | what enters and leaves the log, and its encoding |
 //! | `dispatch` | passes each command to its feature |
-//! | `transaction` | applies several steps, wholly or not at all |
-//! | `clock` | applies entries at the time of the test clock, and moves that |
+//! | `transaction` | applies several steps atomically |
+//! | `clock` | applies entries at the time of the test clock, and advances it |
 //! | `checkpoint` | saves and loads the metadata of all features |
 //! | `view` | the queries |
 //! | `registry` | the state machine, and its observers |
@@ -26,4 +26,4 @@ pub use self::command::{Command, MAX_TRANSACTION_STEPS};
 pub use self::registry::check_deployment;
 pub use self::registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry, StateObserver};
 pub use self::reply::{Reply, TableChanged, Transacted};
-pub use self::view::View;
+pub use self::view::{FinalOutcome, View};

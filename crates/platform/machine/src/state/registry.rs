@@ -20,13 +20,15 @@ use super::command::Command;
 use super::reply::Reply;
 use super::view::View;
 use crate::access::{Access, Principals};
+use crate::catalog::DefineOutcome;
 use crate::catalog::Machine;
 use crate::choice::Choice;
-use crate::deployment::FileFinding;
-use crate::instance::{Apply, Database};
+use crate::deployment::{Defined, FileFinding, check_definitions};
+use crate::instance::{Apply, Database, publish_notices};
 use crate::limits::Limits;
 use crate::scheduler::Scheduler;
 use crate::storage::Storage;
+use crate::transition::compensate_newly_due;
 use crate::upgrade::{MIGRATIONS, StoreMigration, Upgrade};
 
 /// The highest feature level that this release of the registry supports.
@@ -50,8 +52,8 @@ pub struct Registry {
     pub(super) view: View,
     /// The store migrations that this binary knows.
     migrations: &'static [StoreMigration],
-    /// The definitions of deleted machines. Freeing thousands of large ones at once would take
-    /// seconds, so each command frees one.
+    /// The definitions of deleted machines. Each command frees one, because freeing thousands of
+    /// large ones in one go would take seconds.
     pub(super) dropped: Vec<Arc<Definition>>,
     entry_work: EntryWork,
     observers: Observers,
@@ -72,7 +74,7 @@ impl EntryWork {
     }
 }
 
-/// Sees each command being applied, for example to time it. It must not block.
+/// Observes each command as it is applied, for example to time it. It must not block.
 pub trait ApplyObserver: Send + Sync {
     /// Called before a command is applied.
     fn before(&mut self);
@@ -80,8 +82,8 @@ pub trait ApplyObserver: Send + Sync {
     fn after(&mut self, entry: &Context);
 }
 
-/// Sees the state after each change, for example to wake the requests that wait for tasks. It runs
-/// on the thread that applies commands, so it must be quick.
+/// Observes the state after each change, for example to wake the requests that wait for tasks. It
+/// runs on the thread that applies commands, so it must be quick.
 pub trait StateObserver: Send + Sync {
     /// Called after a command has been applied, before its reply is sent.
     fn applied(&self, view: &View, entry: &Context, reply: &Reply);
@@ -89,10 +91,10 @@ pub trait StateObserver: Send + Sync {
     fn changed(&self);
     /// Called after the state was replaced, which may have changed any stream.
     fn replaced(&self) {}
-    /// Called after a command or a timer entry that may have changed what a reader at the end of one
-    /// of this instance's streams gets.
+    /// Called after a command or a wake entry that may have changed one of this instance's
+    /// streams, so that readers waiting at its end can wake up.
     fn stream_changed(&self, _machine: &str, _id: &str) {}
-    /// Called for each step that an entry takes by its own choice.
+    /// Called for each scheduling decision that the semantics leave open. See [`Choice`].
     fn chosen(&self, _step: Choice<'_>) {}
 }
 
@@ -212,7 +214,7 @@ impl Registry {
     ) -> T {
         let observers = &self.observers.state;
         let on_step = &|step: Choice<'_>| observers.iter().for_each(|it| it.chosen(step));
-        work(&mut Apply { db: &mut self.view.db, entry, meter, on_step })
+        work(&mut Apply::new(&mut self.view.db, entry, meter, on_step))
     }
 
     fn notify_changed(&self) {
@@ -235,7 +237,7 @@ impl Registry {
         }
     }
 
-    /// Continues from what the table holds, after its contents were replaced.
+    /// Reloads the metadata and notifies the observers, after the table's contents were replaced.
     fn reload(&mut self) -> io::Result<()> {
         self.view.load_metadata(self.migrations)?;
         self.notify_principals();
@@ -244,7 +246,7 @@ impl Registry {
         Ok(())
     }
 
-    /// When background work is due next, on the clock that machines see.
+    /// When background work is next due, in machine time (the test clock's, if there is one).
     pub(super) fn next_work_ms(&self) -> Option<u64> {
         let suspensions = &self.db.suspensions;
         let must_upgrade =
@@ -257,14 +259,15 @@ impl Registry {
         all.into_iter().flatten().min()
     }
 
-    /// Whether the cluster has stood still before `entry`, as on a host that was paused.
+    /// Whether the cluster was frozen before `entry`, as on a paused host: a wake entry is
+    /// overdue.
     fn was_frozen(&self, entry: &Context) -> bool {
         let Some(max_lag_ms) = self.db.limits().max_timer_lag_ms else { return false };
         let is_long_ago = |time_ms| entry.timestamp_ms.saturating_sub(time_ms) > max_lag_ms;
         is_long_ago(self.db.log_ms()) && self.wake_at_ms().is_some_and(is_long_ago)
     }
 
-    /// Returns the entry as machines see it.
+    /// Advances all clocks to `log_entry`, and returns that entry in machine time.
     fn begin<'a>(&mut self, log_entry: &'a Context) -> Cow<'a, Context> {
         let was_frozen = self.was_frozen(log_entry);
         let entry = self.with_machine_time(log_entry);
@@ -274,7 +277,8 @@ impl Registry {
         entry
     }
 
-    /// Counts from the reply, because a rollback would also undo the count of its own rejection.
+    /// Counts a rejection in the statistics. This uses the final reply, because a count made
+    /// earlier would be undone by the rejection's rollback.
     fn count_rejection(&mut self, reply: &Reply) {
         let first = if let Reply::Transacted(all) = reply { all.replies.first() } else { None };
         if let Reply::Rejected(rejected) = first.unwrap_or(reply) {
@@ -298,7 +302,7 @@ impl Registry {
         let outer = self.view.db.suspensions.begin_housekeeping();
         let used_bytes = self.db.used_bytes();
         work(&mut self.view);
-        // Work may wait for the room that expired or deleted records have taken.
+        // Cleanup has freed quota, so retry the blocked work that may be waiting for it.
         if self.db.used_bytes() < used_bytes {
             self.view.db.blocked.note_change();
         }
@@ -334,14 +338,14 @@ impl StateMachine for Registry {
     }
 
     fn apply(&mut self, log_entry: &Context, command: Command) -> Reply {
-        // First, so that the observer does not attribute this work to the command.
+        // Free one dropped definition first, so that the observer does not time it as the
+        // command's.
         self.dropped.pop();
         if let Some(observer) = &mut self.observers.apply {
             observer.before();
         }
         let entry = &*self.begin(log_entry);
-        // Each command has a meter of its own, so its reply does not depend on its place in a
-        // group.
+        // Each command has its own meter, so that its reply does not depend on how it is batched.
         let meter = Meter::default();
         let is_fully_metered = is_fully_metered(&command);
         let is_resume = matches!(command, Command::Resume { .. });
@@ -349,10 +353,10 @@ impl StateMachine for Registry {
         let reply = self.dispatch(entry, command, &meter);
         self.count_rejection(&reply);
         self.with_apply(entry, &meter, |apply| {
-            apply.compensate_newly_due();
-            apply.publish_notices();
+            compensate_newly_due(apply);
+            publish_notices(apply);
         });
-        // Otherwise each step would make waiting work due again, and so keep the clock from moving.
+        // Clock commands must not wake waiting work: due work keeps the test clock from moving.
         if !is_clock {
             self.view.db.blocked.note_change();
         }
@@ -363,14 +367,21 @@ impl StateMachine for Registry {
         if let Some(observer) = &mut self.observers.apply {
             observer.after(log_entry);
         }
-        // If resumed housekeeping panicked in this entry, a suspension at this entry could not help:
-        // the command would lift it again.
+        // Skip housekeeping after `Resume`. If it panicked here, suspending it and replaying the
+        // entry would not help, because the command would resume it again.
         if !is_resume {
             self.finish(&meter);
         }
         let units = if is_fully_metered { meter.spent() } else { usize::MAX };
         self.entry_work.add(entry.entry, units);
         reply
+    }
+
+    fn is_transient(reply: &Reply) -> bool {
+        if let Reply::Defined(Defined { outcome, .. }) = reply {
+            return matches!(outcome, DefineOutcome::Full { .. } | DefineOutcome::DiskSpaceLow);
+        }
+        reply.rejection().is_some_and(|rejected| rejected.reason.code().is_transient())
     }
 
     fn is_entry_full(&self) -> bool {
@@ -387,7 +398,7 @@ impl StateMachine for Registry {
             return false;
         }
         let before = reply.clone();
-        // Earlier commands of the same entry come before the purge too.
+        // Add 1 to also redact the replies to earlier commands in the purge's own log entry.
         reply.redact(purges.last.index + 1);
         *reply != before
     }
@@ -480,10 +491,10 @@ impl OnDisk for Registry {
     }
 }
 
-/// Returns the findings that applying `definitions` to an empty cluster would give, except for those
-/// about machines that none of them defines.
+/// Returns the findings that applying `definitions` to an empty cluster would give, except for
+/// those about machines that none of them defines.
 pub fn check_deployment(definitions: &[Arc<Definition>]) -> Vec<FileFinding> {
-    Registry::new().view().db.check_deployment(definitions)
+    check_definitions(&Registry::new().view().db, definitions)
 }
 
 #[cfg(test)]

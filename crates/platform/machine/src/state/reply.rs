@@ -77,8 +77,18 @@ pub struct TableChanged {
 }
 
 impl Reply {
-    /// Removes the values that rejections quote, unless the reply is known to be from after the log
-    /// index `purged`. A reply does not say which instance it is about, so all of them lose these.
+    /// Returns the rejection of the command, or of a step of its transaction.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other replies contain no rejection")]
+    pub fn rejection(&self) -> Option<&Rejected> {
+        match self {
+            Reply::Rejected(rejected) => Some(rejected),
+            Reply::Transacted(all) => all.replies.first()?.rejection(),
+            _ => None,
+        }
+    }
+
+    /// Removes the values that rejections quote, unless the reply's log index is at least `purged`.
+    /// A reply does not name its instance, so this applies to the replies about all instances.
     #[expect(clippy::wildcard_enum_match_arm, reason = "most replies hold only names and numbers")]
     pub(super) fn redact(&mut self, purged: u64) {
         match self {

@@ -60,7 +60,7 @@ mod tests {
             assert!(middle_of(bucket_of(value)).abs_diff(value) <= value / 64, "{value}");
             assert!(bucket_of(value.saturating_sub(1)) <= bucket_of(value), "{value}");
         }
-        // The numbers are stored.
+        // Pin the bucket numbers, because they are stored.
         assert_eq!([0, 63, 64, 66, 1_000, u64::MAX].map(bucket_of), [0, 63, 64, 65, 190, 1_919]);
     }
 

@@ -21,17 +21,17 @@ pub const MAX_TRIGGERS_PER_EDGE: usize = 16;
 pub(super) struct MachineStatistics {
     /// The time of the first creation or transition.
     since_ms: Option<u64>,
-    /// Sorted by `from` and `to`. A change after a clone copies only one of them.
+    /// The edges, sorted by `from` and `to`. Each is in an `Arc`, so a change copies only one.
     edges: Vec<Arc<Edge>>,
-    /// The creations and transitions along edges for which there was no room.
+    /// The count of creations and transitions along edges that exceeded the limit on edges.
     dropped: Option<Counter>,
-    /// By the state and the name of the timer.
+    /// The failures of timers, by state and timer name.
     timer_failures: BTreeMap<(Arc<str>, Arc<str>), Counter>,
-    /// By the number of the code.
+    /// The rejections, by the number of their code.
     rejections: BTreeMap<u8, Counter>,
-    /// The number of counters with all their labels.
+    /// The number of fully labeled counters.
     pub(super) series: usize,
-    /// Whether the table has an older copy, or none. Local to this node.
+    /// Whether the statistics have changed since they were last saved. Local to this node.
     #[serde(skip)]
     pub(super) is_unsaved: bool,
 }
@@ -79,8 +79,7 @@ pub(super) fn counted_rejections(code: u8) -> Counted {
     Counted::Rejections(code.unwrap_or_else(|| broken_invariant("unknown rejection code")))
 }
 
-/// In the methods that count, `all_series` is the number of counters with all their labels in the
-/// whole registry.
+/// In the counting methods, `all_series` is the number of fully labeled counters in the registry.
 impl MachineStatistics {
     pub(super) fn edge_count(&self) -> usize {
         self.edges.len()
@@ -135,7 +134,7 @@ impl MachineStatistics {
         if !self.timer_failures.contains_key(&names) {
             let mut series = SeriesCounts { in_machine: &mut self.series, in_registry: all_series };
             let counter = series.new_counter();
-            // Only the metrics show these counts, so names that they would not show are not kept.
+            // Drop names that would not become labels, since only the metrics show these counts.
             if counter.labels != Labels::All {
                 names = (OVERFLOW_LABEL.into(), OVERFLOW_LABEL.into());
             }

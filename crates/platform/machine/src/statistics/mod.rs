@@ -41,7 +41,7 @@ pub(crate) struct Statistics {
     /// The rejections of commands for machines that do not exist, by the number of their code.
     /// Callers choose those names, so they must not become labels.
     unknown_machines: Arc<BTreeMap<u8, u64>>,
-    /// The numbers of edges, and of counters with all their labels, in all machines.
+    /// The number of edges in all machines. `series` is that of fully labeled counters.
     edges: usize,
     series: usize,
     #[serde(skip)]
@@ -116,8 +116,8 @@ impl Statistics {
         limits: &Limits,
     ) {
         self.transitions += 1;
-        let has_room = self.edges < limits.max_edges;
-        let max_edges = if has_room { limits.max_edges_per_machine } else { 0 };
+        let is_within_quota = self.edges < limits.max_edges;
+        let max_edges = if is_within_quota { limits.max_edges_per_machine } else { 0 };
         let is_new_edge = self.update(machine, |machine, series| {
             machine.count_traversal(traversal, max_edges, series)
         });

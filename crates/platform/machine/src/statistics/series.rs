@@ -1,8 +1,8 @@
-//! Which counts get a series of their own in the metrics.
+//! Limits the cardinality of metrics: decides which counts have a series of their own.
 //!
 //! Users choose the names of machines, states and events, so the number of series must be bounded.
-//! A count gets its labels when it is first used and keeps them, because Prometheus expects that a
-//! counter never moves to another series.
+//! A count receives its labels when it is first used and keeps them, because Prometheus expects
+//! that a counter never moves to another series.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 /// The label value that stands for all names without a series of their own. No name can equal it.
 pub const OVERFLOW_LABEL: &str = "(other)";
 
-/// The most counters with names, and likewise the most states with gauges.
+/// The most fully labeled counters in the registry, and likewise the most states with gauges.
 pub const MAX_SERIES: usize = 1_000;
 
-/// The most of those that one machine gets.
+/// Like [`MAX_SERIES`], for one machine.
 pub const MAX_SERIES_PER_MACHINE: usize = 200;
 
 /// One counter of a machine. All versions of the machine share it.
@@ -51,13 +51,13 @@ pub enum Counted {
     Rejections(RejectionCode),
 }
 
-/// How many of the names of a count appear in its series.
+/// Which labels a counter has in the metrics.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Labels {
     All,
-    /// The machine had no room for another series.
+    /// Only the machine's name, because the machine had reached its limit of series.
     OnlyMachine,
-    /// The registry had no room for another series.
+    /// No labels, because the registry had reached its limit of series.
     None,
 }
 
@@ -68,14 +68,14 @@ pub(super) struct Counter {
     pub(super) labels: Labels,
 }
 
-/// The number of counters with all their labels, in one machine and in all.
+/// The number of fully labeled counters, in one machine and in the registry.
 pub(super) struct SeriesCounts<'a> {
     pub(super) in_machine: &'a mut usize,
     pub(super) in_registry: &'a mut usize,
 }
 
 impl SeriesCounts<'_> {
-    /// Creates a counter at 0, with as many labels as there is room for.
+    /// Creates a counter at 0, with as many labels as the limits on series allow.
     pub(super) fn new_counter(&mut self) -> Counter {
         let labels = if *self.in_machine >= MAX_SERIES_PER_MACHINE {
             Labels::OnlyMachine
@@ -91,7 +91,7 @@ impl SeriesCounts<'_> {
 }
 
 impl Counted {
-    /// Replaces all names that users have chosen.
+    /// Replaces all user-chosen names with [`OVERFLOW_LABEL`].
     pub(super) fn without_names(&self) -> Counted {
         let other = || Arc::from(OVERFLOW_LABEL);
         match self {
@@ -110,7 +110,7 @@ impl Counted {
 #[derive(Default)]
 pub(super) struct SeriesList {
     named: Vec<(Series, u64)>,
-    /// There are few of these, so they are searched one by one.
+    /// The series with overflow labels. There are few, so a linear search suffices.
     overflow: Vec<(Series, u64)>,
 }
 

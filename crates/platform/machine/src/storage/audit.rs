@@ -1,4 +1,4 @@
-//! The worksheet of [`View::audit`](crate::View::audit).
+//! Collects the findings of [`View::audit`](crate::View::audit).
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -8,14 +8,14 @@ use quorate_store::Slice;
 use super::Storage;
 use super::key::Key;
 
-/// What the features have found while they recounted their state.
+/// The keys, sizes and problems that the modules find while they recount their state.
 ///
 /// Each feature reads its records, and names the keys that must exist because of them. A key that
 /// no feature names has leaked. So a new kind of key fails the audit until its owner recounts it.
 #[derive(Default)]
 pub(crate) struct Audit {
     expected_keys: BTreeSet<Slice>,
-    /// What the records add to the storage quota, in bytes.
+    /// The bytes that the records count against the storage quota.
     pub(crate) quota_bytes: u64,
     problems: Vec<String>,
 }
@@ -25,7 +25,7 @@ impl Audit {
         self.expected_keys.insert(key.into());
     }
 
-    /// Returns the entries under `prefix`, which need no other record to justify them.
+    /// Returns the entries under `prefix`, and marks all their keys as expected.
     pub(crate) fn records(&mut self, storage: &Storage, prefix: &Key) -> Vec<(Slice, Slice)> {
         let records: Vec<_> = storage.scan(prefix).collect();
         self.expected_keys.extend(records.iter().map(|(key, _)| key.clone()));
@@ -39,8 +39,8 @@ impl Audit {
         }
     }
 
-    pub(crate) fn require(&mut self, rule: &str, holds: bool, evidence: &dyn Debug) {
-        if !holds {
+    pub(crate) fn require(&mut self, rule: &str, is_met: bool, evidence: &dyn Debug) {
+        if !is_met {
             self.problems.push(format!("{rule}: not true of {evidence:?}"));
         }
     }

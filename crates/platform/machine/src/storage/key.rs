@@ -7,7 +7,8 @@ use super::broken_invariant;
 
 /// The first byte of each key. The module that owns a kind documents the rest of its keys.
 pub(crate) mod kind {
-    /// Alone, the format of the table. With a [`Feature`](super::Feature), that feature's metadata.
+    /// On its own, the key of the table's format version. Followed by a
+    /// [`Feature`](super::Feature), the key of that feature's metadata.
     pub(crate) const METADATA: u8 = 1;
 
     // catalog
@@ -20,7 +21,8 @@ pub(crate) mod kind {
     pub(crate) const OCCUPANCY: u8 = 6;
     pub(crate) const INDEX: u8 = 7;
     pub(crate) const DEFERRED: u8 = 8;
-    pub(crate) const DEFERRED_BY: u8 = 9;
+    pub(crate) const WAITER: u8 = 9;
+    pub(crate) const QUEUE_HEAD: u8 = 10;
     // job
     pub(crate) const JOB: u8 = 12;
     pub(crate) const CHANNEL: u8 = 13;
@@ -45,7 +47,7 @@ pub(crate) mod kind {
     pub(crate) const STATISTICS: u8 = 32;
     pub(crate) const SIGNATURE: u8 = 34;
     pub(crate) const TIME_ZONES: u8 = 40;
-    /// Apart from the kinds of tasks, because it outlasts them.
+    /// Task receipts. They are outside the range of `TASKS`, because they outlive their tasks.
     pub(crate) const RECEIPT: u8 = 44;
 
     /// The first of 16 kinds that belong to tasks.
@@ -85,10 +87,10 @@ impl Feature {
     }
 }
 
-/// Ends a text within a key. UTF-8 never has this byte, whereas a text may contain zeros.
+/// Terminates a string within a key. Unlike a zero byte, this byte never occurs in UTF-8.
 const END_OF_TEXT: u8 = 0xfe;
 
-/// A key of the table, or the start of some.
+/// A key of the table, or a key prefix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Key(SmallVec<[u8; 48]>);
 
@@ -112,8 +114,8 @@ impl Key {
         self.bytes(&number.to_be_bytes())
     }
 
-    /// Appends a number that is usually small: its length, and then its significant bytes. This keeps the
-    /// order. A key of up to 20 bytes needs no allocation, and is much faster to compare.
+    /// Appends a number that is usually small: its length, and then its significant bytes. This
+    /// keeps the order. A key of up to 20 bytes needs no allocation, and is much faster to compare.
     #[inline]
     pub(crate) fn short_number(mut self, number: u64) -> Key {
         let zeros = u8::try_from(number.leading_zeros() / 8).expect("it is at most 8");
@@ -124,7 +126,7 @@ impl Key {
         self
     }
 
-    /// Appends a text, such that no other text has it as a prefix.
+    /// Appends a string and a terminator, so that no encoded string is a prefix of another.
     #[inline]
     pub(crate) fn text(mut self, text: &str) -> Key {
         self.0.extend(text.bytes());
@@ -132,7 +134,7 @@ impl Key {
         self
     }
 
-    /// The least key after all that start with this one.
+    /// The exclusive upper bound of all keys with this prefix.
     pub(crate) fn end(&self) -> Key {
         let last = self.0.iter().rposition(|byte| *byte < u8::MAX).expect("no kind is 255");
         Key(SmallVec::from_slice(&self.0[..last])).bytes(&[self.0[last] + 1])

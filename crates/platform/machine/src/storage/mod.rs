@@ -97,8 +97,8 @@ pub(crate) fn broken_invariant(what: &str) -> ! {
     panic!("the stored state breaks an invariant, which is a bug: {what}")
 }
 
-/// Like [`broken_invariant`], while metadata is loaded. The kind is not `InvalidData`, because the
-/// node would take that for damage.
+/// Like [`broken_invariant`], but returns an error, for loading metadata. Its kind is not
+/// `InvalidData`, because the node would treat that as disk corruption.
 pub(crate) fn inconsistent(what: impl fmt::Display) -> io::Error {
     io::Error::other(format!("the stored state breaks an invariant, which is a bug: {what}"))
 }

@@ -2,7 +2,7 @@
 //! the fields of a struct in their order, without names or tags.
 //!
 //! A record can still gain fields at its end. Bytes that an older record lacks are read as zeros,
-//! which postcard takes for 0, `false`, `None`, an empty text or list, or the first variant of an
+//! which postcard decodes as 0, `false`, `None`, an empty text or list, or the first variant of an
 //! enum. Choose the type of a new field so that this is the right value for old records.
 
 use std::sync::Arc;
@@ -13,8 +13,35 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::broken_invariant;
 
-/// How many bytes a record may lack. Without a limit, a wrong length could make a list endless.
+/// The most bytes that are padded with zeros. Without a limit, a corrupt length could make decoding
+/// a list endless.
 const MAX_MISSING_BYTES: usize = 64;
+
+/// Guards a decoded record against being dropped with changes that were not saved.
+///
+/// The record cannot save itself on drop, because several changes share one write, and the last of
+/// them decides whether that write is a revision.
+#[derive(Debug, Default)]
+pub(crate) struct SaveGuard {
+    has_changes: bool,
+}
+
+impl SaveGuard {
+    pub(crate) fn note_change(&mut self) {
+        self.has_changes = true;
+    }
+
+    /// Notes that the record has been saved or deleted, or that its changes are rolled back.
+    pub(crate) fn release(&mut self) {
+        self.has_changes = false;
+    }
+}
+
+impl Drop for SaveGuard {
+    fn drop(&mut self) {
+        assert!(!self.has_changes || std::thread::panicking(), "a changed record was not saved");
+    }
+}
 
 /// Appends a record to `out`.
 pub(crate) fn encode(record: &impl Serialize, out: &mut Vec<u8>) {
@@ -49,12 +76,14 @@ pub(crate) fn try_decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> postcard::R
     T::deserialize(&mut postcard::Deserializer::from_flavor(source))
 }
 
-/// Decodes a text with one allocation. serde's own implementation goes through a `Box`, and takes two.
+/// Decodes a text with one allocation. serde's own implementation goes through a `Box`, and needs
+/// two.
 pub(crate) fn shared_text<'a, D: Deserializer<'a>>(source: D) -> Result<Arc<str>, D::Error> {
     <&str>::deserialize(source).map(Arc::from)
 }
 
-/// Writes the varints of one byte, which most fields are, without a call to `memcpy` for each.
+/// A postcard sink that pushes single bytes directly. Most fields are one-byte varints, so this
+/// saves a `memcpy` call for each.
 struct Append<'a>(&'a mut Vec<u8>);
 
 impl ser_flavors::Flavor for Append<'_> {
@@ -80,7 +109,7 @@ impl ser_flavors::Flavor for Append<'_> {
     }
 }
 
-/// Reads a record, and then some zeros.
+/// A postcard source that yields a record's bytes, and then up to `padding` zeros.
 struct ZeroPadded<'a> {
     rest: &'a [u8],
     padding: usize,

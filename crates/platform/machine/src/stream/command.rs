@@ -10,14 +10,13 @@ use quorate_definition::object::check_value;
 use quorate_definition::{MAX_NAME_BYTES, check_name};
 use serde::{Deserialize, Serialize};
 
-use super::MAX_KEPT_STREAMS;
 use super::record::{RecordContent, StoredRecord};
 use crate::error::{CheckError, at_most, check_instance, malformed};
 
-/// Offsets stay exact in JavaScript, however much is appended after an import.
+/// The highest offset of an import. It leaves headroom below JavaScript's limit for exact integers.
 const MAX_IMPORTED_OFFSET: u64 = 1 << 52;
 
-/// Appends items to a stream, all or none. The instance gets no revision.
+/// Appends items to a stream, all or none. The instance's revision does not change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AppendCommand {
     /// The machine's name.
@@ -29,7 +28,7 @@ pub struct AppendCommand {
     /// 1 to [`MAX_APPEND_ITEMS`] JSON texts, with at most [`MAX_ITEM_BYTES`] each and
     /// [`MAX_APPEND_BYTES`] together.
     pub items: Vec<String>,
-    /// The lease of a running attempt at one of the instance's tasks, which the items then name.
+    /// The lease of a running task of the instance. The items then record that attempt.
     pub lease: Option<Lease>,
     /// The roles that the caller has for this machine. `None` stands for every role.
     pub roles: Option<Vec<String>>,
@@ -70,9 +69,6 @@ pub(crate) fn check_records(
 
 /// Checks the streams of an imported instance.
 pub(crate) fn check_extents(extents: &BTreeMap<String, StreamExtent>) -> Result<(), CheckError> {
-    if extents.len() > MAX_KEPT_STREAMS {
-        return Err(malformed("streams")(format!("an instance has at most {MAX_KEPT_STREAMS}")));
-    }
     for (name, extent) in extents {
         check_stream(name)?;
         let least = extent.first_offset.max(extent.length);

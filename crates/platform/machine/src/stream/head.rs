@@ -23,28 +23,27 @@ pub(crate) struct StreamKey<'a> {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Head {
-    /// Stands for the stream in the keys of its records, which keeps those short.
+    /// The stream's id in the keys of its records, which keeps those keys short.
     pub(super) number: u64,
+    /// Neither its first offset nor its length exceeds its next offset.
     pub(crate) extent: StreamExtent,
-    /// The offsets that an import has reserved, and has yet to fill.
+    /// The offsets that an import has reserved, and has yet to fill. They lie within `extent`.
     pub(super) missing: Range<u64>,
-    /// The session of that import, if it has one. No other may fill them, because it could be meant
-    /// for an earlier instance with the same id.
+    /// The client session of that import, if any. No other session may fill the offsets, because it
+    /// could be meant for an earlier instance with the same id.
     pub(super) import_session: Option<u128>,
     /// How many of the stored records are items.
     pub(super) stored_items: u64,
     /// The logical size of the stored records.
     pub(super) record_bytes: u64,
-    /// When the age of the oldest record counts from. That is before its time if a restore has set
-    /// log time back, or else it would keep all later records from expiring.
+    /// The time from which the oldest record's age counts. It is capped if a restore has set log
+    /// time back, or that record would keep all later ones from expiring.
     pub(super) oldest_ms: u64,
-    /// The log index at which the stream was created, or last got a record.
+    /// The log index at which the stream was created, or last received a record.
     pub(crate) index: u64,
     /// The attempts that have appended, and whose end is not written yet.
     pub(crate) open_attempts: u64,
-    /// The instance's last version that has declared the stream.
-    pub(crate) version: Option<u64>,
-    /// The retention in that version, so that housekeeping need not read the instance.
+    /// The retention at the last append, so that housekeeping need not look up the machine.
     pub(super) max_items: Option<u64>,
     pub(super) max_age_ms: Option<u64>,
 }
@@ -83,22 +82,23 @@ impl Head {
             .collect()
     }
 
-    /// Whether items are stored, or are still being imported.
-    pub(crate) fn has_items(&self) -> bool {
-        self.stored_items > 0 || !self.missing.is_empty()
+    pub(super) fn assert_invariants(&self) {
+        let StreamExtent { first_offset, next_offset, length } = self.extent;
+        assert!(first_offset <= next_offset && length <= next_offset);
+        assert!(self.stored_items <= next_offset - first_offset);
+        let Range { start, end } = self.missing;
+        assert!(start == end || (first_offset <= start && start < end && end <= next_offset));
     }
 
-    /// What the stream adds to the storage quota.
+    /// The bytes that the stream counts against the storage quota.
     pub(super) fn size(&self) -> u64 {
         HEAD_BYTES + self.record_bytes
     }
 
-    /// Takes the settings that `definition` has for the stream, if it declares it.
+    /// Copies the retention that `definition` declares for the stream.
     pub(super) fn adopt(&mut self, definition: &Definition, name: &str) {
-        if let Some(declared) = definition.stream(name) {
-            self.version = Some(definition.version());
-            self.max_items = declared.max_items;
-            self.max_age_ms = declared.max_age_ms;
-        }
+        let declared = definition.stream(name).expect("the version declares the stream");
+        self.max_items = declared.max_items;
+        self.max_age_ms = declared.max_age_ms;
     }
 }

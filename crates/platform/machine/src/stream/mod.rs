@@ -1,8 +1,8 @@
 //! Streams: append-only sequences of records that belong to an instance, but are stored apart from
 //! it (`docs/reference/streams.md`, ADR 114).
 //!
-//! This module knows nothing about states or leases. An instance is given by the event that created
-//! it, its *owner*.
+//! This module knows nothing about states or leases. An instance is identified by the event that
+//! created it, its *owner*.
 //!
 //! | file | contents | keys |
 //! |---|---|---|
@@ -36,19 +36,15 @@ use self::retention::Due;
 use crate::quota::Quota;
 use crate::storage::Storage;
 
-/// The most streams of an instance, including those that its version no longer declares. It bounds
-/// the work of a deletion.
-pub(crate) const MAX_KEPT_STREAMS: usize = 256;
-
 /// Whether every item that was stored with the type `old` can be read as one of `new`.
 pub(crate) fn admits_stored_items(new: &Field, old: &Field) -> bool {
     new.accepts_all(old) && adds_only_optional_members(new, old)
 }
 
-/// A default is not enough for a new member, because stored items do not get it.
+/// Whether all members that `new` adds are optional. Defaults do not apply to stored items.
 fn adds_only_optional_members(new: &Field, old: &Field) -> bool {
     if let Some(item) = new.item() {
-        // A map also admits the members of an object.
+        // A new map can replace an old object, so check its item type against each old member.
         let mut earlier = old.item().into_iter().chain(old.members());
         return earlier.all(|old| adds_only_optional_members(item, old));
     }
@@ -73,8 +69,8 @@ pub enum StreamStart {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Streams {
     last_number: u64,
-    /// The index of due times has no entry before this. A scan starts here, so that it need not skip
-    /// what earlier steps have removed.
+    /// A lower bound for the index of due times. Scans start here, to skip the tombstones of
+    /// earlier steps.
     first_due: Option<Due>,
     /// The sequence numbers of the deleted streams that still have records.
     deleted: Range<u64>,

@@ -14,14 +14,14 @@ use crate::storage::{Storage, broken_invariant};
 /// The logical size of the key of a record.
 const KEY_BYTES: usize = 16;
 
-/// A record of a stream, as the table and an import hold it. Its offset follows from its place.
+/// A record of a stream, as stored and imported. Its offset is implied by its position.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StoredRecord {
     /// When it was appended, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// The attempt that has appended the item, or that has ended.
     pub attempt: Option<StreamAttempt>,
-    /// What the record says.
+    /// The item, or the end of the attempt.
     pub content: RecordContent,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn record_key(stream: u64, offset: u64) -> Key {
     records_of(stream).number(offset)
 }
 
-/// What an encoded record adds to the storage quota.
+/// The bytes that an encoded record counts against the storage quota.
 pub(super) fn size_of_record(bytes: &[u8]) -> u64 {
     (KEY_BYTES + bytes.len()) as u64
 }
@@ -99,7 +99,7 @@ impl Head {
         if self.missing.contains(&offset) {
             return Err(QueryError::StreamImporting { offset });
         }
-        // This is where followers wait, so it should not cost a seek.
+        // Avoid a seek at the end of the stream, where tailing readers poll.
         if offset == next_offset {
             return Ok(Vec::new());
         }

@@ -11,17 +11,17 @@ use crate::storage::broken_invariant;
 use crate::storage::key::{Key, kind, last_number, second_last_number};
 use crate::storage::record::{decode, to_slice};
 
-/// Records expire at multiples of this, so that a busy stream does not cause a timer entry for each.
+/// Expiry times are rounded up to this interval, so that one wake entry removes many records.
 const EXPIRY_INTERVAL_MS: u64 = 1_000;
-/// The work that an append spends on `maxItems`. It covers the largest append, unless that displaces
-/// much larger items. Housekeeping does the rest.
+/// The work that an append spends on `maxItems`. It covers the largest append, unless that
+/// displaces much larger items. Housekeeping does the rest.
 const EXCESS_BUDGET: usize = 30_000;
 
 /// What is left of a deleted stream.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DeletedStream {
     pub(super) number: u64,
-    /// A scan starts here, so that it need not skip what earlier steps have removed.
+    /// The offset at which removal resumes, to skip the tombstones of earlier steps.
     first_offset: u64,
 }
 
@@ -51,7 +51,8 @@ fn removal_cost(record: &[u8]) -> usize {
 }
 
 impl Head {
-    /// Retention waits for an import, because it removes records in their order.
+    /// Whether there are records to remove. Removal is in order, so it waits for an import to
+    /// finish.
     fn can_remove(&self) -> bool {
         self.missing.is_empty() && self.extent.first_offset < self.extent.next_offset
     }
@@ -60,7 +61,7 @@ impl Head {
         self.max_items.is_some_and(|max| self.stored_items > max)
     }
 
-    /// When the oldest record is too old.
+    /// When the oldest record expires.
     fn expiry_ms(&self) -> Option<u64> {
         self.oldest_ms.checked_add(self.max_age_ms?)
     }
@@ -84,8 +85,8 @@ impl Streams {
         }
     }
 
-    /// Makes a compaction wait for the streams that are deleted by now. It does not wait for later
-    /// ones, which might never stop coming.
+    /// Makes a compaction wait for the removal of the streams deleted so far. It ignores later
+    /// deletions, which could delay it forever.
     pub(crate) fn await_deleted(&mut self) {
         self.awaited = self.deleted.end;
     }
@@ -119,16 +120,22 @@ impl StreamWriter<'_> {
         }
     }
 
-    /// Applies `maxItems` after an append. The caller must then write `head`.
-    pub(super) fn remove_excess(&mut self, head: &mut Head) {
+    /// Applies `maxItems` after an append, and replaces the stored head `old` with `head`.
+    pub(super) fn trim_and_write(
+        &mut self,
+        key: StreamKey<'_>,
+        old: Option<&Head>,
+        head: &mut Head,
+    ) {
         if head.has_excess() {
             let own = Meter::new(EXCESS_BUDGET);
             self.remove_while(head, &own, Head::has_excess);
             self.meter.charge(own.spent());
         }
+        self.write_head(key, old, Some(head));
     }
 
-    /// Removes the oldest records as far as the budget goes, but at least one if `is_due`.
+    /// Removes the oldest records while `is_due`, within the budget, but at least one.
     fn remove_while(&mut self, head: &mut Head, meter: &Meter, is_due: impl Fn(&Head) -> bool) {
         let now_ms = self.entry.timestamp_ms;
         let mut has_budget = true;
@@ -139,7 +146,7 @@ impl StreamWriter<'_> {
             let bytes = bytes.unwrap_or_else(|| broken_invariant("a stream lacks a record"));
             meter.charge(removal_cost(&bytes));
             let record: StoredRecord = decode(&bytes);
-            // The records from before a reset of the time age together.
+            // Records from before a reset of log time keep one shared age, and expire together.
             if removed_ms.is_some_and(|removed_ms| record.time_ms.min(removed_ms) <= now_ms) {
                 head.oldest_ms = record.time_ms.min(now_ms);
             }
@@ -194,7 +201,7 @@ impl StreamWriter<'_> {
         }
     }
 
-    /// Removes records as far as the budget goes, and returns the offset of the first that is left.
+    /// Removes records within the budget, and returns the offset of the first that is left.
     fn remove_records(&mut self, stream: u64, from: u64) -> Option<u64> {
         let mut keys = Vec::new();
         let mut left = None;
@@ -205,7 +212,7 @@ impl StreamWriter<'_> {
                 break;
             }
             self.meter.charge(removal_cost(&record));
-            // The key that was read could keep the whole block of its record in memory.
+            // Rebuild the key, because the scanned one could pin its whole block in memory.
             keys.push(record_key(stream, last_number(&key)));
         }
         keys.into_iter().for_each(|key| self.storage.delete(key));

@@ -21,7 +21,8 @@ impl StreamWriter<'_> {
         attempt: Option<&StreamAttempt>,
     ) -> Appended {
         let old = self.read_head(key);
-        let mut head = old.clone().unwrap_or_else(|| self.new_head(definition, key.name));
+        let mut head = old.clone().unwrap_or_else(|| self.new_head());
+        head.adopt(definition, key.name);
         let offset = head.extent.next_offset;
         if attempt.is_some_and(|attempt| attempt.first_offset == offset) {
             head.open_attempts += 1;
@@ -30,12 +31,11 @@ impl StreamWriter<'_> {
             self.push(&mut head, attempt.cloned(), RecordContent::Item(item));
             head.extent.length += 1;
         }
-        self.remove_excess(&mut head);
-        self.write_head(key, old.as_ref(), Some(&head));
+        self.trim_and_write(key, old.as_ref(), &mut head);
         self.appended(&head, offset)
     }
 
-    /// The offset that the next record of a stream will get.
+    /// The offset that the next record of a stream will have.
     pub(crate) fn next_offset(&self, key: StreamKey<'_>) -> u64 {
         self.read_head(key).map_or(0, |head| head.extent.next_offset)
     }
@@ -54,13 +54,6 @@ impl StreamWriter<'_> {
         self.write_head(key, Some(&old), Some(&head));
     }
 
-    /// Gives a stream the settings of the version to which its instance has migrated.
-    pub(crate) fn migrate(&mut self, key: StreamKey<'_>, old: &Head, definition: &Definition) {
-        let mut head = old.clone();
-        head.adopt(definition, key.name);
-        self.write_head(key, Some(old), Some(&head));
-    }
-
     /// Creates the stream of an imported instance. Whatever is appended from now on comes after
     /// the records of `extent`, however late those arrive.
     pub(crate) fn reserve(
@@ -71,7 +64,8 @@ impl StreamWriter<'_> {
     ) {
         let missing = extent.first_offset..extent.next_offset;
         let import_session = self.session();
-        let head = Head { extent, missing, import_session, ..self.new_head(definition, key.name) };
+        let mut head = Head { extent, missing, import_session, ..self.new_head() };
+        head.adopt(definition, key.name);
         self.write_head(key, None, Some(&head));
     }
 
@@ -98,7 +92,7 @@ impl StreamWriter<'_> {
             return Err(Reason::OffsetsNotReserved { missing: head.missing });
         }
         for (offset, mut record) in (first..).zip(records) {
-            // A time in the future would keep all later records from expiring.
+            // Cap the time, because one in the future would keep all later records from expiring.
             record.time_ms = record.time_ms.min(self.entry.timestamp_ms);
             self.insert(&mut head, offset, &record);
             head.missing.start += 1;
@@ -107,12 +101,9 @@ impl StreamWriter<'_> {
         Ok(self.appended(&head, first))
     }
 
-    fn new_head(&mut self, definition: &Definition, name: &str) -> Head {
+    fn new_head(&mut self) -> Head {
         self.streams.last_number += 1;
-        let number = self.streams.last_number;
-        let mut head = Head { number, ..Head::empty_at(self.entry.entry.index.0) };
-        head.adopt(definition, name);
-        head
+        Head { number: self.streams.last_number, ..Head::empty_at(self.entry.entry.index.0) }
     }
 
     fn push(&mut self, head: &mut Head, attempt: Option<StreamAttempt>, content: RecordContent) {
@@ -151,6 +142,7 @@ impl StreamWriter<'_> {
         old: Option<&Head>,
         new: Option<&Head>,
     ) {
+        new.inspect(|head| head.assert_invariants());
         self.meter.charge(2 * INDEX_ENTRY_COST);
         self.quota.resize(old.map_or(0, Head::size), new.map_or(0, Head::size));
         self.schedule(key, old, new);

@@ -1,4 +1,4 @@
-//! Ends attempts.
+//! Ends an attempt of a task: records it, then schedules a retry or marks the task as failed.
 
 use std::sync::Arc;
 
@@ -8,12 +8,13 @@ use quorate_definition::invocation::OutcomeKind;
 use super::TaskWriter;
 use super::command::Output;
 use super::keys::Part;
-use super::record::Task;
+use super::record::{Phase, Task};
 use crate::error::Failure;
 use crate::events::Attempt;
 use crate::storage::record::to_slice;
 
-/// How an attempt ends: by an [`Action`] of its handler, or with its lease.
+/// How an attempt ends: by an [`Action`](super::Action) of its handler, or because its lease
+/// expires.
 #[derive(Copy, Clone)]
 pub(crate) enum Ending<'a> {
     Completed(&'a Output),
@@ -41,8 +42,8 @@ impl<'a> Ending<'a> {
     }
 }
 
-/// Shortens a delay by up to half, so that tasks that fail together do not return together. All
-/// nodes must agree, so the amount comes from the task's number, by Fibonacci hashing.
+/// Shortens a retry delay by up to half, so that tasks that fail together do not retry together.
+/// The jitter is a Fibonacci hash of the task's number, because all nodes must agree on it.
 fn with_jitter(delay_ms: u64, task: &Task) -> u64 {
     let seed = task.number.wrapping_add(u64::from(task.starts) << 32);
     let fraction = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -50,14 +51,15 @@ fn with_jitter(delay_ms: u64, task: &Task) -> u64 {
 }
 
 impl Task {
-    /// Returns the task with the effect that its attempts have had, including the one that is ending.
+    /// Returns a copy of the task whose `effect` includes the attempt that is ending.
     pub(crate) fn after(&self, ending: Ending<'_>) -> Task {
         Task { effect: self.effect.max(ending.effect()), ..self.clone() }
     }
 }
 
 impl TaskWriter<'_> {
-    /// Counts the attempt that is ending, and returns it after the other recent ones.
+    /// Adds the ending attempt to the queue's statistics. Returns the task's recent attempts, with
+    /// this one appended.
     pub(crate) fn close_attempt(&mut self, task: &Task, ending: Ending<'_>) -> Vec<Attempt> {
         let terms = task.terms().expect("an attempt has a lease");
         let tasks = &mut *self.tasks;
@@ -85,20 +87,21 @@ impl TaskWriter<'_> {
         recent
     }
 
-    /// Makes a task ready again if it was released, or has attempts left. Returns `None` if the attempt that
-    /// is ending is its last.
+    /// Makes a task ready again if it was released, or has attempts left. Returns `None` if the
+    /// attempt that is ending is its last.
     pub(crate) fn schedule_next_attempt(
         &mut self,
         old: &Task,
         ending: Ending<'_>,
         attempts: &[Attempt],
     ) -> Option<ReportStatus> {
-        // If the work was done, another attempt would do it twice.
+        // Never retry a cancelled task, or one whose handler succeeded: that would repeat the work.
         if old.is_cancelling() || ending.effect() == OutcomeKind::Completed {
             return None;
         }
         let retry = self.tasks.queue(old.queue).settings.retry;
         let mut new = old.clone();
+        let mut error = None;
         let (status, delay_ms) = match ending {
             Ending::Released { delay_ms } => {
                 new.attempt -= 1;
@@ -107,8 +110,9 @@ impl TaskWriter<'_> {
             Ending::Failed { failure, permanent: false, delay_ms }
                 if old.attempt < retry.attempts =>
             {
-                self.write_part(&mut new, Part::Error, &to_slice(failure));
-                // A report or a late renewal shows that the worker has survived the attempt.
+                error = Some(to_slice(failure));
+                // The task becomes a suspect if its lease expired and the worker gave no sign of
+                // life.
                 new.is_suspect = old.terms().is_some_and(|terms| {
                     let has_run_out =
                         self.tasks.lease_end_ms(old.queue, terms) <= self.tasks.lease_now_ms();
@@ -121,13 +125,19 @@ impl TaskWriter<'_> {
             }
             Ending::Failed { .. } | Ending::Completed(_) => return None,
         };
-        self.write_part(&mut new, Part::Attempts, &to_slice(&attempts));
         new.phase = self.tasks.ready_in(delay_ms);
-        self.write_task(Some(old), Some(&new));
+        let attempts = to_slice(&attempts);
+        let error = error.as_deref().map(|bytes| (Part::Error, bytes));
+        self.write_task_with_parts(
+            Some(old),
+            new,
+            error.into_iter().chain([(Part::Attempts, &*attempts)]),
+        );
         Some(status)
     }
 
-    /// Keeps a task that has become an incident, so that it still holds up its key if that is `ordered`.
+    /// Marks a task as failed. It stays stored during its incident, so that in an `ordered` queue
+    /// it still blocks the later tasks of its key.
     pub(crate) fn fail(
         &mut self,
         old: &Task,
@@ -135,10 +145,12 @@ impl TaskWriter<'_> {
         attempts: &[Attempt],
         output: Option<&str>,
     ) {
-        let mut new = old.clone();
-        self.write_part(&mut new, Part::Attempts, &to_slice(&attempts));
-        self.write_part(&mut new, Part::Output, output.unwrap_or_default().as_bytes());
-        self.mark_failed(&mut new, failure);
-        self.write_task(Some(old), Some(&new));
+        let phase = Phase::Failed { sequence: self.tasks.next_sequence() };
+        let parts = [
+            (Part::Attempts, &*to_slice(&attempts)),
+            (Part::Output, output.unwrap_or_default().as_bytes()),
+            (Part::Error, &*to_slice(failure)),
+        ];
+        self.write_task_with_parts(Some(old), Task { phase, ..old.clone() }, parts);
     }
 }

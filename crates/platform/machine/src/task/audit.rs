@@ -12,7 +12,7 @@ use crate::storage::audit::Audit;
 use crate::storage::record::decode;
 
 impl TaskReader<'_> {
-    /// Checks all that is derived from the tasks, and returns the tasks.
+    /// Verifies the indexes and counts that are derived from the tasks, and returns the tasks.
     pub(crate) fn audit(&self, audit: &mut Audit) -> Vec<Task> {
         let records = audit.records(self.storage, &keys::all_tasks());
         let tasks: Vec<Task> = records.iter().map(|(_, record)| decode(record)).collect();

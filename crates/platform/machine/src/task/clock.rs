@@ -1,8 +1,8 @@
 //! Keeps leases on real time while machines follow a test clock (ADR 118).
 //!
-//! Workers renew by their own clocks, so a leap of the test clock must not end a lease, and its
-//! standstill must not preserve that of a dead worker. Without a test clock, the *clock of leases* is
-//! simply the [clock of tasks](Tasks::now_ms).
+//! Workers renew by their own clocks. So advancing the test clock must not expire a lease, and a
+//! stopped test clock must not keep a dead worker's lease alive. Without a test clock, the *lease
+//! clock* is the [task clock](Tasks::now_ms).
 
 use serde::{Deserialize, Serialize};
 
@@ -13,11 +13,11 @@ use crate::limits::Limits;
 use crate::suspension::Suspensions;
 use crate::test_clock::PendingWork;
 
-/// The clock of leases, if there is a test clock. It follows log time.
+/// The lease clock, which follows log time. It exists only if there is a test clock.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LeaseClock {
     now_ms: u64,
-    /// No lease ends before this, except in queues that are due. It may be too early.
+    /// A lower bound for the next lease expiry, ignoring queues that are already due.
     pub(super) due_ms: Option<u64>,
 }
 
@@ -27,19 +27,19 @@ impl Tasks {
         self.lease_clock.map_or(self.now_ms(), |clock| clock.now_ms)
     }
 
-    /// What the clock of leases would show for a next entry with this timestamp.
+    /// The time that the lease clock would show if the next entry had the timestamp `log_ms`.
     pub(super) fn lease_time_at(&self, log_ms: u64) -> u64 {
         self.lease_clock.map_or(self.time_at(log_ms), |clock| clock.now_ms.max(log_ms))
     }
 
-    /// Converts a time on the clock of leases to the clock of tasks, to show or record it.
+    /// Converts a time on the lease clock to the task clock, to show or record it.
     pub(super) fn task_time(&self, time_ms: u64) -> u64 {
         let Some(clock) = self.lease_clock else { return time_ms };
         self.now_ms().saturating_add(time_ms.saturating_sub(clock.now_ms))
     }
 
-    /// Follows log time. When a lease may have ended, each queue that has some becomes due, and then
-    /// registers its next one again.
+    /// Advances the lease clock to `log_ms`. If a lease may have expired, every queue with leases
+    /// becomes due; processing the queue then schedules its next expiry.
     pub(super) fn advance_lease_clock(&mut self, log_ms: u64) {
         let clock = self.lease_clock.get_or_insert_default();
         let now_ms = clock.now_ms.max(log_ms);
@@ -54,7 +54,7 @@ impl Tasks {
         }
     }
 
-    /// Like [`wake_by`](Self::wake_by), for a time on the clock of leases.
+    /// Like [`wake_by`](Self::wake_by), for a time on the lease clock.
     pub(super) fn wake_for_lease(&mut self, id: QueueId, time_ms: u64) {
         match &mut self.lease_clock {
             Some(clock) => clock.due_ms = Some(clock.due_ms.unwrap_or(time_ms).min(time_ms)),
@@ -62,18 +62,18 @@ impl Tasks {
         }
     }
 
-    /// The log time at which leases need a timer entry, although the test clock stands still.
+    /// The log time at which lease expiry needs a wake entry, even if the test clock is stopped.
     pub(crate) fn wake_for_leases_ms(&self, limits: &Limits) -> Option<u64> {
         let clock = self.lease_clock?;
         Some(with_probe_ms(clock.due_ms?, clock.now_ms, limits))
     }
 
-    /// Finds a task that is running or could start. Those that a pause or a rate holds back do not
-    /// count, because no worker can help them.
+    /// Finds a queue with a task that is running or could start. Tasks that are blocked by a pause
+    /// or a rate limit are ignored, because no worker could start them.
     pub(crate) fn pending_work(
         &self,
         suspensions: &Suspensions,
-        has_room: bool,
+        is_within_quota: bool,
     ) -> Option<PendingWork> {
         let (_, queue) = self.all_queues().find(|(_, queue)| {
             let keys = queue.eligible_keys[Lane::Regular] + queue.eligible_keys[Lane::Suspects];
@@ -84,7 +84,7 @@ impl Tasks {
             machine: queue.machine.to_string(),
             task: queue.name.to_string(),
             is_leased: queue.has_leases(),
-            has_room,
+            is_within_quota,
         })
     }
 }

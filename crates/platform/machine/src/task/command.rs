@@ -1,7 +1,7 @@
-//! The commands of workers and operators, and how they are made from the bodies of requests.
+//! The task commands of workers and operators, and their conversion from request bodies.
 //!
-//! The log stores these types as they are declared, without tags. So never change or reorder a field
-//! or a variant; add a variant, and use it from a new feature level on.
+//! The log stores these types as they are declared, without tags. So never change or reorder a
+//! field or a variant; add a variant, and use it from a new feature level on.
 
 use std::fmt;
 
@@ -14,11 +14,11 @@ use serde_json::Value;
 
 use crate::error::{CheckError, HandlerError, MAX_OUTPUT_BYTES, at_most, malformed};
 
-/// The length to which the code of an error is cut, in bytes.
+/// The length to which an error code is truncated, in bytes.
 pub const MAX_CODE_BYTES: usize = 128;
-/// The length to which the message of an error is cut, in bytes.
+/// The length to which an error message is truncated, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 2 << 10;
-/// The length to which a stack trace is cut, in bytes.
+/// The length to which a stack trace is truncated, in bytes.
 pub const MAX_STACK_BYTES: usize = 8 << 10;
 /// The longest delay that a handler can ask for, and the longest period of an operator's rate, in
 /// milliseconds: ten years.
@@ -45,13 +45,15 @@ pub enum Operation {
     },
     /// Extends at most [`api::MAX_RENEWALS`] leases.
     Renew(Vec<Renewal>),
-    /// Completes a task as a step of a transaction. It replies like a proposal, and a rejection
-    /// leaves the task running.
+    /// Completes a task as a step of a transaction. The reply is that of a proposal, and a
+    /// rejection leaves the task running.
     Complete {
         /// The lease of the attempt.
         lease: Lease,
         /// What the handler returned.
         output: Output,
+        /// As in a [`Report`].
+        append_failed: bool,
     },
 
     /// Pauses or resumes a queue, or overrides its limits.
@@ -65,8 +67,8 @@ pub enum Operation {
     },
     /// Pauses (`true`) or resumes all queues of the machine, and those that later versions add.
     Pause(bool),
-    /// Makes tasks ready that wait for a delay or as suspects. They keep their inputs and their
-    /// counts of attempts.
+    /// Makes delayed tasks and waiting suspects ready immediately. They keep their inputs and their
+    /// attempt counts.
     Retry {
         /// Selects only the tasks with this name.
         task: Option<String>,
@@ -80,7 +82,8 @@ pub enum Operation {
 pub struct LeaseRequest {
     /// The worker's id: 1 to [`api::MAX_WORKER_BYTES`] bytes, without control characters.
     pub worker: String,
-    /// The names of 1 to [`api::MAX_POLL_NAMES`] tasks, which take turns. At least one must exist.
+    /// The names of 1 to [`api::MAX_POLL_NAMES`] tasks, served round-robin. At least one must
+    /// exist.
     pub tasks: Vec<String>,
     /// The most tasks to start, from 1 to [`api::MAX_POLL_TASKS`].
     pub max: u32,
@@ -88,30 +91,32 @@ pub struct LeaseRequest {
     pub key: Option<String>,
 }
 
-/// The end of an attempt.
+/// A worker's report that an attempt has ended.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Report {
     /// The lease of the attempt.
     pub lease: Lease,
     /// How it ended.
     pub action: Action,
+    /// Whether an append of the attempt has failed, so that its records are incomplete.
+    pub append_failed: bool,
 }
 
-/// How a handler ended an attempt. Delays are cut to [`MAX_DELAY_MS`].
+/// How a handler ended an attempt. Delays are capped at [`MAX_DELAY_MS`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Action {
-    /// It did the work.
+    /// The handler succeeded.
     Complete(Output),
-    /// It failed.
+    /// The handler failed.
     Fail {
-        /// Why.
+        /// The error that the handler reported.
         error: HandlerError,
-        /// Whether another attempt is pointless.
+        /// Whether the error is permanent, so that the task is not retried.
         permanent: bool,
         /// The wait before the next attempt, instead of that of the retry policy.
         delay_ms: Option<u64>,
     },
-    /// It gave the task back, which uses no attempt.
+    /// The handler returned the task to the queue. This does not count as an attempt.
     Release {
         /// The wait before the task is ready again.
         delay_ms: u64,
@@ -121,12 +126,12 @@ pub enum Action {
 /// What a handler returned.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Output {
-    /// Nothing, which counts as `{}`.
+    /// No output, which is treated as `{}`.
     None,
-    /// At most [`MAX_OUTPUT_BYTES`] of JSON. Text that cannot be read fails only its own task.
+    /// At most [`MAX_OUTPUT_BYTES`] of JSON. Invalid JSON fails only its own task.
     Json(String),
-    /// So many bytes that they were kept out of the log. The success must still be recorded, or the
-    /// work would be done again.
+    /// The size in bytes of an output that was too large for the log. The success must still be
+    /// recorded, or the work would be repeated.
     TooLarge(u64),
 }
 
@@ -142,22 +147,22 @@ pub struct Renewal {
 /// Limits on a queue. Each count is from 1 to 1,000,000, and `None` sets no limit.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct FlowLimits {
-    /// The most tasks with a lease.
+    /// The maximum number of leased tasks in the queue.
     pub max_running: Option<u32>,
-    /// The same for each key.
+    /// The maximum number of leased tasks for each key.
     pub max_running_per_key: Option<u32>,
     /// How many attempts may start within a period.
     pub rate: Option<RateLimit>,
 }
 
-/// A limit on the starts in any interval of a given length.
+/// A sliding-window limit on the number of attempts that start.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RateLimit {
-    /// Over all keys.
+    /// The maximum number of starts in the window, over all keys.
     pub max: Option<u32>,
-    /// For each key.
+    /// The maximum number of starts in the window, for each key.
     pub per_key: Option<u32>,
-    /// The length of the interval, in milliseconds.
+    /// The length of the window, in milliseconds.
     pub per_ms: u64,
 }
 
@@ -250,7 +255,8 @@ impl FlowLimits {
     }
 }
 
-/// Any other wrong name is simply not found. The length matters because the rejection repeats it.
+/// Checks only the length of a task name, because a rejection echoes the name. Any other invalid
+/// name is reported as not found.
 fn check_task(name: &str) -> Result<(), CheckError> {
     check_count("length of a task's name", name.len(), 1, MAX_NAME_BYTES)
 }
@@ -305,23 +311,26 @@ impl From<api::Renew> for Operation {
 
 impl From<api::CompleteTask> for Operation {
     fn from(step: api::CompleteTask) -> Operation {
-        Operation::Complete { lease: step.lease, output: step.output.into() }
+        let api::CompleteTask { lease, output, append_failed } = step;
+        Operation::Complete { lease, output: output.into(), append_failed }
     }
 }
 
 impl From<api::Report> for Report {
     fn from(report: api::Report) -> Report {
         let lease = report.lease();
-        let action = match report {
-            api::Report::Complete { output, .. } => Action::Complete(output.into()),
-            api::Report::Fail { error, permanent, delay_ms, .. } => {
-                Action::Fail { error: error.into(), permanent, delay_ms }
+        let (action, append_failed) = match report {
+            api::Report::Complete { output, append_failed, .. } => {
+                (Action::Complete(output.into()), append_failed)
+            }
+            api::Report::Fail { error, permanent, delay_ms, append_failed, .. } => {
+                (Action::Fail { error: error.into(), permanent, delay_ms }, append_failed)
             }
             api::Report::Release { delay_ms, .. } => {
-                Action::Release { delay_ms: delay_ms.unwrap_or(0) }
+                (Action::Release { delay_ms: delay_ms.unwrap_or(0) }, false)
             }
         };
-        Report { lease, action }
+        Report { lease, action, append_failed }
     }
 }
 
@@ -346,11 +355,11 @@ impl From<api::TaskError> for HandlerError {
     }
 }
 
-/// Cuts the middle out of a long text. Some languages put the cause at the start of a stack trace,
-/// and others at its end.
+/// Truncates a long text by removing its middle, because some languages put the cause at the start
+/// of a stack trace, and others at its end.
 ///
 /// It also replaces U+0000. Errors often quote binary data, and they end up in the feed, whose
-/// consumers may be unable to store that character (PostgreSQL is).
+/// consumers may be unable to store that character (PostgreSQL cannot).
 fn shorten(text: &str, max_bytes: usize) -> String {
     const GAP: &str = "…";
     let mut text = text.replace('\0', "\u{fffd}");

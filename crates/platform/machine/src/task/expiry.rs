@@ -1,8 +1,8 @@
-//! The background work of a queue: leases end, delays pass, starts leave the window of the rate,
-//! and keys are checked against changed limits.
+//! The background work of a queue: expires leases, delays and the starts in the rate limit's
+//! window, and rechecks keys after the limits have changed.
 //!
-//! Timer entries do it in bounded steps. A poll does a step for its own queues first, so that a
-//! busy worker does not depend on how punctual they are.
+//! Wake entries do this work in bounded steps. A poll first runs one step for its own queues, so
+//! that a busy worker is not slowed down by late wake entries.
 
 use quorate_api::task::TaskStatus;
 use quorate_store::Slice;
@@ -15,7 +15,7 @@ use crate::cost::SEEK_COST;
 use crate::error::Failure;
 use crate::storage::key::{Key, last_number, second_last_number, text_of};
 
-/// An index of a queue whose entries expire in their order.
+/// An index of a queue that is sorted by expiry time.
 struct Expiring {
     prefix: Key,
     len: u64,
@@ -23,7 +23,7 @@ struct Expiring {
     after_ms: u64,
     /// No entry expires before this.
     earliest_ms: u64,
-    /// The present, on the clock that the times of the index are on.
+    /// The current time, on the same clock as the times in the index.
     now_ms: u64,
 }
 
@@ -34,7 +34,8 @@ impl Expiring {
 }
 
 impl TaskReader<'_> {
-    /// Returns the numbers of the tasks whose time in `status` is over, as many as one step handles.
+    /// Returns the numbers of the tasks in `status` whose delay or lease has expired, up to the
+    /// limit for one step.
     pub(crate) fn expired_tasks(&self, id: QueueId, status: TaskStatus) -> Vec<u64> {
         self.expired(id, &self.with_status(id, status))
             .iter()
@@ -64,8 +65,8 @@ impl TaskReader<'_> {
         }
     }
 
-    /// It is never in the past: a queue with a backlog goes behind the others that are due, so that
-    /// they take turns.
+    /// Returns when the first entry of `index` expires, but never a past time. A queue with a
+    /// backlog thus goes behind the other due queues, and cannot starve them.
     fn next_expiry_ms(&self, index: &Expiring) -> Option<u64> {
         if index.len == 0 {
             return None;
@@ -75,7 +76,8 @@ impl TaskReader<'_> {
         Some(index.expiry_ms(&entry).max(index.now_ms))
     }
 
-    /// Reads as many expired entries as one step handles. In a deleted machine, all have expired.
+    /// Reads the expired entries, up to the limit for one step. If the machine was deleted, all
+    /// entries count as expired.
     fn expired(&self, id: QueueId, index: &Expiring) -> Vec<(Slice, Slice)> {
         if index.len == 0 {
             return Vec::new();
@@ -90,14 +92,15 @@ impl TaskReader<'_> {
 }
 
 impl TaskWriter<'_> {
-    /// Does one step of the work that concerns no instance.
+    /// Runs one step of the background work that touches no instance: key rechecks and rate
+    /// windows.
     pub(crate) fn update_keys(&mut self, id: QueueId) {
         self.recheck_keys(id);
         self.expire_starts(id);
     }
 
-    /// Makes a task ready if its delay has passed. If it is its lease that has ended, returns the
-    /// failure with which the caller must end the attempt.
+    /// Makes a scheduled task ready. For a leased task, returns the failure with which the caller
+    /// must end the attempt.
     pub(crate) fn expire(&mut self, task: &Task) -> Option<Failure> {
         if let Phase::Scheduled { ready_ms } = task.phase {
             let phase = Phase::Ready { ready_ms, sequence: self.tasks.next_sequence() };

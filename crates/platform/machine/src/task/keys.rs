@@ -15,7 +15,7 @@
 //! | `SUSPECT` worker | nothing; the worker holds the lease of a suspect |
 //! | `RETRY` machine, task | nothing; the task waits for a delay, or as a suspect |
 //!
-//! A task is given by its number.
+//! In these keys, "task" is the task's number.
 
 use std::cmp::Reverse;
 use std::ops::{Index, IndexMut};
@@ -38,16 +38,16 @@ const SUSPECT: u8 = kind::TASKS + 9;
 const RETRY: u8 = kind::TASKS + 10;
 const SUSPECT_ROTATION: u8 = kind::TASKS + 11;
 
-/// Stands for a queue in keys. It is never reused.
+/// Identifies a queue in table keys. An id is never reused.
 pub(crate) type QueueId = u64;
 
-/// The parts of a task that can be large. Each has a key of its own, so that starting an attempt or
-/// renewing a lease copies none of them.
+/// The parts of a task that can be large. Each has its own table key, so that starting an attempt
+/// or renewing a lease copies none of them.
 #[derive(Copy, Clone, Debug)]
 pub(super) enum Part {
-    /// JSON. It is missing if it could not be evaluated.
+    /// The input as JSON. It is missing if its expression failed.
     Input,
-    /// JSON.
+    /// The progress that a worker last reported, as JSON.
     Progress,
     /// The JSON that a worker reported, if it could not be applied.
     Output,
@@ -62,8 +62,8 @@ impl Part {
         [Part::Input, Part::Progress, Part::Output, Part::Error, Part::Attempts];
 }
 
-/// Ready suspects wait apart from the other ready tasks. So a poll that may not take one never has
-/// to step over them.
+/// Separates ready suspects (tasks that may have crashed a worker) from other ready tasks, so that
+/// a poll that may not start a suspect never has to skip over them.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(super) enum Lane {
     Regular,
@@ -92,7 +92,7 @@ impl<T> IndexMut<Lane> for PerLane<T> {
     }
 }
 
-/// A position among those that wait: higher priorities first, and then first in, first out.
+/// A position in a wait queue: higher priorities first, and then first in, first out.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) priority: Reverse<i64>,
@@ -135,7 +135,8 @@ pub(super) fn ready(queue: QueueId, lane: Lane, key: &str) -> Key {
     Key::new(READY).short_number(queue).bytes(&[lane as u8]).text(key)
 }
 
-/// The lane is in the kind, because one more byte would make the entries too long to be inline.
+/// The key prefix of a rotation. The lane is encoded in the kind byte, because one more byte would
+/// make the keys too long to be stored inline.
 pub(super) fn rotation(queue: QueueId, lane: Lane) -> Key {
     let kind = match lane {
         Lane::Regular => ROTATION,
@@ -160,7 +161,7 @@ pub(super) fn by_worker(queue: QueueId, worker: &str) -> Key {
     Key::new(BY_WORKER).short_number(queue).text(worker)
 }
 
-/// The position that a key ends with.
+/// Decodes the position at the end of a table key.
 pub(super) fn position_of(key: &[u8]) -> Position {
     let priority = Reverse(second_last_number(key).cast_signed() ^ i64::MAX);
     Position { priority, sequence: last_number(key) }

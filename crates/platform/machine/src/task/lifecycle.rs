@@ -10,11 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use super::TaskWriter;
 use super::keys::Part;
-use super::record::{LeaseTerms, Phase, Task};
+use super::record::{Phase, Task};
+use super::streams::Appends;
 use crate::error::Failure;
 use crate::events::Address;
 use crate::job::{Declaration, ItemKey};
 use crate::storage::broken_invariant;
+use crate::storage::record::to_slice;
 
 /// A task that is to be created.
 pub(crate) struct NewTask<'a> {
@@ -30,7 +32,7 @@ pub(crate) struct NewTask<'a> {
     pub(crate) declaration: Declaration,
 }
 
-/// An invocation, with what its expressions read.
+/// A declared invocation, with the scope in which its expressions are evaluated.
 #[derive(Copy, Clone)]
 pub(crate) struct Template<'a> {
     pub(crate) definition: &'a Definition,
@@ -56,18 +58,19 @@ impl Task {
         Placement { key: Arc::clone(&self.key), priority: self.priority }
     }
 
-    /// The outcome if the task ends now. A handler that has released its task may have begun the work.
+    /// The task's outcome if it ended now. For a released task it is unknown, because the handler
+    /// may have begun the work.
     pub(crate) fn outcome(&self) -> OutcomeKind {
         let was_released = self.effect == OutcomeKind::NotStarted && self.starts > 0;
         if was_released { OutcomeKind::Unknown } else { self.effect }
     }
 }
 
-/// What the expressions of a task have yielded.
+/// The evaluated key, priority and input of a task.
 pub(crate) struct Arguments {
     key: Arc<str>,
     priority: i64,
-    pub(crate) input: Result<String, Failure>,
+    input: Result<String, Failure>,
 }
 
 impl Arguments {
@@ -75,8 +78,8 @@ impl Arguments {
         Arguments { key, priority, input: Ok(input) }
     }
 
-    /// Evaluates the key first, so that a task with a bad input still blocks the later tasks of its key
-    /// if they are `ordered`.
+    /// Evaluates the task's expressions. The key comes first, so that a task with a bad input still
+    /// blocks the later tasks of its key if they are `ordered`.
     pub(crate) fn evaluate(template: Template<'_>) -> Arguments {
         let task = template.declared.work.task().expect("the items are tasks");
         let key = match task.eval_key(&template.scope) {
@@ -101,7 +104,8 @@ impl Arguments {
 }
 
 impl TaskWriter<'_> {
-    /// Creates a task, and returns its number. Without valid arguments, it waits for an operator.
+    /// Creates a task, and returns its number. If its arguments are invalid, it starts out as
+    /// failed.
     pub(crate) fn create(&mut self, new: NewTask<'_>, arguments: Arguments) -> u64 {
         let queue = self.tasks.find(&new.instance.machine, new.name);
         let mut task = Task {
@@ -122,42 +126,39 @@ impl TaskWriter<'_> {
             part_bytes: [0; Part::ALL.len()],
             item: new.item,
             declaration: new.declaration,
+            appends: Appends::default(),
         };
+        let number = task.number;
         match arguments.input {
-            Ok(input) => self.write_part(&mut task, Part::Input, input.as_bytes()),
-            Err(failure) => self.mark_failed(&mut task, &failure),
+            Ok(input) => self.write_task_with_parts(None, task, [(Part::Input, input.as_bytes())]),
+            Err(failure) => {
+                task.phase = Phase::Failed { sequence: self.tasks.next_sequence() };
+                self.write_task_with_parts(None, task, [(Part::Error, &*to_slice(&failure))]);
+            }
         }
-        self.write_task(None, Some(&task));
-        task.number
+        number
     }
 
     /// Replaces the input of a failed task.
     pub(crate) fn replace_input(&mut self, old: &Task, input: &str) {
-        let mut new = old.clone();
-        self.write_part(&mut new, Part::Input, input.as_bytes());
-        self.write_part(&mut new, Part::Output, &[]);
-        self.write_task(Some(old), Some(&new));
+        let parts = [(Part::Input, input.as_bytes()), (Part::Output, &[])];
+        self.write_task_with_parts(Some(old), old.clone(), parts);
     }
 
     /// Asks the worker of a task to stop. Returns false if no worker holds the task.
     pub(crate) fn cancel_attempt(&mut self, task: &Task) -> bool {
         let Some(terms) = task.terms() else { return false };
-        // For its streams, the attempt has ended with the cancellation.
-        let terms = LeaseTerms { first_offsets: Vec::new(), ..terms.clone() };
-        // The handler is still at work, so the task keeps its place in all limits.
-        let cancelling = Task { phase: Phase::Cancelling(terms), ..task.clone() };
+        // The handler is still running, so the task keeps its slot in all concurrency limits.
+        let cancelling = Task { phase: Phase::Cancelling(terms.clone()), ..task.clone() };
         self.write_task(Some(task), Some(&cancelling));
         true
     }
 
     /// Makes a failed task ready, with a fresh set of attempts.
     pub(crate) fn retry(&mut self, old: &Task) {
-        let mut new = old.clone();
-        self.write_part(&mut new, Part::Output, &[]);
-        new.attempt = 0;
-        new.is_suspect = false;
-        new.phase = self.tasks.ready_in(0);
-        self.write_task(Some(old), Some(&new));
+        let phase = self.tasks.ready_in(0);
+        let new = Task { phase, attempt: 0, is_suspect: false, ..old.clone() };
+        self.write_task_with_parts(Some(old), new, [(Part::Output, &[][..])]);
     }
 
     /// Adds a success to the statistics of the task's queue.

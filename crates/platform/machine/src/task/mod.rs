@@ -36,7 +36,7 @@
 //! let request = LeaseRequest { worker: "w".into(), tasks: vec!["send".into()], max: 1, key: None };
 //! let reply = send(Operation::Poll { reports: Vec::new(), request: Some(request) });
 //! let Reply::Task(TaskReply::Polled { leases, .. }) = reply else { panic!("{reply:?}") };
-//! send(Operation::Complete { lease: leases[0], output: Output::None });
+//! send(Operation::Complete { lease: leases[0], output: Output::None, append_failed: false });
 //! assert_eq!(registry.instance("mail", "1")?.state, "Sent");
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
@@ -55,8 +55,8 @@
 //! | `poll`, `attempt` | start an attempt, and end one |
 //! | `lease` | when a lease ends, also after an outage |
 //! | `streams` | remembers to which streams an attempt has appended |
-//! | `retry` | ends the wait of a retry for an operator |
-//! | `expiry` | what the passing of time does |
+//! | `retry` | lets an operator retry a waiting task immediately |
+//! | `expiry` | expires leases, delays and rate windows |
 //! | `query` | reads |
 //! | `audit` | recounts, for tests |
 

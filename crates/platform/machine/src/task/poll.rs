@@ -13,18 +13,18 @@ use super::rotation::{KeyState, KeyWriter};
 use super::{TaskReader, TaskWriter};
 use crate::error::PAGE_BYTES;
 
-/// What a poll has read of one queue. A seek costs more than all else in a start, so the poll reads
-/// the front of the rotation once, and keeps its copy up to date.
+/// A poll's cached view of one queue. Seeks dominate the cost of starting a task, so the poll reads
+/// the front of the rotation once, and keeps this copy up to date.
 struct Source {
     queue: QueueId,
-    /// When the queue last served a poll like this one. The one that has waited longest is next.
+    /// The sequence number of the queue's last start for this kind of poll. The lowest goes next.
     last_start: u64,
     front: BTreeMap<Position, Arc<str>>,
-    /// For how many more starts `front` is certain to begin as the rotation does.
+    /// The number of further starts for which `front` is sure to match the stored rotation.
     starts_left: usize,
-    /// The queue's `changed` after the last start. Any other change makes the copy useless.
+    /// The queue's `changed` after the last start. Any other change invalidates `front`.
     changed: u64,
-    /// How many more tasks the poll may start, even if the queue has room for more.
+    /// How many more tasks the poll may start from this queue, even if it has more free slots.
     allowance: u64,
 }
 
@@ -35,12 +35,12 @@ pub(crate) struct Poll<'a> {
     epoch: u64,
     sources: Vec<Source>,
     leases: Vec<Lease>,
-    /// What the started tasks add to the response.
+    /// The size of the started tasks' inputs and progress in the response, in bytes.
     bytes: usize,
 }
 
-/// Where a poll has found its next task.
-pub(crate) struct Place {
+/// The queue and the key in which a poll has found its next task.
+pub(crate) struct TaskLocation {
     /// An index into the sources of the poll.
     source: usize,
     key_state: KeyState,
@@ -51,9 +51,9 @@ impl Poll<'_> {
         self.leases.len() == self.request.max as usize || self.bytes >= PAGE_BYTES
     }
 
-    /// Starts no further task from the queue of `place`.
-    pub(crate) fn skip_queue(&mut self, place: &Place) {
-        self.sources.remove(place.source);
+    /// Starts no further task from the queue of `location`.
+    pub(crate) fn skip_queue(&mut self, location: &TaskLocation) {
+        self.sources.remove(location.source);
     }
 
     pub(crate) fn into_leases(self) -> Vec<Lease> {
@@ -62,15 +62,15 @@ impl Poll<'_> {
 }
 
 impl Tasks {
-    /// How many more starts the limits that all keys of a queue share allow.
-    pub(crate) fn free_places(&self, id: QueueId) -> u64 {
-        self.queue(id).free_places()
+    /// The number of further starts that the queue-wide concurrency and rate limits allow.
+    pub(crate) fn free_slots(&self, id: QueueId) -> u64 {
+        self.queue(id).free_slots()
     }
 }
 
 impl TaskWriter<'_> {
     /// Finds the task that a poll should start next.
-    pub(crate) fn next_task(&mut self, poll: &mut Poll<'_>) -> Option<(Task, Place)> {
+    pub(crate) fn next_task(&mut self, poll: &mut Poll<'_>) -> Option<(Task, TaskLocation)> {
         loop {
             let source =
                 (0..poll.sources.len()).min_by_key(|index| poll.sources[*index].last_start)?;
@@ -84,10 +84,10 @@ impl TaskWriter<'_> {
             {
                 return Some((
                     self.read().indexed_task(candidate.number),
-                    Place { source, key_state },
+                    TaskLocation { source, key_state },
                 ));
             }
-            // After a change of the limits, the rotation may hold a key that they no longer allow.
+            // The key can start nothing, because the limits have changed. Update the rotation.
             KeyWriter::new(self.reborrow(), id, &key).finish();
             poll.sources[source].changed = self.tasks.queue(id).changed;
             if self.meter.is_exhausted() {
@@ -102,24 +102,29 @@ impl TaskWriter<'_> {
         &mut self,
         poll: &mut Poll<'_>,
         ready: &Task,
-        place: Place,
+        location: TaskLocation,
     ) -> Option<Lease> {
         let running = self.read().with_new_lease(ready, poll);
-        let source = &mut poll.sources[place.source];
+        let source = &mut poll.sources[location.source];
         if self.tasks.queue(source.queue).changed != source.changed {
             return None;
         }
-        let position = self.write_task_of_key(Some(ready), Some(&running), Some(place.key_state));
+        let position =
+            self.write_task_of_key(Some(ready), Some(&running), Some(location.key_state));
         source.front.extend(position.map(|position| (position, Arc::clone(&ready.key))));
         source.allowance -= 1;
 
         let wait_ms = self.tasks.now_ms().saturating_sub(ready.phase.rank());
         let queue = self.tasks.queue_mut(source.queue);
-        queue.note_new_lease();
+        let is_only_lease = queue.counts.running + queue.counts.cancelling == 1;
+        if is_only_lease || queue.settings.lease_ms < queue.shortest_lease_ms {
+            queue.shortest_lease_ms = queue.settings.lease_ms;
+        }
         queue.statistics.wait_ms.record(wait_ms);
         source.changed = queue.changed;
         source.last_start = queue.changed;
-        // A worker for one key must not use up the turn that the other keys of the queue wait for.
+        // A poll for a single key does not advance the queue's round-robin position, because that
+        // would starve the queue's other keys.
         if poll.request.key.is_none() {
             queue.last_start = source.last_start;
         }
@@ -132,7 +137,7 @@ impl TaskWriter<'_> {
 }
 
 impl TaskReader<'_> {
-    /// `allowances` has the queues of the request, each with the most tasks that may start from it.
+    /// Sets up a poll. `allowances` maps each requested queue to the most tasks to start from it.
     pub(crate) fn begin_poll<'a>(
         &self,
         request: &'a LeaseRequest,
@@ -163,7 +168,7 @@ impl TaskReader<'_> {
         }
     }
 
-    /// Takes the key whose turn it is from one source of a poll.
+    /// Pops the next key in round-robin order from one source of a poll.
     fn next_key(&self, poll: &mut Poll<'_>, source: usize) -> Option<(Lane, Arc<str>)> {
         let share = (poll.request.max as usize - poll.leases.len()).div_ceil(poll.sources.len());
         let source = &mut poll.sources[source];
@@ -179,13 +184,13 @@ impl TaskReader<'_> {
             let front = self.rotation_front(source.queue, Lane::Regular, only, source.starts_left);
             source.front = front.into_iter().collect();
         }
-        // A suspect has few chances to start, so it goes first within its priority.
+        // A suspect goes first within its priority, because it has few chances to start.
         if self.has_suspect_for(source.queue, &poll.worker)
             && let Some((position, key)) =
                 self.rotation_front(source.queue, Lane::Suspects, only, 1).pop()
             && source.front.keys().next().is_none_or(|first| position.priority <= first.priority)
         {
-            // Its start may take its key out of the regular rotation too.
+            // Invalidate `front`: the start may also remove this key from the regular rotation.
             source.starts_left = 0;
             return Some((Lane::Suspects, key));
         }
@@ -205,7 +210,6 @@ impl TaskReader<'_> {
             expires_ms: now_ms.saturating_add(settings.lease_ms),
             timeout_at_ms: now_ms.saturating_add(settings.timeout_ms),
             is_renewed_late: false,
-            first_offsets: Vec::new(),
         };
         Task {
             attempt: task.attempt + 1,

@@ -19,10 +19,10 @@ use crate::events::Attempt;
 use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, second_last_number};
 
-/// Progress and outputs that are nested deeper are not shown. Parsers have limits of their own, and
-/// one such value would keep a client from reading all other tasks in the response.
+/// The deepest nesting of progress and outputs that is shown. JSON parsers limit depth, so one
+/// deeper value would keep a client from reading any task in the response.
 const MAX_SHOWN_DEPTH: usize = 64;
-/// The order of a list: what may need attention comes before the backlog.
+/// The order in which tasks are listed: those that may need attention come before the backlog.
 const LISTED_STATUSES: [TaskStatus; 5] = [
     TaskStatus::Failed,
     TaskStatus::Cancelling,
@@ -31,7 +31,7 @@ const LISTED_STATUSES: [TaskStatus; 5] = [
     TaskStatus::Ready,
 ];
 
-/// Tells a waiting request whether it is worth looking again. Only equality has a meaning.
+/// Change counters that tell a long poll when to query again. Compare them only for equality.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct TaskChanges {
     /// Changes whenever the result of [`View::startable_tasks`](crate::View::startable_tasks) may.
@@ -41,15 +41,15 @@ pub struct TaskChanges {
     pub cancellations: u64,
 }
 
-/// Where a key stands among those that wait for a place in a queue. Earlier turns are less.
+/// A key's position among the keys that wait for a slot in a queue. Earlier turns sort first.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Turn {
-    /// Whether it is the turn of another key, which may or may not have a worker.
+    /// Whether another key is first in the rotation. That key may have no worker polling for it.
     pub is_behind: bool,
     position: Position,
 }
 
-/// The position of a task in a list.
+/// A pagination cursor for the list of tasks.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct ListCursor {
     /// An index into [`LISTED_STATUSES`].
@@ -97,7 +97,7 @@ impl TaskReader<'_> {
         let turn_in = |task: &String| {
             let id = self.tasks.find(machine, task).ok()?;
             let queue = self.tasks.queue(id);
-            let is_shared = queue.free_places() < u64::MAX;
+            let is_shared = queue.free_slots() < u64::MAX;
             if !is_shared || queue.capacity() == 0 {
                 return None;
             }
@@ -147,7 +147,7 @@ impl TaskReader<'_> {
         let queue = self.tasks.queue(id);
         self.candidate(id, Lane::Suspects, &key, &mut state).is_some()
             && (queue.settings.ordered
-                || state.capacity(queue, Lane::Regular) < state.free_places(queue))
+                || state.capacity(queue, Lane::Regular) < state.free_slots(queue))
     }
 
     /// Implements [`View::has_suspect_for`](crate::View::has_suspect_for).
@@ -373,7 +373,8 @@ impl TaskReader<'_> {
         Some(input.unwrap_or_else(|_| broken_invariant("invalid input of a task")))
     }
 
-    /// Reads JSON from a worker, which `apply` has stored without looking at it.
+    /// Parses JSON that a worker sent and `apply` stored unvalidated. `None` if invalid or too
+    /// deep.
     fn json_part(&self, task: &Task, part: Part) -> Option<Value> {
         let value = serde_json::from_slice(&self.read_part(task, part)?).ok()?;
         (depth(&value) <= MAX_SHOWN_DEPTH).then_some(value)

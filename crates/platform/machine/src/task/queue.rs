@@ -1,4 +1,4 @@
-//! The state of tasks that stays in memory: for each queue, its settings and its counts.
+//! The in-memory state of tasks: the settings and counts of each queue.
 //!
 //! A *queue* is all open tasks with one name in one machine. It lives as long as the machine, so a
 //! worker that still polls for the task of an old version keeps working.
@@ -45,7 +45,7 @@ pub(crate) struct Tasks {
     epoch: u64,
     /// The time of the first entry after the last election or freeze.
     outage_end_ms: u64,
-    /// The sequence number at which a worker has last taken a suspect, or got rid of one.
+    /// The sequence number at which a worker last acquired or gave up the lease of a suspect.
     pub(super) suspects_changed: u64,
     /// The machines whose new queues start out paused.
     paused_machines: Arc<BTreeSet<String>>,
@@ -71,27 +71,26 @@ pub(super) struct Queue {
     pub(super) states: BTreeMap<Arc<str>, TaskCounts>,
     /// The number of keys in each rotation.
     pub(super) eligible_keys: PerLane<usize>,
-    /// No lease that is held is shorter than this.
+    /// A lower bound for the length of all current leases.
     pub(super) shortest_lease_ms: u64,
     /// The last time at which its machine is known to have been suspended.
     suspended_ms: u64,
-    /// The number of starts that still count towards the rate.
+    /// The number of starts that still count towards the rate limit.
     pub(super) recent_starts: u64,
     /// The sequence number of the last start by a poll for all keys.
     pub(super) last_start: u64,
-    /// After the limits have changed, the table key from which on the keys are yet to be checked
-    /// against them.
+    /// The table key at which to resume rechecking the keys, after the limits have changed.
     pub(super) recheck_from: Option<Vec<u8>>,
-    /// Time changes nothing in the queue before this. It may be too early, because finding the next
+    /// A lower bound for the next expiry in the queue. It is not exact, because finding the next
     /// expiry whenever a lease ends would cost a seek for each task.
     due_ms: Option<u64>,
-    /// The sequence numbers of the last change, and of the last one to the cancelling tasks.
+    /// The sequence number of the last change to the queue.
     pub(super) changed: u64,
     pub(super) cancellations_changed: u64,
     pub(super) statistics: Statistics,
 }
 
-/// What the newest version that has the task declares.
+/// The settings of a task, from the newest version of the definition that declares it.
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Settings {
     #[serde(with = "RetryDef")]
@@ -171,32 +170,24 @@ impl Queue {
         }
     }
 
-    /// How many tasks may start now, as far as the queue as a whole is concerned.
+    /// The number of ready tasks that may start now, ignoring per-key limits.
     pub(super) fn capacity(&self) -> u64 {
         if self.is_paused {
             return 0;
         }
-        self.counts.ready.min(self.free_places())
+        self.counts.ready.min(self.free_slots())
     }
 
-    /// How many more starts the limits that all keys share allow. `u64::MAX` if there are none.
-    pub(super) fn free_places(&self) -> u64 {
+    /// The number of further starts that the queue-wide limits allow, or `u64::MAX` if it has none.
+    pub(super) fn free_slots(&self) -> u64 {
         let limits = self.limits();
-        let by_leases = room(limits.max_running, self.counts.running + self.counts.cancelling);
-        let by_rate = room(limits.rate.and_then(|rate| rate.max), self.recent_starts);
+        let by_leases = remaining(limits.max_running, self.counts.running + self.counts.cancelling);
+        let by_rate = remaining(limits.rate.and_then(|rate| rate.max), self.recent_starts);
         by_leases.min(by_rate)
     }
 
     pub(super) fn has_leases(&self) -> bool {
         self.counts.running + self.counts.cancelling > 0
-    }
-
-    /// Call this once a new lease has been counted.
-    pub(super) fn note_new_lease(&mut self) {
-        let is_only_one = self.counts.running + self.counts.cancelling == 1;
-        if is_only_one || self.settings.lease_ms < self.shortest_lease_ms {
-            self.shortest_lease_ms = self.settings.lease_ms;
-        }
     }
 
     /// Adds `change` to the number of tasks with this state and status.
@@ -218,34 +209,34 @@ impl Queue {
         }
     }
 
-    /// Whether the queue stays as it is until a command changes it.
+    /// Whether the queue has no background work: nothing can expire, and no recheck is pending.
     pub(super) fn is_at_rest(&self) -> bool {
         TIMED_STATUSES.iter().all(|status| self.counts.get(*status) == 0)
             && self.recent_starts == 0
             && self.recheck_from.is_none()
     }
 
-    /// Whether a timer entry will look at the queue.
+    /// Whether a wake entry will look at the queue.
     pub(super) fn is_scheduled(&self) -> bool {
         self.due_ms.is_some()
     }
 
-    /// Whether the queue of a deleted machine can go. Tasks can outlive their machine,
-    /// because later entries cancel them.
+    /// Whether the queue belongs to a deleted machine and is empty, so that it can be removed.
+    /// Tasks can outlive their machine, because later entries cancel them.
     pub(super) fn is_obsolete(&self) -> bool {
         self.is_dropped && self.counts == TaskCounts::default() && self.is_at_rest()
     }
 }
 
 /// How much of a limit is unused.
-pub(super) fn room(limit: Option<u32>, used: u64) -> u64 {
+pub(super) fn remaining(limit: Option<u32>, used: u64) -> u64 {
     limit.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(used))
 }
 
-/// Returns `due_ms`, or first a time shortly before it.
+/// Returns a probe time shortly before `due_ms`, or `due_ms` itself once the probe time is past.
 ///
-/// A freeze shows only in an entry that is late. Without this earlier one, a freeze that ends
-/// together with a lease would go unnoticed, and leave its worker no time to renew.
+/// A frozen cluster is detected only by a late wake entry. Without the probe, a freeze that ends
+/// just as a lease expires would go unnoticed, and leave the worker no time to renew.
 pub(super) fn with_probe_ms(due_ms: u64, now_ms: u64, limits: &Limits) -> u64 {
     let probe_ms = due_ms.saturating_sub(limits.max_timer_lag_ms.unwrap_or(0).saturating_mul(2));
     if now_ms < probe_ms { probe_ms } else { due_ms }
@@ -263,13 +254,14 @@ impl Tasks {
         storage.put(Feature::Tasks.key(), to_slice(self));
     }
 
-    /// The clock of tasks, in milliseconds. It is log time until a restore sets that back (ADR 72).
-    /// It then runs on from where it was, so that leases, delays and rates keep their lengths.
+    /// The task clock, in milliseconds. It equals log time until a restore sets log time back (ADR
+    /// 72). It then continues from where it was, so that leases, delays and rates keep their
+    /// lengths.
     pub(super) fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// Follows the timestamp of an entry, and notes if the entry ends an outage.
+    /// Advances the clocks to an entry's timestamp, and records whether the entry ends an outage.
     pub(crate) fn advance(
         &mut self,
         entry: &Context,
@@ -292,7 +284,7 @@ impl Tasks {
         self.outage_end_ms.max(self.queue(id).suspended_ms)
     }
 
-    /// What the clock would show for a next entry with this timestamp.
+    /// The time that the task clock would show if the next entry had the timestamp `log_ms`.
     pub(super) fn time_at(&self, log_ms: u64) -> u64 {
         self.now_ms.max(log_ms.saturating_add(self.offset_ms))
     }
@@ -306,8 +298,8 @@ impl Tasks {
         self.last_number
     }
 
-    /// Returns a number that is greater than all earlier ones. Such numbers order everything that
-    /// happens to tasks, also within one entry.
+    /// Returns the next sequence number. These numbers order all changes to tasks, even within one
+    /// log entry.
     pub(super) fn next_sequence(&mut self) -> u64 {
         self.last_sequence += 1;
         self.last_sequence
@@ -343,8 +335,8 @@ impl Tasks {
         id.copied().ok_or_else(|| Reason::TaskNotFound { task: task.to_owned() })
     }
 
-    /// Whether tasks would escape an operator's pause or limits if `old` were renamed to `new`, whose
-    /// queue need not exist yet.
+    /// Whether tasks would escape an operator's pause or limits if `old` were renamed to `new`,
+    /// whose queue need not exist yet.
     pub(crate) fn would_bypass(&self, machine: &str, old: &str, new: &str) -> bool {
         let [old, new] =
             [old, new].map(|task| self.find(machine, task).ok().map(|id| self.queue(id)));
@@ -400,7 +392,7 @@ impl Tasks {
         self.by_machine.keys().map(AsRef::as_ref)
     }
 
-    /// Takes over the tasks of a machine's new version.
+    /// Creates or reconfigures the queues for the tasks that a new version of a machine declares.
     pub(crate) fn define(&mut self, definition: &Definition) {
         for task in definition.tasks() {
             match self.find(definition.name(), &task.name) {
@@ -472,7 +464,7 @@ impl Tasks {
     }
 
     /// Changes the settings or the overrides of a queue. If that affects which keys are eligible,
-    /// later entries go through all of them.
+    /// later entries recheck all keys.
     pub(super) fn configure(&mut self, id: QueueId, change: impl FnOnce(&mut Queue)) {
         let queue = self.queue_mut(id);
         let old_limits = queue.limits();
@@ -484,7 +476,8 @@ impl Tasks {
         }
     }
 
-    /// Forgets a deleted machine. Later entries remove its cancelling tasks and its recent starts.
+    /// Marks the queues of a deleted machine as dropped. Later entries remove their cancelling
+    /// tasks and recent starts.
     pub(crate) fn drop_machine(&mut self, machine: &str) {
         Arc::make_mut(&mut self.paused_machines).remove(machine);
         let Some(queues) = self.by_machine.get(machine).cloned() else { return };
@@ -500,15 +493,15 @@ impl Tasks {
         self.queues.remove_mut(&id);
     }
 
-    /// The log time at which a queue needs a timer entry.
+    /// The log time at which a queue needs a wake entry.
     pub(crate) fn wake_at_ms(&self, suspensions: &Suspensions, limits: &Limits) -> Option<u64> {
         let (due_ms, _) =
             self.due.iter().find(|(_, id)| !suspensions.contains(&self.queue(*id).machine))?;
         Some(self.log_time(with_probe_ms(*due_ms, self.now_ms, limits)))
     }
 
-    /// Notes that a machine has been suspended until now, which is an outage for its leases. The
-    /// polls that wait also look at its queues again.
+    /// Records that a machine was suspended until now, which counts as an outage for its leases.
+    /// This also wakes the long polls on its queues.
     pub(crate) fn note_suspension(&mut self, machine: &str) {
         let ids: Vec<QueueId> = self.of_machine(machine).map(|(id, _)| id).collect();
         for id in ids {
@@ -516,7 +509,7 @@ impl Tasks {
         }
     }
 
-    /// The queues whose time has come, starting with the one that has waited the longest.
+    /// The queues that are due, starting with the most overdue.
     pub(crate) fn due_queues(&self) -> impl Iterator<Item = QueueId> {
         self.due.iter().take_while(|(due_ms, _)| *due_ms <= self.now_ms).map(|(_, id)| *id)
     }
@@ -525,7 +518,7 @@ impl Tasks {
         self.queue(id).due_ms.is_some_and(|due_ms| due_ms <= self.now_ms)
     }
 
-    /// Makes sure that a timer entry looks at the queue no later than `time_ms`.
+    /// Ensures that a wake entry processes the queue no later than `time_ms`.
     pub(super) fn wake_by(&mut self, id: QueueId, time_ms: u64) {
         if self.queue(id).due_ms.is_none_or(|due_ms| time_ms < due_ms) {
             self.set_due(id, Some(time_ms));

@@ -1,10 +1,10 @@
 //! Remembers the leases under which transactions have completed their tasks (ADR 102).
 //!
-//! Such a task is gone while its handler still runs, just as after a purge or a restore. The receipt
-//! lets a renewal or a report tell the worker which of the two has happened.
+//! Such a task is gone while its handler still runs, just as after a purge or a restore. The
+//! receipt lets a renewal or a report tell the worker which of the two has happened.
 //!
 //! The receipts are a direct-mapped cache, so they need no timer and no cleanup. If one has been
-//! overwritten, its lease counts as lost. That signals a handler in vain, but repeats no work.
+//! overwritten, its lease counts as lost. That cancels the handler needlessly, but repeats no work.
 
 use quorate_api::task::Lease;
 
@@ -14,8 +14,8 @@ use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 
-/// A receipt must last until the next renewal. By default that comes within 10 s, so this suffices
-/// for about 25,000 tasks a second.
+/// The number of cache slots. A receipt must survive until the next renewal, by default within 10
+/// s, so this suffices for about 25,000 tasks a second.
 const SLOTS: u64 = 1 << 18;
 
 fn slot_of(lease: Lease) -> Key {

@@ -1,4 +1,4 @@
-//! What is stored for one task. Times are on the [clock of tasks](super::Tasks::now_ms).
+//! The stored record of a task. Times are on the [task clock](super::Tasks::now_ms).
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
 use super::keys::{Part, QueueId};
+use super::streams::Appends;
 use super::{TaskReader, keys};
 use crate::cost::LOOKUP_COST;
 use crate::error::Failure;
@@ -33,30 +34,33 @@ pub(crate) struct Task {
 
     /// The path of the invoking state.
     #[serde(deserialize_with = "shared_text")]
-    pub(crate) state: Arc<str>,
+    pub(super) state: Arc<str>,
     #[serde(deserialize_with = "shared_text")]
     pub(super) key: Arc<str>,
     pub(super) priority: i64,
     pub(super) created_ms: u64,
-    /// The attempts that count towards the retry policy, including a running one.
+    /// The attempts that count towards the retry policy, including a running one. So it is at
+    /// least 1 while the task has a lease.
     pub(super) attempt: u32,
-    /// The number of leases that it has had.
+    /// The number of leases granted for the task so far.
     pub(super) starts: u32,
     pub(super) phase: Phase,
-    /// Whether its worker has gone silent, so that the task may have killed it. A worker holds at
-    /// most one suspect at a time.
+    /// Whether the task is a *suspect*: its worker went silent, so the task may have crashed it. A
+    /// worker holds at most one suspect at a time.
     pub(super) is_suspect: bool,
-    /// What is known about the effect of all attempts on the outside world. It only ever rises: a failure
+    /// What is known about the side effects of all attempts. The value never decreases: a failure
     /// of the second attempt does not prove that a silent first one did nothing.
     pub(crate) effect: OutcomeKind,
-    /// The size of each [`Part`], or 0 if the task does not have it.
+    /// The size of each [`Part`], or 0 if the task does not have it. Only a failed task can lack
+    /// its input or have an output, and it always has an error.
     pub(super) part_bytes: [usize; Part::ALL.len()],
     pub(crate) item: ItemKey,
     /// The invocation that has computed its input, key and priority.
-    pub(crate) declaration: Declaration,
+    pub(super) declaration: Declaration,
+    pub(crate) appends: Appends,
 }
 
-/// The status of a task, with what belongs to it.
+/// The status of a task, with the data that is specific to that status.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Phase {
     Scheduled { ready_ms: u64 },
@@ -66,23 +70,21 @@ pub(super) enum Phase {
     Cancelling(LeaseTerms),
 }
 
-/// The terms of a lease. Its end and its timeout are on the [clock of leases](super::clock).
+/// The terms of a lease. Its expiry and timeout are on the [lease clock](super::clock).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LeaseTerms {
     pub(super) worker: Arc<str>,
     pub(super) epoch: u64,
     pub(super) started_ms: u64,
-    /// By how much a renewal extends it. The worker paces its renewals by this length, so a new
-    /// version must not shorten it during the attempt.
+    /// The length of the lease. The worker paces its renewals by this length, so a new version must
+    /// not shorten it during the attempt.
     pub(super) lease_ms: u64,
-    /// The first time at which it no longer holds, unless an outage has extended it. See
+    /// When the lease expires, unless an outage has extended it. See
     /// [`Tasks::lease_end_ms`](super::Tasks::lease_end_ms).
     pub(super) expires_ms: u64,
     pub(super) timeout_at_ms: u64,
     /// Whether a renewal has shown that the worker was still alive after the timeout.
     pub(super) is_renewed_late: bool,
-    /// The streams that must get the end of the attempt, each with the offset of its first item.
-    pub(super) first_offsets: Vec<(String, u64)>,
 }
 
 impl Phase {
@@ -96,8 +98,7 @@ impl Phase {
         }
     }
 
-    /// Orders the tasks of one status, so that the first is the one that time will change next, or
-    /// that has waited the longest.
+    /// The sort key among tasks of one status: the first expires next, or has waited the longest.
     pub(super) fn rank(&self) -> u64 {
         match self {
             Phase::Scheduled { ready_ms } | Phase::Ready { ready_ms, .. } => *ready_ms,
@@ -107,11 +108,20 @@ impl Phase {
     }
 }
 
-/// The statuses that end by themselves, at the time that is their [rank](Phase::rank).
+/// The statuses that expire, at the time given by their [rank](Phase::rank).
 pub(crate) const TIMED_STATUSES: [TaskStatus; 3] =
     [TaskStatus::Cancelling, TaskStatus::Running, TaskStatus::Scheduled];
 
 impl Task {
+    pub(super) fn assert_invariants(&self) {
+        assert!(self.terms().is_none() || self.attempt > 0);
+        if matches!(self.phase, Phase::Failed { .. }) {
+            assert!(self.bytes_of(Part::Error) > 0);
+        } else {
+            assert!(self.has_input() && self.bytes_of(Part::Output) == 0);
+        }
+    }
+
     pub(crate) fn id(&self) -> TaskId {
         TaskId { number: self.number, epoch: self.epoch }
     }
@@ -144,8 +154,8 @@ impl Task {
         self.part_bytes[part as usize]
     }
 
-    /// What the task adds to the quota. A cancelling task adds nothing: it is gone within its
-    /// timeout and a lease, and its instance may be deleted before that.
+    /// The bytes that the task counts against the quota. A cancelling task counts as 0: it is
+    /// removed within its timeout plus one lease, and its instance may be deleted before that.
     pub(super) fn size(&self) -> u64 {
         if self.is_cancelling() {
             return 0;
@@ -166,21 +176,21 @@ impl TaskReader<'_> {
         self.read_task(number).unwrap_or_else(|| broken_invariant("a task is missing"))
     }
 
-    /// Reads a task whose number comes from a caller.
+    /// Reads a task by an untrusted number. Returns `None` unless it belongs to `machine`.
     pub(crate) fn task_of(&self, machine: &str, number: u64) -> Option<Task> {
         let task = self.read_task(number)?;
         let queue = self.tasks.queue(task.queue);
         (*queue.machine == *machine && !queue.is_dropped).then_some(task)
     }
 
-    /// Reads the task of a lease, if that holds at the time of the last entry. It holds only in its
-    /// own machine, which keeps a worker within the machine of its role.
+    /// Reads the task of a lease, if the lease is still valid. A lease is valid only in its own
+    /// machine, so that a worker cannot act outside the machine that its role allows.
     pub(crate) fn held_task(&self, machine: &str, lease: Lease) -> Option<Task> {
         let task = self.task_of(machine, lease.number)?;
         let terms = task.terms()?;
-        let holds = task.lease() == Some(lease)
+        let is_valid = task.lease() == Some(lease)
             && self.tasks.lease_now_ms() < self.tasks.lease_end_ms(task.queue, terms);
-        holds.then_some(task)
+        is_valid.then_some(task)
     }
 
     pub(super) fn read_part(&self, task: &Task, part: Part) -> Option<Slice> {

@@ -17,7 +17,7 @@ pub enum TaskReply {
         /// The attempts that have started. [`View::leased_tasks`](crate::View::leased_tasks) has
         /// their inputs.
         leases: Vec<Lease>,
-        /// The log index of the command, which that view must have reached.
+        /// The log index of the command. The view must have applied it before the inputs are read.
         index: u64,
     },
     /// The reply to `Renew`: the result for each lease, in order.
@@ -32,25 +32,25 @@ pub enum TaskReply {
 /// What one `Retry` command has done.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RetryStep {
-    /// The number of tasks whose wait has ended.
+    /// The number of waiting tasks that were made ready.
     pub retried: u64,
-    /// The index of each id whose task did not wait, with its status if the task is open.
+    /// For each id that was skipped, its index in the request and the task's status if it is open.
     pub skipped: Vec<(usize, Option<TaskStatus>)>,
 }
 
-/// What became of a report.
+/// The result of one report.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReportResult {
-    /// Its effect on the task.
+    /// The report's effect on the task.
     pub result: ReportStatus,
     /// Why the task has failed, unless that is the error in the report itself.
     pub error: Option<Failure>,
 }
 
-/// A lease after its renewal.
+/// The result of renewing one lease.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RenewalResult {
-    /// Whether the handler should go on.
+    /// Whether the handler should continue.
     pub status: LeaseStatus,
     /// The milliseconds from the renewal until the lease ends; 0 if it is lost.
     pub expires_in_ms: u64,

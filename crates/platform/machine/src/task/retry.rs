@@ -1,4 +1,4 @@
-//! Ends the wait of a retry, because an operator wants it to run now.
+//! Lets an operator retry a waiting task immediately.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ use crate::cost::SEEK_COST;
 use crate::storage::key::last_number;
 
 impl Task {
-    /// Whether it waits for a delay, or for a worker that holds no other suspect.
+    /// Whether the task waits for a delay, or for a worker that holds no other suspect.
     pub(super) fn awaits_retry(&self) -> bool {
         match self.phase {
             Phase::Scheduled { .. } => true,
@@ -24,7 +24,7 @@ impl Task {
 }
 
 impl TaskWriter<'_> {
-    /// Retries the tasks with these ids, if they are in the `only` queue or there is none.
+    /// Retries the tasks with these ids. If `only` is set, tasks in other queues are skipped.
     pub(crate) fn retry_listed(
         &mut self,
         machine: &str,
@@ -45,8 +45,9 @@ impl TaskWriter<'_> {
         step
     }
 
-    /// Does one step of retrying the waiting tasks with these numbers, and returns where the next step
-    /// continues. Going by number visits each task once, even if it fails again between two steps.
+    /// Retries one batch of the waiting tasks in `numbers`, and returns the number at which to
+    /// resume. Iterating by number visits each task once, even if it fails again between two
+    /// batches.
     pub(crate) fn retry_all(
         &mut self,
         machine: &str,

@@ -2,10 +2,10 @@
 //!
 //! Each key has its own sorted list of ready tasks. The *rotation* of a queue has one entry for
 //! each key that may start a task now, sorted by the priority of that task and then by the key's
-//! turn. A start moves the key to the back. A key that a limit holds up is not in the rotation, so
-//! a poll reads only the front of it, however many keys and tasks wait.
+//! turn. A start moves the key to the back. A key that is blocked by a limit is not in the
+//! rotation, so a poll reads only the front of it, however many keys and tasks wait.
 //!
-//! A seek in the table costs more than all else in a start, and with many keys every start would
+//! Seeks in the table dominate the cost of starting a task, and with many keys every start would
 //! need one. So the record of a key holds the front of its list, and only the rest has `READY`
 //! entries. One seek refills the front when it has run empty.
 //!
@@ -19,7 +19,7 @@ use quorate_store::Slice;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::keys::{Lane, PerLane, Position, QueueId};
-use super::queue::{Queue, room};
+use super::queue::{Queue, remaining};
 use super::record::{Phase, Task};
 use super::{TaskReader, TaskWriter, keys};
 use crate::cost::{INDEX_ENTRY_COST, LOOKUP_COST, SEEK_COST};
@@ -34,10 +34,10 @@ pub(super) struct KeyState {
     open: u64,
     leased: u64,
     recent_starts: u64,
-    /// The sequence number of its last start, or else of its first task. A moved task renews it too.
+    /// The sequence number of the key's last start, or of its first task if it has had no start.
     pub(super) last_start: u64,
-    /// No open task has a lower number. The search for the oldest one continues from here, and so
-    /// never crosses the tombstones that finished tasks have left in the store.
+    /// A lower bound for the numbers of the key's open tasks. The search for the oldest one starts
+    /// here, so that it never scans the tombstones of finished tasks.
     oldest: u64,
     lanes: PerLane<ReadyList>,
 }
@@ -46,26 +46,26 @@ pub(super) struct KeyState {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct ReadyList {
     len: usize,
-    /// The first of its ready tasks, in order. It is empty only if there are none.
+    /// The first ready tasks of the key, in order. It is empty only if there are none.
     #[serde(serialize_with = "write_front", deserialize_with = "read_front")]
     front: VecDeque<ReadyTask>,
-    /// Its entry in the rotation.
+    /// The key's position in the rotation, if it may start a task.
     position: Option<Position>,
 }
 
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 struct ReadyTask {
     number: u64,
-    /// Its position among the tasks of its key.
+    /// The task's position among the tasks of its key.
     position: Position,
-    /// The sequence number with which the key stands in the rotation while this task is its first.
-    /// It belongs to the task, so that a key has a turn in each priority: its urgent tasks must not
-    /// send its other tasks to the back for ever.
+    /// The key's sequence number in the rotation while this task is its first. It is stored per
+    /// task so that each priority has its own turn; otherwise a key's urgent tasks would starve its
+    /// others.
     turn: u64,
 }
 
-/// Every change to a task rewrites the front of its key. Numbers of a fixed width are only copied, whereas
-/// varints would be encoded byte by byte.
+/// Serializes the front with fixed-width numbers. Every change to a task rewrites the front, and
+/// copying is faster than encoding varints.
 fn write_front<S: Serializer>(front: &VecDeque<ReadyTask>, out: S) -> Result<S::Ok, S::Error> {
     let encode = |&ReadyTask { number, position, turn }| {
         [number, position.priority.0.cast_unsigned(), position.sequence, turn].map(u64::to_le_bytes)
@@ -85,24 +85,24 @@ fn read_front<'a, D: Deserializer<'a>>(source: D) -> Result<VecDeque<ReadyTask>,
     Ok(tasks.collect())
 }
 
-/// The task that a key may start, and the position in the rotation that follows from it.
+/// The next task that a key may start, and the key's resulting position in the rotation.
 pub(super) struct Candidate {
     pub(super) number: u64,
     position: Position,
 }
 
 impl KeyState {
-    /// How many tasks of a lane the limits for one key allow to start now.
+    /// The number of ready tasks in a lane that the per-key limits allow to start now.
     pub(super) fn capacity(&self, queue: &Queue, lane: Lane) -> u64 {
-        (self.lanes[lane].len as u64).min(self.free_places(queue))
+        (self.lanes[lane].len as u64).min(self.free_slots(queue))
     }
 
-    /// How many more starts the limits for one key allow.
-    pub(super) fn free_places(&self, queue: &Queue) -> u64 {
+    /// The number of further starts that the per-key limits allow.
+    pub(super) fn free_slots(&self, queue: &Queue) -> u64 {
         let limits = queue.limits();
         let max_running = if queue.settings.ordered { Some(1) } else { limits.max_running_per_key };
-        let by_leases = room(max_running, self.leased);
-        let by_rate = room(limits.rate.and_then(|rate| rate.per_key), self.recent_starts);
+        let by_leases = remaining(max_running, self.leased);
+        let by_rate = remaining(limits.rate.and_then(|rate| rate.per_key), self.recent_starts);
         by_leases.min(by_rate)
     }
 }
@@ -139,7 +139,7 @@ impl TaskReader<'_> {
         entries.map(|(entry, key)| (keys::position_of(&entry), text_of(&key).into())).collect()
     }
 
-    /// Finds the task that a key may start under the present limits.
+    /// Finds the task that a key may start under the current limits.
     pub(super) fn candidate(
         &self,
         id: QueueId,
@@ -149,7 +149,7 @@ impl TaskReader<'_> {
     ) -> Option<Candidate> {
         let first = *state.lanes[lane].front.front()?;
         let queue = self.tasks.queue(id);
-        if state.free_places(queue) == 0 {
+        if state.free_slots(queue) == 0 {
             return None;
         }
         if !queue.settings.ordered {
@@ -254,13 +254,13 @@ impl<'a> KeyWriter<'a> {
         let is_new = stored.is_none();
         let mut state = stored.unwrap_or_default();
         if is_new {
-            // Otherwise a key that keeps running empty would always seem to have waited longest.
+            // A new key joins at the back. Otherwise one that keeps emptying would always be first.
             state.last_start = writer.tasks.next_sequence();
         }
         KeyWriter { writer, queue, key, state, is_new }
     }
 
-    /// Follows a task from `old` to `new`. `None` means that it does not belong to the key.
+    /// Updates the key for a task's change from `old` to `new`. `None` means not in this key.
     pub(super) fn update(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let open = |task: &Task| Slice::from(keys::open(task.queue, &task.key).number(task.number));
         match (old, new) {
@@ -333,7 +333,7 @@ impl<'a> KeyWriter<'a> {
         let has_rest = *len > front.len();
         *len += 1;
         let index = front.partition_point(|other| other.position < task.position);
-        // A task that comes after all of the front may also come after some of the rest.
+        // A task that sorts after the whole front may also sort after some `READY` entries.
         let belongs_to_rest = has_rest && index == front.len();
         front.insert(index, task);
         if belongs_to_rest || front.len() > self.writer.storage.limits.max_tasks_in_key_record {
@@ -358,7 +358,7 @@ impl<'a> KeyWriter<'a> {
             && let Some(next) = self.state.lanes[lane].front.front_mut()
             && next.position.priority == position.priority
         {
-            // A start uses up the turn of the key. A cancelled task leaves it to the next one.
+            // A start uses up the key's turn. A cancelled task hands its turn to the next task.
             next.turn = if has_started { self.state.last_start } else { removed.turn };
         }
     }
@@ -377,7 +377,8 @@ impl<'a> KeyWriter<'a> {
         }
     }
 
-    /// Returns the key's position in the regular rotation, if it may start a task.
+    /// Stores the key's state and updates the rotations. Returns the key's position in the regular
+    /// rotation, if it may start a task.
     pub(super) fn finish(self) -> Option<Position> {
         let KeyWriter { writer, queue, key, mut state, is_new, .. } = self;
         writer.meter.charge(3 * INDEX_ENTRY_COST);

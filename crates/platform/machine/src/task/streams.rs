@@ -1,17 +1,33 @@
-//! Remembers to which streams an attempt has appended, so that each of them gets its end.
+//! Tracks the streams to which an attempt has appended, so that its end is recorded in each.
 
 use quorate_api::stream::{AttemptEnd, StreamAttempt};
+use quorate_api::task::TaskStatus;
+use quorate_definition::invocation::OutcomeKind;
+use serde::{Deserialize, Serialize};
 
-use super::{Ending, Failure, Task, TaskWriter, Tasks};
+use super::{Ending, Failure, Task, TaskWriter, Tasks, keys};
+use crate::storage::key::last_number;
+
+/// The appends of the attempt whose end has not been written yet. That is the running attempt, or
+/// one whose invalid output awaits a repair.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Appends {
+    /// The streams to which it has appended, each with the offset of its first item.
+    pub(crate) first_offsets: Vec<(String, u64)>,
+    /// The bytes that it has stored while the quota was exceeded.
+    pub(crate) used_allowance: u64,
+    /// Whether some of its items may be missing.
+    pub(crate) is_incomplete: bool,
+}
 
 impl Task {
-    /// The streams to which the running attempt has appended, each with the offset of its first item.
-    pub(crate) fn first_offsets(&self) -> &[(String, u64)] {
-        self.terms().map_or(&[], |terms| &terms.first_offsets)
+    pub(crate) fn first_offset_in(&self, stream: &str) -> Option<u64> {
+        let mut all = self.appends.first_offsets.iter();
+        all.find(|(name, _)| name == stream).map(|(_, offset)| *offset)
     }
 
-    pub(crate) fn first_offset_in(&self, stream: &str) -> Option<u64> {
-        self.first_offsets().iter().find(|(name, _)| name == stream).map(|(_, offset)| *offset)
+    pub(crate) fn without_appends(&self) -> Task {
+        Task { appends: Appends::default(), ..self.clone() }
     }
 }
 
@@ -23,18 +39,41 @@ impl Tasks {
 }
 
 impl TaskWriter<'_> {
-    pub(crate) fn note_first_offset(&mut self, old: &Task, stream: &str, offset: u64) {
-        let mut new = old.clone();
-        new.terms_mut().first_offsets.push((stream.to_owned(), offset));
-        self.write_task(Some(old), Some(&new));
+    /// Records an append that has stored `over_quota` bytes above the quota. Most appends change
+    /// nothing, and do not write the task.
+    pub(crate) fn note_append(&mut self, old: &Task, stream: &str, first: u64, over_quota: u64) {
+        let is_first = old.first_offset_in(stream).is_none();
+        if is_first || over_quota > 0 {
+            let mut new = old.clone();
+            new.appends.first_offsets.extend(is_first.then(|| (stream.to_owned(), first)));
+            new.appends.used_allowance += over_quota;
+            self.write_task(Some(old), Some(&new));
+        }
+    }
+
+    /// Marks the appends of all running attempts of a machine as incomplete.
+    pub(crate) fn mark_appends_incomplete(&mut self, machine: &str) {
+        let mut numbers = Vec::new();
+        for (id, _) in self.tasks.of_machine(machine) {
+            let prefix = keys::status(id, TaskStatus::Running);
+            numbers.extend(self.storage.scan(&prefix).map(|(entry, _)| last_number(&entry)));
+        }
+        for number in numbers {
+            let old = self.read().indexed_task(number);
+            let mut new = old.clone();
+            new.appends.is_incomplete = true;
+            self.write_task(Some(&old), Some(&new));
+        }
     }
 }
 
 impl Ending<'_> {
-    /// What the readers of streams are told. `None` for a completion, whose output may yet be refused.
+    /// The end of the attempt as reported to stream readers. `None` if the handler has succeeded,
+    /// because the end then depends on whether its output is accepted.
     pub(crate) fn without_success(self) -> Option<AttemptEnd> {
         match self {
             Ending::Completed(_) => None,
+            Ending::Failed { .. } if self.effect() == OutcomeKind::Completed => None,
             Ending::Failed { failure: Failure::Timeout, .. } => Some(AttemptEnd::TimedOut),
             Ending::Failed { failure: Failure::LeaseExpired, .. } => Some(AttemptEnd::LeaseExpired),
             Ending::Failed { .. } => Some(AttemptEnd::Failed),

@@ -9,7 +9,6 @@ use super::record::{Phase, TIMED_STATUSES, Task};
 use super::rotation::{KeyState, KeyWriter};
 use super::{TaskWriter, keys};
 use crate::cost::INDEX_ENTRY_COST;
-use crate::error::Failure;
 use crate::storage::key::Key;
 use crate::storage::record::to_slice;
 
@@ -19,7 +18,7 @@ impl Task {
         of_status.number(self.phase.rank()).number(self.number).into()
     }
 
-    /// Passes on its entries in the indexes that hold only a few tasks.
+    /// Calls `visit` with each of the task's entries in the sparse indexes.
     pub(super) fn for_each_rare_entry(&self, machine: &str, mut visit: impl FnMut(Key)) {
         if let Phase::Cancelling(terms) = &self.phase {
             visit(keys::by_worker(self.queue, &terms.worker).number(self.number));
@@ -39,8 +38,20 @@ impl Task {
 }
 
 impl TaskWriter<'_> {
-    /// Replaces a part of a task; no bytes remove it. The caller must then write `task`.
-    pub(super) fn write_part(&mut self, task: &mut Task, part: Part, bytes: &[u8]) {
+    /// Like [`write_task`](Self::write_task), and also replaces `parts`. An empty one is removed.
+    pub(super) fn write_task_with_parts<'p>(
+        &mut self,
+        old: Option<&Task>,
+        mut new: Task,
+        parts: impl IntoIterator<Item = (Part, &'p [u8])>,
+    ) {
+        for (part, bytes) in parts {
+            self.write_part(&mut new, part, bytes);
+        }
+        self.write_task(old, Some(&new));
+    }
+
+    fn write_part(&mut self, task: &mut Task, part: Part, bytes: &[u8]) {
         self.meter.charge(INDEX_ENTRY_COST + bytes.len() / COPY_BYTES_PER_UNIT);
         let key = keys::part(part, task.number);
         let old_len = std::mem::replace(&mut task.part_bytes[part as usize], bytes.len());
@@ -50,12 +61,6 @@ impl TaskWriter<'_> {
             (_, 0) => self.storage.delete(key),
             (_, _) => self.storage.put(key, Slice::new(bytes)),
         }
-    }
-
-    /// Makes a task wait for an operator. The caller must then write `task`.
-    pub(super) fn mark_failed(&mut self, task: &mut Task, failure: &Failure) {
-        task.phase = Phase::Failed { sequence: self.tasks.next_sequence() };
-        self.write_part(task, Part::Error, &to_slice(failure));
     }
 
     /// Replaces the stored task `old` with `new`. `None` stands for a task that does not exist.
@@ -84,7 +89,7 @@ impl TaskWriter<'_> {
         self.quota.resize(old.map_or(0, Task::size), new.map_or(0, Task::size));
         let queue = self.tasks.queue(task.queue);
         if queue.is_at_rest() {
-            // It needs no further timer entry, except one that removes it.
+            // An idle queue needs no wake entry, unless it is obsolete and must be removed.
             let due_ms = queue.is_obsolete().then_some(self.tasks.now_ms());
             self.tasks.set_due(task.queue, due_ms);
         }
@@ -92,6 +97,7 @@ impl TaskWriter<'_> {
     }
 
     fn write_task_record(&mut self, old: Option<&Task>, new: Option<&Task>) {
+        new.inspect(|task| task.assert_invariants());
         match (old, new) {
             (None, Some(new)) => self.storage.insert(keys::task(new.number), to_slice(new)),
             (Some(_), Some(new)) => self.storage.put(keys::task(new.number), to_slice(new)),

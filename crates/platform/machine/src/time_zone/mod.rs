@@ -41,7 +41,7 @@ const MAX_ZONES: usize = 2_000;
 /// ```
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct TimeZones {
-    /// Such as `2026f`. Empty if there are no rules.
+    /// The release, such as `2026f`. Empty if there are no rules.
     version: String,
     zones: BTreeMap<String, Arc<Zone>>,
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Offsets are less than 26 hours (RFC 9636, section 3.2).
 const MAX_OFFSET: i64 = 26 * 3_600;
-/// The most changes of one zone. Daylight saving time takes two a year.
+/// The most changes of one zone. Daylight saving time needs two a year.
 const MAX_CHANGES: usize = 2_000;
 
 /// How far the clocks of a zone are ahead of UTC over time.
@@ -49,7 +49,7 @@ impl Zone {
         if !cron.is_hourly()
             && let Some((last, earlier)) = past.split_last()
         {
-            // If the clocks have just gone back, the times up to their old reading have fired.
+            // If the clocks have just gone back, skip the repeated local times: they have fired.
             local = local.max(last.at - 1 + self.offset_after(earlier));
         }
         let mut next = cron.next(local, meter)?;
@@ -63,7 +63,7 @@ impl Zone {
             if next < reading {
                 return Some(change.at);
             }
-            // The clocks may go back to before the reading at which the search began.
+            // If the clocks go back to before the search's start, search the repeated times too.
             if cron.is_hourly() && reading <= local {
                 next = cron.next(reading - 1, meter)?;
             }
@@ -83,7 +83,7 @@ impl Zone {
             changes.push(Change { at, offset });
         }
         changes.extend(future);
-        // The result must be valid too, or it could not be loaded again.
+        // Drop the oldest changes beyond the limit, or the result could not be loaded again.
         let (forgotten, kept) = changes.split_at(changes.len().saturating_sub(MAX_CHANGES));
         Zone { offset: self.offset_after(forgotten), changes: kept.to_vec() }
     }

@@ -6,52 +6,52 @@ use quorate_api::incident::WorkKind;
 use quorate_definition::invocation::COMPENSATED_EVENT;
 use quorate_definition::task::TaskEvent;
 
+use super::timers::load_current;
+use super::write::write_decided;
 use crate::chart::Cause;
 use crate::choice::{Choice, InstanceChoice, InstanceName};
-use crate::instance::{Apply, Instance};
-use crate::invocation::{begin_undo, finish_compensation};
+use crate::instance::{Apply, Instance, block_step, save_without_revision};
+use crate::invocation::{begin_undo, decide_transition, finish_compensation};
 use crate::job::Step;
 
-impl Apply<'_> {
-    /// Takes the steps that the current command has made due. Timer entries take those for which the
-    /// budget does not suffice.
-    pub(crate) fn compensate_newly_due(&mut self) {
-        for (machine, id) in std::mem::take(&mut self.db.tasks.due_compensations) {
-            if self.meter.is_exhausted() {
-                break;
-            }
-            let name = InstanceName { machine: &machine, id: &id };
-            (self.on_step)(Choice::Instance(name, InstanceChoice::CatchUp));
-            self.load_current(&machine, &id);
+/// Runs the compensation steps that the current command has made due. Wake entries run those
+/// that exceed the budget.
+pub(crate) fn compensate_newly_due(apply: &mut Apply<'_>) {
+    for (machine, id) in std::mem::take(&mut apply.db.tasks.due_compensations) {
+        if apply.meter.is_exhausted() {
+            break;
         }
-        // `load_current` has taken any step that these have made due in turn, or has left it to a timer
-        // entry.
-        self.db.tasks.due_compensations.clear();
+        let name = InstanceName { machine: &machine, id: &id };
+        (apply.on_step)(Choice::Instance(name, InstanceChoice::CatchUp));
+        load_current(apply, &machine, &id);
     }
+    // Drop the steps that became due meanwhile: `load_current` ran them, or a wake entry will.
+    apply.db.tasks.due_compensations.clear();
+}
 
-    /// Begins to undo the next run, or takes `onDone` if there is none. Saves the instance.
-    pub(super) fn compensate(&mut self, instance: &mut Instance<'_>) {
-        instance.record.runs.compensation_due_ms = None;
-        if begin_undo(self, instance) {
-            return self.save_without_revision(instance);
+/// Begins to undo the next run, or takes `onDone` if there is none. Saves the instance.
+pub(super) fn compensate(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
+    instance.record.runs.compensation_due_ms = None;
+    if begin_undo(apply, instance) {
+        return save_without_revision(apply, instance);
+    }
+    let definition = Arc::clone(&instance.definition);
+    let on_done = &definition.node(instance.record.state).on_done;
+    match decide_transition(
+        apply,
+        instance,
+        Cause::Compensated,
+        on_done,
+        &TaskEvent::empty(COMPENSATED_EVENT),
+    ) {
+        Ok(decided) => {
+            finish_compensation(apply, instance);
+            write_decided(apply, instance, decided);
         }
-        let definition = Arc::clone(&instance.definition);
-        let on_done = &definition.node(instance.record.state).on_done;
-        match self.decide(
-            instance,
-            Cause::Compensated,
-            on_done,
-            &TaskEvent::empty(COMPENSATED_EVENT),
-        ) {
-            Ok(decided) => {
-                finish_compensation(self, instance);
-                self.write_decided(instance, decided);
-            }
-            Err(reason) => {
-                let subject = instance.subject(WorkKind::Transition, COMPENSATED_EVENT);
-                self.stall(instance, Step::Compensation, None, subject, reason);
-                self.save_without_revision(instance);
-            }
+        Err(reason) => {
+            let subject = instance.subject(WorkKind::Transition, COMPENSATED_EVENT);
+            block_step(apply, instance, Step::Compensation, None, subject, reason);
+            save_without_revision(apply, instance);
         }
     }
 }

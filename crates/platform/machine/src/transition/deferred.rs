@@ -1,103 +1,126 @@
 //! Offers the deferred events of an instance after a change of state.
 //!
-//! They are due like a timer of the instance, and are in the same index. So they are offered before any
-//! later command or message.
+//! They are due like a timer of the instance, and are in the same index. So they are offered before
+//! any later command or message.
 
 use std::sync::Arc;
 
 use quorate_api::incident::WorkKind;
 use quorate_api::proposal::Expect;
 
+use super::write::write_transition;
 use crate::chart::{Cause, Decision, Trigger, fire};
 use crate::error::Reason;
 use crate::events::Address;
-use crate::instance::{Apply, Instance, Offer};
+use crate::instance::{
+    Apply, Instance, LinkStatus, Offer, block_step, next_offer, pop_deferred, record_rejection,
+    save_without_revision, skip_offer, take_offer, unblock_steps,
+};
+use crate::invocation::is_unhandled;
 use crate::job::{Job, Message, Step};
 
-impl Apply<'_> {
-    /// Offers the next deferred event, and saves the instance. The others stay due until all have been
-    /// offered.
-    pub(super) fn offer_deferred(&mut self, instance: &mut Instance<'_>) {
-        let Some(offer) = self.next_offer(instance) else {
-            instance.set_deferred_due_ms(None);
-            self.lift_stalled(instance, |step| step == Step::Deferred);
-            return self.save_without_revision(instance);
-        };
-        let entry = self.anonymous_entry().with_actor(offer.message.actor());
-        self.with_entry(&entry).decide_offer(instance, offer);
+/// Offers the next deferred event, and saves the instance. The others stay due until all have
+/// been offered.
+pub(super) fn offer_deferred(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
+    let Some(offer) = next_offer(apply, instance) else {
+        instance.set_deferred_due_ms(None);
+        return save_without_revision(apply, instance);
+    };
+    let entry = apply.anonymous_entry().with_actor(offer.message.actor());
+    if offer.message.is_cancellation() {
+        offer_cancellation(&mut apply.with_entry(&entry), instance, &offer);
+    } else {
+        offer_event(&mut apply.with_entry(&entry), instance, offer);
     }
+}
 
-    fn decide_offer(&mut self, instance: &mut Instance<'_>, offer: Offer) {
-        let event = &offer.message.event.event;
-        let trigger = Trigger::Event(event.to_string());
-        let roles = self.db.current_roles(&offer.message);
-        self.meter.start_instance();
-        let eval = self.db.eval_context(instance, self.entry, roles.as_deref(), self.meter);
-        let decision = fire(
-            &instance.definition,
-            &eval,
-            &trigger,
-            &self.db.payload_of(&offer.message),
-            &Expect::default(),
-        );
-        if let Decision::Reject { reason } = &decision
-            && reason.passes()
-        {
-            instance.set_deferred_due_ms(None);
-            let subject = instance.subject(WorkKind::DeferredEvent, event);
-            self.stall(instance, Step::Deferred, None, subject, reason.clone());
-            return self.save_without_revision(instance);
-        }
-
-        self.lift_stalled(instance, |step| step == Step::Deferred);
-        if matches!(decision, Decision::Defer { .. }) {
-            self.skip_offer(instance, &offer);
-        } else {
-            self.take_offer(instance, &offer);
-        }
-        let details = offer.message.details(self.entry.actor.as_deref());
-        match decision {
-            Decision::Transition { event, change } => self.write_transition(
-                instance,
-                event.map_or(Cause::Force, Cause::Event),
-                change,
-                details,
-            ),
-            Decision::Ignore { .. } | Decision::Defer { .. } => {
-                self.save_without_revision(instance)
-            }
-            Decision::Reject { reason } => {
-                self.db.statistics.count_rejection(Some(instance.machine_id), reason.code());
-                self.record_rejection(instance, &trigger, reason.code(), details);
-                self.return_later(offer.message, reason);
-            }
+fn offer_event(apply: &mut Apply<'_>, instance: &mut Instance<'_>, offer: Offer) {
+    let decision = decide_deferred(apply, instance, &offer.message);
+    if matches!(decision, Decision::Defer { .. }) {
+        skip_offer(apply, instance, &offer);
+    } else {
+        take_offer(apply, instance, &offer);
+    }
+    let details = offer.message.details(offer.sequence, apply.entry.actor.as_deref());
+    match decision {
+        Decision::Transition { event, change } => write_transition(
+            apply,
+            instance,
+            event.map_or(Cause::Force, Cause::Event),
+            change,
+            details,
+        ),
+        Decision::Ignore { .. } | Decision::Defer { .. } => save_without_revision(apply, instance),
+        Decision::Reject { reason } => {
+            apply.db.statistics.count_rejection(Some(instance.machine_id), reason.code());
+            let trigger = Trigger::Event(offer.message.event.event.to_string());
+            record_rejection(apply, instance, &trigger, reason.code(), details);
+            return_later(apply, offer.message, reason);
         }
     }
+}
 
-    /// Does [`Job::DropDeferred`]. The deletion has cancelled the events of callers, but the senders of
-    /// messages must be told.
-    pub(crate) fn drop_deferred(&mut self, receiver: &Address) {
-        while let Some(message) = self.pop_deferred(receiver.created) {
-            if message.origin().is_some() {
-                self.return_later(
-                    message,
-                    Reason::InstanceNotFound {
-                        machine: receiver.machine.to_string(),
-                        id: receiver.id.to_string(),
-                    },
-                );
-            }
-            if self.meter.is_exhausted() {
-                return self
-                    .jobs_mut()
-                    .push(&receiver.machine, &Job::DropDeferred(receiver.clone()));
-            }
+/// Runs [`Job::DropDeferred`] for a deleted instance: drops the events of callers, and returns
+/// messages to their senders.
+pub(crate) fn drop_deferred(apply: &mut Apply<'_>, receiver: &Address) {
+    while let Some(message) = pop_deferred(apply, receiver.created) {
+        if message.origin().is_some() && !message.is_cancellation() {
+            return_later(
+                apply,
+                message,
+                Reason::InstanceNotFound {
+                    machine: receiver.machine.to_string(),
+                    id: receiver.id.to_string(),
+                },
+            );
         }
-        self.compact_if_purged(receiver);
+        if apply.meter.is_exhausted() {
+            return apply.jobs_mut().push(&receiver.machine, &Job::DropDeferred(receiver.clone()));
+        }
     }
+    apply.compact_if_purged(receiver);
+}
 
-    fn return_later(&mut self, message: Message, reason: Reason) {
-        let machine = Arc::clone(&message.owner().machine);
-        self.jobs_mut().push(&machine, &Job::Return(message.into(), reason.without_context()));
+fn return_later(apply: &mut Apply<'_>, message: Message, reason: Reason) {
+    let machine = Arc::clone(&message.owner().machine);
+    apply.jobs_mut().push(&machine, &Job::Return(message.into(), reason.without_context()));
+}
+
+fn decide_deferred(apply: &Apply<'_>, instance: &Instance<'_>, message: &Message) -> Decision {
+    let trigger = Trigger::Event(message.event.event.to_string());
+    let roles = apply.db.current_roles(message);
+    apply.meter.start_instance();
+    let eval = apply.db.eval_context(instance, apply.entry, roles.as_deref(), apply.meter);
+    fire(&instance.definition, &eval, &trigger, &apply.db.payload_of(message), &Expect::default())
+}
+
+/// Offers a child the cancel event of its parent, and saves the child. The event stays deferred
+/// until a transition accepts it, or the parent no longer awaits the child.
+fn offer_cancellation(apply: &mut Apply<'_>, child: &mut Instance<'_>, offer: &Offer) {
+    let is_awaited = child.parent().is_some_and(|link| link.status == LinkStatus::Awaited);
+    let decision = is_awaited.then(|| {
+        match (decide_deferred(apply, child, &offer.message), child.check_not_timed_out()) {
+            (Decision::Transition { .. }, Err(reason)) => Decision::Reject { reason },
+            (decision, _) => decision,
+        }
+    });
+    match &decision {
+        Some(Decision::Reject { reason }) if !is_unhandled(reason) => {
+            let subject = child.subject(WorkKind::DeferredEvent, &offer.message.event.event);
+            block_step(apply, child, Step::Cancel, None, subject, reason.clone());
+        }
+        Some(_) | None => unblock_steps(apply, child, |step| step == Step::Cancel),
     }
+    match decision {
+        Some(Decision::Transition { event, change }) => {
+            take_offer(apply, child, offer);
+            child.parent_mut().is_cancelled = true;
+            let details = offer.message.details(offer.sequence, apply.entry.actor.as_deref());
+            let cause = event.map_or(Cause::Force, Cause::Event);
+            return write_transition(apply, child, cause, change, details);
+        }
+        Some(_) => skip_offer(apply, child, offer),
+        None => take_offer(apply, child, offer),
+    }
+    save_without_revision(apply, child);
 }

@@ -1,181 +1,198 @@
-//! Does the jobs of runs. `invocation` decides, and this file writes the transitions of parents and
-//! children.
+//! Executes the jobs of runs. `invocation` decides, and this file writes the transitions of parents
+//! and children.
 
 use std::sync::Arc;
 
 use quorate_api::incident::WorkKind;
-use quorate_api::proposal::Expect;
 
-use super::propose::Source;
-use crate::blocked::{Hold, Subject};
-use crate::chart::Trigger;
+use super::propose::{create_instance, not_found};
+use super::timers::{CaughtUp, catch_up, load_current};
+use super::write::write_decided;
+use crate::blocked::{BlockHandle, Subject};
 use crate::choice::{Choice, InstanceChoice, RunChoice};
 use crate::error::{Applied, Failure, Reason};
-use crate::instance::{Accepted, Apply, LinkStatus, NewInstance, ParentLink, ProposeCommand};
-use crate::invocation::{Cancellation, Remedy, Run};
+use crate::events::Details;
+use crate::instance::{
+    Apply, LinkStatus, NewInstance, ParentLink, defer_event, save_without_revision,
+};
+use crate::invocation::{
+    Cancellation, RepairAction, Run, apply_item_repair, apply_run_repair, block_run,
+    cancellation_of, detach_child, finish_run, is_retry_waiting, known_run, reported_outcome,
+    save_run, settle_cancellation, settle_children, work_on_items,
+};
 use crate::job::{ChildReport, ItemKey, Job, RunKey};
 
 fn create_child(apply: &mut Apply<'_>, new: NewInstance<'_>) -> Result<(), Reason> {
-    apply.create(new).map(drop).map_err(|rejected| rejected.reason)
+    create_instance(apply, new).map(drop).map_err(|rejected| rejected.reason)
 }
 
-impl Apply<'_> {
-    /// Saves a run that has changed. If it has an outcome, its parent takes `onDone` or `onError`. Returns
-    /// why the run is blocked, if the parent cannot do that.
-    pub(crate) fn conclude_run(&mut self, run: Run) -> Option<Reason> {
-        // Only an operator retries an incident, although the cancelled items of its run still end.
-        if run.is_incident() {
-            self.save_run(run);
-            return None;
+/// Saves a run that has changed. If it has an outcome, its parent takes `onDone` or `onError`.
+/// Returns why the run is blocked, if the parent cannot do that.
+pub(crate) fn conclude_run(apply: &mut Apply<'_>, run: Run) -> Option<Reason> {
+    // If the run is an incident, only an operator may retry its outcome. Its items can still
+    // end.
+    if run.is_incident() {
+        save_run(apply, run);
+        return None;
+    }
+    take_outcome(apply, run)
+}
+
+fn take_outcome(apply: &mut Apply<'_>, run: Run) -> Option<Reason> {
+    let address = run.parent().clone();
+    match finish_run(apply, run, &address) {
+        Ok(Some((mut parent, decided))) => write_decided(apply, &mut parent, decided),
+        Ok(None) => {}
+        Err(reason) => return Some(reason),
+    }
+    None
+}
+
+/// Runs [`Job::AdvanceRun`].
+pub(crate) fn advance_run(apply: &mut Apply<'_>, key: RunKey, block: Option<BlockHandle>) {
+    let Some(run) = Run::read(&apply.db.storage, key, apply.meter) else { return };
+    (apply.on_step)(Choice::Instance(run.parent().name(), InstanceChoice::CatchUp));
+    let caught_up = catch_up(apply, &run.parent().machine, &run.parent().id);
+    // A timer may just have closed the run.
+    let Some(mut run) = Run::read(&apply.db.storage, key, apply.meter) else { return };
+    (apply.on_step)(Choice::Run(key.number, RunChoice::Advance));
+    if run.begin_job(block)
+        && let Ok(caught_up) = caught_up
+    {
+        work_on_run(apply, caught_up.with(run), conclude_run);
+    } else {
+        save_run(apply, run);
+    }
+}
+
+fn work_on_run(
+    apply: &mut Apply<'_>,
+    run: CaughtUp<Run>,
+    conclude: fn(&mut Apply<'_>, Run) -> Option<Reason>,
+) {
+    let mut run = run.into_inner();
+    match work_on_items(apply, &mut run, create_child) {
+        Ok(()) => drop(conclude(apply, run)),
+        Err(failure) => block_run(apply, run, failure),
+    }
+}
+
+/// Runs [`Job::ReportChild`], and returns whether the report must wait.
+pub(crate) fn report_child(
+    apply: &mut Apply<'_>,
+    report: Box<ChildReport>,
+    block: Option<BlockHandle>,
+) -> bool {
+    let ChildReport { child, parent, item, .. } = &*report;
+    (apply.on_step)(Choice::Run(item.run.number, RunChoice::TakeReport(item.index)));
+    let result = apply.in_machine(&parent.machine, |apply| {
+        let outcome = reported_outcome(apply, &report)?;
+        catch_up(apply, &parent.machine, &parent.id)?;
+        if let Some(run) = settle_children(apply, &report, outcome) {
+            conclude_run(apply, run);
         }
-        self.take_outcome(run)
-    }
-
-    fn take_outcome(&mut self, run: Run) -> Option<Reason> {
-        let address = run.parent().clone();
-        match self.finish_run(run, &address) {
-            Ok(Some((mut parent, decided))) => self.write_decided(&mut parent, decided),
-            Ok(None) => {}
-            Err(reason) => return Some(reason),
-        }
-        None
-    }
-
-    /// Does [`Job::AdvanceRun`].
-    pub(crate) fn advance_run(&mut self, key: RunKey, hold: Option<Hold>) {
-        let Some(run) = Run::read(&self.db.storage, key, self.meter) else { return };
-        (self.on_step)(Choice::Instance(run.parent().name(), InstanceChoice::CatchUp));
-        let is_caught_up = self.catch_up(&run.parent().machine, &run.parent().id).is_ok();
-        // A timer may just have closed the run.
-        let Some(mut run) = Run::read(&self.db.storage, key, self.meter) else { return };
-        (self.on_step)(Choice::Run(key.number, RunChoice::Advance));
-        if run.begin_job(hold) && is_caught_up {
-            self.work_on_run(run, Self::conclude_run);
-        } else {
-            self.save_run(run);
-        }
-    }
-
-    fn work_on_run(&mut self, mut run: Run, conclude: fn(&mut Self, Run) -> Option<Reason>) {
-        match self.work_on_items(&mut run, create_child) {
-            Ok(()) => drop(conclude(self, run)),
-            Err(failure) => self.block_run(run, failure),
-        }
-    }
-
-    /// Does [`Job::ReportChild`], and returns whether the report must wait.
-    pub(crate) fn report_child(&mut self, report: Box<ChildReport>, hold: Option<Hold>) -> bool {
-        let ChildReport { child, parent, item, .. } = &*report;
-        (self.on_step)(Choice::Run(item.run.number, RunChoice::TakeReport(item.index)));
-        let result = self.in_machine(&parent.machine, |apply| {
-            let outcome = apply.reported_outcome(&report)?;
-            apply.catch_up(&parent.machine, &parent.id)?;
-            if let Some(run) = apply.settle_children(&report, outcome) {
-                apply.conclude_run(run);
-            }
-            Ok(())
-        });
-        let Err(reason) = result else {
-            self.blocked_mut().lift(&child.machine, hold);
-            return false;
-        };
-        let subject = Subject {
-            kind: WorkKind::Message,
-            instance: child.clone(),
-            ancestors: Vec::new(),
-            state: Arc::default(),
-            name: "(outcome)".into(),
-            target: Some(format!("{}/{}", parent.machine, parent.id)),
-        };
-        self.blocked_mut().set_aside(subject, Job::ReportChild(report), reason.into(), hold);
-        true
-    }
-
-    /// Does [`Job::CancelChild`].
-    pub(crate) fn cancel_child(&mut self, key: ItemKey) {
-        let Some(cancellation) = self.cancellation(key) else { return };
-        (self.on_step)(Choice::Run(key.run.number, RunChoice::CancelChild(key.index)));
-        let entry = self.anonymous_entry().with_actor(Some(cancellation.parent.actor()));
-        let result = self
-            .with_entry(&entry)
-            .in_machine(&cancellation.machine, |apply| apply.ask_child_to_stop(key, &cancellation));
-        self.settle_cancellation(key, result);
-    }
-
-    fn ask_child_to_stop(
-        &mut self,
-        key: ItemKey,
-        cancellation: &Cancellation,
-    ) -> Result<(), Reason> {
-        let Cancellation { parent, machine, id, event, roles } = cancellation;
-        // If the child has ended or was deleted, its outcome is on its way, and the id may belong to
-        // another instance by now.
-        let is_awaited = |link: &ParentLink| link.item == key && link.status == LinkStatus::Awaited;
-        let Some(mut child) =
-            self.load_current(machine, id).filter(|it| it.parent().is_some_and(is_awaited))
-        else {
-            return Ok(());
-        };
-        let Some(event) = event else {
-            self.detach_child(&mut child, Failure::Abandoned);
-            self.save_without_revision(&mut child);
-            return Ok(());
-        };
-        let proposal = ProposeCommand {
-            machine: machine.to_string(),
-            id: id.clone(),
-            trigger: Trigger::Event(event.to_string()),
-            data: None,
-            expect: Expect::default(),
-            roles: Some(roles.clone()),
-            create: None,
-        };
-        match self.propose(&proposal, Source::Instance(parent)) {
-            Ok(Accepted::Committed(_)) => Ok(()),
-            // The child goes on as if nothing had happened, so it must be asked again.
-            Ok(Accepted::Ignored(_) | Accepted::Deferred(_)) => Err(Reason::CancelIgnored),
-            Err(rejected) => Err(rejected.reason),
-        }
-    }
-
-    /// Applies the command with which an operator abandons a child.
-    pub(crate) fn abandon(&mut self, machine: &str, id: &str) -> Applied<()> {
-        let Some(mut child) = self.load_current(machine, id) else {
-            return Err(self.not_found(machine, id));
-        };
-        if child.parent().is_none() {
-            return Err(child.reject(self.entry, Reason::NoParent));
-        }
-        self.detach_child(&mut child, Failure::Abandoned);
-        self.save_without_revision(&mut child);
         Ok(())
-    }
+    });
+    let Err(reason) = result else {
+        apply.blocked_mut().unblock(&child.machine, block);
+        return false;
+    };
+    let subject = Subject {
+        kind: WorkKind::Message,
+        instance: child.clone(),
+        ancestors: Vec::new(),
+        state: Arc::default(),
+        name: "(outcome)".into(),
+        target: Some(format!("{}/{}", parent.machine, parent.id)),
+    };
+    apply.blocked_mut().block(subject, Job::ReportChild(report), reason.into(), block);
+    true
+}
 
-    /// Does [`Job::RepairItem`] for a retry that has had to wait.
-    pub(crate) fn continue_retry(&mut self, key: ItemKey) {
-        let parent = self.known_run(key.run).parent().clone();
-        (self.on_step)(Choice::Instance(parent.name(), InstanceChoice::CatchUp));
-        if self.catch_up(&parent.machine, &parent.id).is_ok() && self.is_retry_waiting(key) {
-            (self.on_step)(Choice::Run(key.run.number, RunChoice::RetryItem(key.index)));
-            // Only a retry that runs the work again needs a place.
-            self.repair_item(key, &Remedy::Retry { rerun: true })
-                .expect("a failure becomes an incident");
-        }
-    }
+/// Runs [`Job::CancelChild`].
+pub(crate) fn cancel_child(apply: &mut Apply<'_>, key: ItemKey) {
+    let Some(cancellation) = cancellation_of(apply, key) else { return };
+    (apply.on_step)(Choice::Run(key.run.number, RunChoice::CancelChild(key.index)));
+    let result = apply
+        .in_machine(&cancellation.machine, |apply| ask_child_to_stop(apply, key, &cancellation));
+    settle_cancellation(apply, key, result);
+}
 
-    /// The parent must have caught up.
-    pub(crate) fn repair_item(&mut self, key: ItemKey, remedy: &Remedy) -> Result<(), Failure> {
-        let mut run = self.known_run(key.run);
-        self.remedy_item(&mut run, key.index, remedy, create_child)?;
-        self.conclude_run(run);
-        Ok(())
+fn ask_child_to_stop(
+    apply: &mut Apply<'_>,
+    key: ItemKey,
+    cancellation: &Cancellation,
+) -> Result<(), Reason> {
+    let Cancellation { parent, machine, id, event, roles } = cancellation;
+    // If the child has ended or was deleted, its outcome is in flight, and the id may belong to
+    // another instance by now.
+    let is_awaited = |link: &ParentLink| link.item == key && link.status == LinkStatus::Awaited;
+    let Some(mut child) =
+        load_current(apply, machine, id).filter(|it| it.parent().is_some_and(is_awaited))
+    else {
+        return Ok(());
+    };
+    let Some(event) = event else {
+        detach_child(apply, &mut child, Failure::Abandoned);
+        save_without_revision(apply, &mut child);
+        return Ok(());
+    };
+    if !child.has_deferred_cancellation() {
+        let details = Details { origin: Some(parent.clone().into()), ..Details::default() };
+        defer_event(apply, &mut child, event, None, Some(roles), &details)?;
     }
+    // Catching up offers the event to the current state.
+    load_current(apply, machine, id);
+    Ok(())
+}
 
-    /// The parent must have caught up.
-    pub(crate) fn repair_run(&mut self, key: RunKey, remedy: &Remedy) -> Result<(), Failure> {
-        let mut run = self.known_run(key);
-        self.remedy_run(&mut run, remedy)?;
-        self.work_on_run(run, Self::take_outcome);
-        Ok(())
+/// Applies the command with which an operator abandons a child.
+pub(crate) fn abandon_child(apply: &mut Apply<'_>, machine: &str, id: &str) -> Applied<()> {
+    let Some(mut child) = load_current(apply, machine, id) else {
+        return Err(not_found(apply, machine, id));
+    };
+    if child.parent().is_none() {
+        return Err(child.reject(apply.entry, Reason::NoParent));
     }
+    detach_child(apply, &mut child, Failure::Abandoned);
+    save_without_revision(apply, &mut child);
+    Ok(())
+}
+
+/// Runs [`Job::RepairItem`] for a retry that has had to wait.
+pub(crate) fn continue_retry(apply: &mut Apply<'_>, key: ItemKey) {
+    let parent = known_run(apply, key.run).parent().clone();
+    (apply.on_step)(Choice::Instance(parent.name(), InstanceChoice::CatchUp));
+    if let Ok(caught_up) = catch_up(apply, &parent.machine, &parent.id)
+        && is_retry_waiting(apply, key)
+    {
+        (apply.on_step)(Choice::Run(key.run.number, RunChoice::RetryItem(key.index)));
+        // Only a retry that repeats the work can have had to wait, so `rerun` was allowed.
+        repair_item(apply, caught_up.with(key), &RepairAction::Retry { rerun: true })
+            .expect("a failure becomes an incident");
+    }
+}
+
+/// Applies a repair action to an item, and concludes its run.
+pub(crate) fn repair_item(
+    apply: &mut Apply<'_>,
+    key: CaughtUp<ItemKey>,
+    action: &RepairAction,
+) -> Result<(), Failure> {
+    let mut run = known_run(apply, key.run);
+    apply_item_repair(apply, &mut run, key.index, action, create_child)?;
+    conclude_run(apply, run);
+    Ok(())
+}
+
+/// Applies a repair action to a run, and advances it.
+pub(crate) fn repair_run(
+    apply: &mut Apply<'_>,
+    key: CaughtUp<RunKey>,
+    action: &RepairAction,
+) -> Result<(), Failure> {
+    let mut run = key.with(known_run(apply, *key));
+    apply_run_repair(apply, &mut run, action)?;
+    work_on_run(apply, run, take_outcome);
+    Ok(())
 }

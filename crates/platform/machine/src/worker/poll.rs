@@ -4,72 +4,74 @@ use std::collections::BTreeMap;
 
 use quorate_api::task::{Lease, ReportStatus};
 
+use super::expiry::catch_up_queues;
+use super::report::apply_report;
+use super::{current_task, task_meter};
 use crate::choice::Choice;
 use crate::error::Reason;
 use crate::instance::Apply;
 use crate::task::{LeaseRequest, QueueId, Report, TaskReply};
+use crate::transition::compensate_newly_due;
 
-impl Apply<'_> {
-    pub(super) fn poll(
-        &mut self,
-        machine: &str,
-        reports: Vec<Report>,
-        request: Option<&LeaseRequest>,
-    ) -> Result<TaskReply, Reason> {
-        // This comes first, because a rejected command must not have applied any report.
-        let names = request.map(|request| request.tasks.as_slice()).unwrap_or_default();
-        let queues = self.db.tasks.find_any(machine, names)?;
+pub(super) fn apply_poll(
+    apply: &mut Apply<'_>,
+    machine: &str,
+    reports: Vec<Report>,
+    request: Option<&LeaseRequest>,
+) -> Result<TaskReply, Reason> {
+    // Resolve the queues first, because a rejected command must not have applied any report.
+    let names = request.map(|request| request.tasks.as_slice()).unwrap_or_default();
+    let queues = apply.db.tasks.find_any(machine, names)?;
 
-        // A poll for one key bypasses the rotation, and one with reports also bypasses the polls
-        // that wait. It must leave them a place, and those that it frees, or their keys would
-        // starve.
-        let must_yield = !reports.is_empty() && request.is_some_and(|it| it.key.is_some());
-        let allowance = |id: QueueId| {
-            let free_places = self.db.tasks.free_places(id);
-            if must_yield { free_places.saturating_sub(1) } else { u64::MAX }
-        };
-        let allowances = queues.iter().map(|id| (*id, allowance(*id))).collect();
+    // A single-key poll bypasses the rotation, and with reports it also overtakes the waiting
+    // polls. It must leave them one slot, plus those that its reports free, or they would
+    // starve.
+    let must_yield = !reports.is_empty() && request.is_some_and(|it| it.key.is_some());
+    let allowance = |id: QueueId| {
+        let free_slots = apply.db.tasks.free_slots(id);
+        if must_yield { free_slots.saturating_sub(1) } else { u64::MAX }
+    };
+    let allowances = queues.iter().map(|id| (*id, allowance(*id))).collect();
 
-        let mut results = Vec::with_capacity(reports.len());
-        for report in reports {
-            if self.meter.is_exhausted() {
-                results.push(ReportStatus::Unprocessed.into());
-                continue;
-            }
-            results.push(self.report(machine, report));
+    let mut results = Vec::with_capacity(reports.len());
+    for report in reports {
+        if apply.meter.is_exhausted() {
+            results.push(ReportStatus::Unprocessed.into());
+            continue;
         }
-        // Both can make tasks ready, which this poll can then start.
-        self.catch_up_queues(queues);
-        self.compensate_newly_due();
-
-        let leases =
-            request.map(|it| self.with_meter(&self.task_meter()).start_tasks(&allowances, it));
-        let index = self.entry.entry.index.0;
-        Ok(TaskReply::Polled { results, leases: leases.unwrap_or_default(), index })
+        results.push(apply_report(apply, machine, report));
     }
+    // Both calls can make tasks ready, which this poll can then start.
+    catch_up_queues(apply, queues);
+    compensate_newly_due(apply);
 
-    fn start_tasks(
-        &mut self,
-        allowances: &BTreeMap<QueueId, u64>,
-        request: &LeaseRequest,
-    ) -> Vec<Lease> {
-        let mut poll = self.tasks().begin_poll(request, allowances, self.entry.epoch);
-        while let Some((task, place)) = self.tasks_mut().next_task(&mut poll) {
-            (self.on_step)(Choice::Consider(task.number));
-            match self.current_task(task) {
-                Ok(Some(task)) => {
-                    if let Some(lease) = self.tasks_mut().start(&mut poll, &task, place) {
-                        (self.on_step)(Choice::Start(lease));
-                    }
+    let leases =
+        request.map(|it| start_tasks(&mut apply.with_meter(&task_meter(apply)), &allowances, it));
+    let index = apply.entry.entry.index.0;
+    Ok(TaskReply::Polled { results, leases: leases.unwrap_or_default(), index })
+}
+
+fn start_tasks(
+    apply: &mut Apply<'_>,
+    allowances: &BTreeMap<QueueId, u64>,
+    request: &LeaseRequest,
+) -> Vec<Lease> {
+    let mut poll = apply.tasks().begin_poll(request, allowances, apply.entry.epoch);
+    while let Some((task, location)) = apply.tasks_mut().next_task(&mut poll) {
+        (apply.on_step)(Choice::Consider(task.number));
+        match current_task(apply, task) {
+            Ok(Some(task)) => {
+                if let Some(lease) = apply.tasks_mut().start(&mut poll, &task, location) {
+                    (apply.on_step)(Choice::Start(lease));
                 }
-                Ok(None) => {}
-                // The instance of the first task must catch up, and no other task may overtake it.
-                Err(_) => poll.skip_queue(&place),
             }
-            if poll.is_full() || self.meter.is_exhausted() {
-                break;
-            }
+            Ok(None) => {}
+            // The instance of the first task must catch up, and no other task may overtake it.
+            Err(_) => poll.skip_queue(&location),
         }
-        poll.into_leases()
+        if poll.is_full() || apply.meter.is_exhausted() {
+            break;
+        }
     }
+    poll.into_leases()
 }

@@ -3,107 +3,119 @@
 use quorate_api::stream::AttemptEnd;
 use quorate_api::task::{Lease, ReportStatus, error_code};
 
+use super::current_task;
 use crate::error::{Applied, Failure, Reason, Rejected};
-use crate::instance::{Apply, Committed};
+use crate::instance::{Apply, Committed, write_attempt_end};
+use crate::invocation::{declares_output, known_run, settle_task};
 use crate::task::{Action, Ending, MAX_DELAY_MS, Output, Report, ReportResult, Task};
+use crate::transition::{CaughtUp, committed_reply, conclude_run};
 
-impl Apply<'_> {
-    pub(super) fn report(&mut self, machine: &str, report: Report) -> ReportResult {
-        let held = self.tasks().held_task(machine, report.lease);
-        let task = match held.map_or(Ok(None), |task| self.current_task(task)) {
-            Ok(Some(task)) => task,
-            Ok(None) if self.tasks().has_receipt(report.lease) => {
-                return ReportStatus::AlreadyCompleted.into();
-            }
-            Ok(None) => return ReportStatus::LeaseLost.into(),
-            Err(_) => return ReportStatus::Unprocessed.into(),
-        };
-        // A timeout interrupts the handler, so that its error or its release says nothing about the work.
-        let has_timed_out = self.db.tasks.has_timed_out(&task);
-        match report.action {
-            Action::Complete(output) => self.end_attempt(&task, Ending::Completed(&output)),
-            Action::Fail { error, permanent, delay_ms } => {
-                let is_done = error.code == error_code::OUTPUT_INVALID;
-                let delay_ms = delay_ms.map(|delay_ms| delay_ms.min(MAX_DELAY_MS));
-                if is_done && !self.declares_output(&self.known_run(task.item.run)) {
-                    self.end_attempt(&task, Ending::Completed(&Output::None))
-                } else if has_timed_out && !permanent && !is_done {
-                    self.time_out(&task, delay_ms)
-                } else {
-                    let failure = &Failure::Handler(error);
-                    self.end_attempt(&task, Ending::Failed { failure, permanent, delay_ms })
-                }
-            }
-            Action::Release { .. } if has_timed_out => self.time_out(&task, None),
-            Action::Release { delay_ms } => {
-                self.end_attempt(&task, Ending::Released { delay_ms: delay_ms.min(MAX_DELAY_MS) })
+pub(super) fn apply_report(apply: &mut Apply<'_>, machine: &str, report: Report) -> ReportResult {
+    let held = apply.tasks().held_task(machine, report.lease);
+    let mut task = match held.map_or(Ok(None), |task| current_task(apply, task)) {
+        Ok(Some(task)) => task,
+        Ok(None) if apply.tasks().has_receipt(report.lease) => {
+            return ReportStatus::AlreadyCompleted.into();
+        }
+        Ok(None) => return ReportStatus::LeaseLost.into(),
+        Err(_) => return ReportStatus::Unprocessed.into(),
+    };
+    task.appends.is_incomplete |= report.append_failed;
+    // A timeout interrupts the handler, so a later error or release counts as the timeout.
+    let has_timed_out = apply.db.tasks.has_timed_out(&task);
+    match report.action {
+        Action::Complete(output) => end_attempt(apply, &task, Ending::Completed(&output)),
+        Action::Fail { error, permanent, delay_ms } => {
+            let is_done = error.code == error_code::OUTPUT_INVALID;
+            let delay_ms = delay_ms.map(|delay_ms| delay_ms.min(MAX_DELAY_MS));
+            if is_done && !declares_output(apply, &known_run(apply, task.item.run)) {
+                end_attempt(apply, &task, Ending::Completed(&Output::None))
+            } else if has_timed_out && !permanent && !is_done {
+                time_out(apply, &task, delay_ms)
+            } else {
+                let failure = &Failure::Handler(error);
+                end_attempt(apply, &task, Ending::Failed { failure, permanent, delay_ms })
             }
         }
-    }
-
-    fn time_out(&mut self, task: &Task, delay_ms: Option<u64>) -> ReportResult {
-        let ending = Ending::Failed { failure: &Failure::Timeout, permanent: false, delay_ms };
-        ReportResult { error: Some(Failure::Timeout), ..self.end_attempt(task, ending) }
-    }
-
-    /// Ends the attempt of a task that [`current_task`](Self::current_task) has returned.
-    pub(super) fn end_attempt(&mut self, task: &Task, ending: Ending<'_>) -> ReportResult {
-        let task = &task.after(ending);
-        let attempts = self.tasks_mut().close_attempt(task, ending);
-        if let Some(end) = ending.without_success() {
-            self.write_attempt_end(task, end);
-        }
-        if let Some(status) = self.tasks_mut().schedule_next_attempt(task, ending, &attempts) {
-            return status.into();
-        }
-        let mut run = self.known_run(task.item.run);
-        let settled = self.settle_task(&mut run, task, ending, attempts);
-        if let Ending::Completed(_) = ending {
-            let end = if settled.is_ok() { AttemptEnd::Completed } else { AttemptEnd::Failed };
-            self.write_attempt_end(task, end);
-        }
-        self.conclude_run(run);
-        match settled {
-            Ok(()) if task.is_cancelling() => ReportStatus::Cancelled.into(),
-            Ok(()) if matches!(ending, Ending::Completed(_)) => ReportStatus::Completed.into(),
-            Ok(()) => ReportStatus::Handled.into(),
-            Err(Failure::Handler(_)) => ReportStatus::Failed.into(),
-            Err(failure) => ReportResult { result: ReportStatus::Failed, error: Some(failure) },
+        Action::Release { .. } if has_timed_out => time_out(apply, &task, None),
+        Action::Release { delay_ms } => {
+            end_attempt(apply, &task, Ending::Released { delay_ms: delay_ms.min(MAX_DELAY_MS) })
         }
     }
+}
 
-    /// Completes a task as a step of a transaction. The other steps rely on its taking effect now, so it
-    /// is rejected where a report would be blocked. The caller must then roll back.
-    pub(super) fn complete_or_reject(
-        &mut self,
-        machine: &str,
-        lease: Lease,
-        output: &Output,
-    ) -> Applied<Committed> {
-        let entry = self.entry;
-        let held = self.tasks().held_task(machine, lease);
-        let current = held.map_or(Ok(None), |task| self.current_task(task));
-        let current =
-            current.and_then(|task| task.filter(|it| !it.is_cancelling()).ok_or(Reason::LeaseLost));
-        let ending = Ending::Completed(output);
-        let task = current.map_err(|reason| Rejected::new(entry, machine, reason))?.after(ending);
-        let load = |apply: &Apply<'_>| {
-            apply.db.load_indexed(apply.db.catalog.known(machine), &task.instance, apply.meter)
-        };
-        let before = load(self);
+fn time_out(apply: &mut Apply<'_>, task: &CaughtUp<Task>, delay_ms: Option<u64>) -> ReportResult {
+    let ending = Ending::Failed { failure: &Failure::Timeout, permanent: false, delay_ms };
+    ReportResult { error: Some(Failure::Timeout), ..end_attempt(apply, task, ending) }
+}
 
-        let attempts = self.tasks_mut().close_attempt(&task, ending);
-        self.write_attempt_end(&task, AttemptEnd::Completed);
-        let mut run = self.known_run(task.item.run);
-        let event = format!("(done {})", run.name());
-        let refusal = match self.settle_task(&mut run, &task, ending, attempts) {
-            Ok(()) => self.conclude_run(run),
-            Err(failure) => Some(failure.reason().cloned().unwrap_or(Reason::Malformed)),
-        };
-        if let Some(reason) = refusal {
-            return Err(before.reject(entry, reason));
-        }
-        self.tasks_mut().write_receipt(lease);
-        Ok(self.committed(&load(self), event, before.state_name().to_owned()))
+/// Ends the attempt of a task: schedules a retry, or applies its outcome to the run.
+pub(super) fn end_attempt(
+    apply: &mut Apply<'_>,
+    task: &CaughtUp<Task>,
+    ending: Ending<'_>,
+) -> ReportResult {
+    let mut task = task.after(ending);
+    let attempts = apply.tasks_mut().close_attempt(&task, ending);
+    if let Some(end) = ending.without_success() {
+        task = write_attempt_end(apply, &task, end);
     }
+    let task = &task;
+    if let Some(status) = apply.tasks_mut().schedule_next_attempt(task, ending, &attempts) {
+        return status.into();
+    }
+    let mut run = known_run(apply, task.item.run);
+    let settled = settle_task(apply, &mut run, task, ending, attempts);
+    // If an invalid output has caused an incident, the repair writes the end.
+    if settled.is_ok() && ending.without_success().is_none() {
+        write_attempt_end(apply, task, AttemptEnd::Completed);
+    }
+    conclude_run(apply, run);
+    match settled {
+        Ok(()) if task.is_cancelling() => ReportStatus::Cancelled.into(),
+        Ok(()) if matches!(ending, Ending::Completed(_)) => ReportStatus::Completed.into(),
+        Ok(()) => ReportStatus::Handled.into(),
+        Err(Failure::Handler(_)) => ReportStatus::Failed.into(),
+        Err(failure) => ReportResult { result: ReportStatus::Failed, error: Some(failure) },
+    }
+}
+
+/// Completes a task as a step of a transaction. The other steps rely on its immediate effect,
+/// so it is rejected in cases where a report would be blocked.
+pub(super) fn complete_or_reject(
+    apply: &mut Apply<'_>,
+    machine: &str,
+    lease: Lease,
+    output: &Output,
+    append_failed: bool,
+) -> Applied<Committed> {
+    let entry = apply.entry;
+    let held = apply.tasks().held_task(machine, lease);
+    let current = held.map_or(Ok(None), |task| current_task(apply, task));
+    let current =
+        current.and_then(|task| task.filter(|it| !it.is_cancelling()).ok_or(Reason::LeaseLost));
+    let ending = Ending::Completed(output);
+    let mut task = current.map_err(|it| Rejected::new(entry, machine, it))?.after(ending);
+    task.appends.is_incomplete |= append_failed;
+    let load = |apply: &Apply<'_>| {
+        apply.db.load_indexed(apply.db.catalog.known(machine), &task.instance, apply.meter)
+    };
+    let before = load(apply);
+
+    let attempts = apply.tasks_mut().close_attempt(&task, ending);
+    write_attempt_end(apply, &task, AttemptEnd::Completed);
+    let mut run = known_run(apply, task.item.run);
+    let event = format!("(done {})", run.name());
+    let refusal = match settle_task(apply, &mut run, &task, ending, attempts) {
+        Ok(()) => conclude_run(apply, run),
+        Err(failure) => {
+            run.discard_changes();
+            Some(failure.reason().cloned().unwrap_or(Reason::Malformed))
+        }
+    };
+    if let Some(reason) = refusal {
+        return Err(before.reject(entry, reason));
+    }
+    apply.tasks_mut().write_receipt(lease);
+    Ok(committed_reply(apply, &load(apply), event, before.state_name().to_owned()))
 }

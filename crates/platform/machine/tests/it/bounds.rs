@@ -144,7 +144,7 @@ fn cleaning_keeps_pace_with_timers() {
     assert_log_is_bounded(&driver);
 }
 
-/// Timer entries are rare while a caller keeps the log full.
+/// Wake entries are rare while a caller keeps the log full.
 #[test]
 fn cleaning_keeps_pace_with_callers() {
     let mut driver = churning_instances("on.go = { target = 'A', reenter = true }");

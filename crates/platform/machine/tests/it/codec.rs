@@ -13,7 +13,7 @@ use quorate_machine::{
     DefineCommand, DefineOutcome, Defined, Definition, Deleted, Etag, EvalError, EvalErrorKind,
     FieldError, FieldErrorKind, FieldSource, Hash, Ignored, Import, InstanceState, Kind,
     LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, MigrateCommand,
-    MigratedGroup, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, Remedy,
+    MigratedGroup, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, RepairAction,
     RepairCommand, Reply, Requester, SignatureError, SignedProposal, TableChanged, TableOutcome,
     TimeZones, Transacted, Trigger, task,
 };
@@ -176,7 +176,9 @@ fn task_commands() -> impl Iterator<Item = Command> {
     ];
     let operations = [
         Operation::Poll {
-            reports: actions.map(|action| task::Report { lease: LEASE, action }).into(),
+            reports: actions
+                .map(|action| task::Report { lease: LEASE, action, append_failed: false })
+                .into(),
             request: Some(task::LeaseRequest {
                 worker: "w".into(),
                 tasks: vec!["send".into()],
@@ -185,7 +187,11 @@ fn task_commands() -> impl Iterator<Item = Command> {
             }),
         },
         Operation::Renew(vec![task::Renewal { lease: LEASE, progress: Some("3".into()) }]),
-        Operation::Complete { lease: LEASE, output: Output::TooLarge(1 << 20) },
+        Operation::Complete {
+            lease: LEASE,
+            output: Output::TooLarge(1 << 20),
+            append_failed: false,
+        },
         Operation::Update {
             task: "send".into(),
             paused: Some(true),
@@ -207,8 +213,11 @@ fn task_commands() -> impl Iterator<Item = Command> {
 
 fn repair_commands() -> impl Iterator<Item = Command> {
     use WorkKind::*;
-    let remedies =
-        [Remedy::Retry { rerun: true }, Remedy::Resolve(task::Output::None), Remedy::Discard];
+    let remedies = [
+        RepairAction::Retry { rerun: true },
+        RepairAction::Resolve(task::Output::None),
+        RepairAction::Discard,
+    ];
     let kinds = [Task, Child, Timer, Message, DeferredEvent, Transition];
     kinds.into_iter().zip(remedies.into_iter().cycle()).map(|(kind, remedy)| {
         let filter = IncidentFilter {
@@ -220,7 +229,7 @@ fn repair_commands() -> impl Iterator<Item = Command> {
         };
         Command::Repair(Box::new(RepairCommand {
             machine: "job".into(),
-            remedy,
+            action: remedy,
             ids: vec![815],
             filter,
         }))
@@ -235,7 +244,6 @@ fn repair_reply() -> Reply {
         Failure::Abandoned,
         Failure::Cancelled,
         Reason::AwaitsInvocation { invocation: "send".into() }.into(),
-        Reason::CancelRejected(3).into(),
         Reason::UndoLogNotEmpty.into(),
         Reason::UndoUnproven { invocation: "send".into() }.into(),
         Reason::Unlogged { invocation: "send".into() }.into(),
@@ -454,6 +462,7 @@ fn replies() -> Vec<Reply> {
         }),
         Reply::Deferred(quorate_machine::Deferred {
             event: text("early"),
+            sequence: 3,
             created: true,
             state: text("Init"),
             revision,
@@ -708,7 +717,7 @@ fn outcomes_have_the_json_that_every_interface_shows() {
         ),
         (
             10,
-            r#"{"outcome":"deferred","event":"early","state":"Init","revision":300,"created":true,"version":2,"index":1099511627776,"term":3,"etag":"e-00000000000000ab-4.2"}"#,
+            r#"{"outcome":"deferred","event":"early","sequence":3,"state":"Init","revision":300,"created":true,"version":2,"index":1099511627776,"term":3,"etag":"e-00000000000000ab-4.2"}"#,
         ),
         (
             12,

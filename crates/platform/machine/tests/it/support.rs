@@ -65,7 +65,7 @@ impl Driver {
         }
     }
 
-    /// Applies timer entries until a job has ended.
+    /// Applies wake entries until a job has ended.
     pub(crate) fn finish_job(&mut self, id: u64) -> BulkJob {
         while self.registry.bulk_job(id).unwrap().is_running() {
             self.wake();
@@ -103,7 +103,7 @@ impl Driver {
         self.index - begin
     }
 
-    /// Applies one timer entry.
+    /// Applies one wake entry.
     pub(crate) fn wake(&mut self) {
         let context = self.next_entry();
         self.registry.wake(&context);

@@ -312,7 +312,7 @@ async fn abandon(
 #[derive(Deserialize)]
 #[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct WaitParams {
-    /// The states to wait for, separated by commas. Defaults to any final state.
+    /// The states to wait for, separated by commas. Defaults to any final state without `error`.
     state: Option<String>,
     /// How long to wait, such as `5m`. Defaults to 30 seconds.
     wait: Option<String>,
@@ -322,6 +322,10 @@ struct WaitParams {
     /// Keep waiting although the instance or one of its descendants has an incident.
     #[serde(default, deserialize_with = "flag")]
     ignore_incidents: bool,
+    /// Ignore the incidents that were raised before this log index, such as the `index` of a write.
+    incidents_from: Option<u64>,
+    /// Wait for the transition of the deferred event with this `sequence`, instead of for a state.
+    deferred: Option<u64>,
 }
 
 /// Wait until an instance reaches a state
@@ -338,8 +342,17 @@ async fn wait(
     Query(query): Query<WaitParams>,
 ) -> Result<Json<WaitOutcome>> {
     let states = query.state.iter().flat_map(|text| text.split(',')).map(str::to_owned).collect();
-    let WaitParams { wait, from, ignore_incidents, .. } = query;
+    let WaitParams { wait, from, ignore_incidents, incidents_from, deferred, .. } = query;
     let InstancePath { machine, id } = path;
-    let goal = InstanceWait { machine, id, states, from, ignore_incidents, trace: None };
+    let goal = InstanceWait {
+        machine,
+        id,
+        states,
+        from,
+        ignore_incidents,
+        incidents_from,
+        deferred,
+        trace: None,
+    };
     service.wait(context, goal, wait.as_deref()).await.map(Json)
 }

@@ -328,15 +328,18 @@ fn fail_unreadable_outputs(body: &[u8]) -> Option<Vec<u8>> {
         action: String,
         #[serde(borrow)]
         output: &'a RawValue,
+        #[serde(default)]
+        append_failed: bool,
     }
 
     let mut rewritten = Vec::new();
     let mut copied = 0;
     for report in serde_json::from_slice::<Body<'_>>(body).ok()?.reports {
         let text = report.get();
-        if let Ok(Completion { lease, action, output }) = serde_json::from_str(text)
+        if let Ok(Completion { lease, action, output, append_failed }) = serde_json::from_str(text)
             && action == "complete"
-            && let failure @ Report::Fail { .. } = completion(lease, Some(output.get()))
+            && let failure @ Report::Fail { .. } =
+                completion(lease, Some(output.get()), append_failed)
         {
             // A raw value is a slice of the body.
             let start = text.as_ptr().addr() - body.as_ptr().addr();

@@ -111,7 +111,7 @@ impl Scrape {
         encode_counts(
             encoder,
             "quorate_waiting_work",
-            "Work that waits for a cause to pass, such as a full state, by machine; absent if there is none",
+            "Work that waits for a cause to pass, such as the storage quota, by machine; absent if there is none",
             self.blocked.iter().map(|counts| (counts.machine.as_str(), counts.waiting)),
         )?;
         encode_counts(

@@ -192,10 +192,12 @@ async fn only_the_readers_of_its_machine_see_the_details_of_an_incident() {
 #[tokio::test]
 async fn waiting_work_is_listed_at_once_and_reported_after_a_minute() {
     let cluster = Cluster::one().await;
-    let seat = "states.A = { limit.max = 1, on.cancel = 'B' }\nstates.B.type = 'final'";
-    define(&cluster, "seat", seat).await;
-    define(&cluster, "guest", "states.A.invoke.machine = 'seat'").await;
-    cluster.create("seat", "taken").await;
+    define(&cluster, "seat", "states.A.on.take = 'A'").await;
+    // The message waits for the second child, which starts only when the first has ended.
+    let guest = "[states.A]
+        invoke = { machine = 'seat', forEach = 2, id = 'index', maxConcurrency = 1, abandon = true }
+        entry.send = { machine = 'seat', id = '1', event = 'take' }";
+    define(&cluster, "guest", guest).await;
     cluster.create("guest", "1").await;
     let list = cluster.get_until("/v1/machines/guest/waiting", |_, list| list["total"] == 1).await;
     cluster.metrics_with(r#"quorate_waiting_work{machine="guest"} 1"#).await;
@@ -207,7 +209,7 @@ async fn waiting_work_is_listed_at_once_and_reported_after_a_minute() {
     assert_eq!(problems(long_ms - 1).await, []);
     let long_wait = problems(long_ms).await.remove(0).long_wait.unwrap();
     assert_eq!(long_wait.instance, "1");
-    assert_eq!(long_wait.reason, WaitReason::Limit);
+    assert_eq!(long_wait.reason, WaitReason::Invocation);
 }
 
 #[tokio::test]

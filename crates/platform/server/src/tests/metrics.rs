@@ -46,8 +46,8 @@ max by (machine, from, event, to) (rate(quorate_transitions_total[5m]))
   catches up counts the entries that it has missed, so its rate has a brief peak; `min` hides it.
 - Steps of a transaction that is rolled back do not count, nor do retries that get a cached reply.
   Requests that are refused before they reach the log are not in `quorate_rejections_total`.
-- The event is `(timeout)` for a timeout, `(after NAME)` for another timer, and `(force)` for a
-  forced transition. An event that the definition does not name counts under its wildcard.
+- The event is `(timeout)` for a timeout, `(after NAME)` for another timer, `(always)` for leaving a
+  queue, and `(force)` for a forced transition. An event that the definition does not name counts under its wildcard.
 - About 1,000 states have gauges, those of the oldest machines first. The three counters together
   have about 1,000 series, in the order of first use. One machine gets 200 of each. The rest are
   summed up under the label value `(other)`, as are rejections for unknown machines.

@@ -197,7 +197,7 @@ async fn a_browser_that_reconnects_gets_each_record_and_the_end_once() {
     close(&cluster).await;
     let reconnected = EventSource::open(&cluster, &path, &source.last_id).await.unwrap();
     for mut source in [source, reconnected] {
-        assert_eq!(source.expect("end").await, json!({ "reason": "final", "state": "Closed" }));
+        assert_eq!(source.expect("end").await, json!({ "state": "Closed" }));
         assert!(source.body.next().await.is_none());
         assert_eq!(EventSource::open(&cluster, &path, &source.last_id).await.err(), Some(204));
     }

@@ -223,7 +223,7 @@ async fn workers_for_single_keys_take_turns_under_a_shared_limit() {
     for expected in ["b1", "a2", "b2", "a3"] {
         // As a worker does: it reports with a poll, and polls again if that brings nothing.
         let mut next = poll(1, running.key.as_deref());
-        next.reports.push(crate::service::completion(running.lease, None));
+        next.reports.push(crate::service::completion(running.lease, None, false));
         assert_eq!(tasks(queue.spawn(queue.context(), next)).await, []);
         let again = queue.spawn(queue.context(), poll(1, running.key.as_deref()));
 
@@ -268,7 +268,7 @@ async fn a_poll_with_a_report_is_one_entry_and_never_waits() {
     let before = queue.index().await;
     for expected in [1, 0] {
         let mut next = poll(1, None);
-        next.reports.push(crate::service::completion(leased[0].lease, None));
+        next.reports.push(crate::service::completion(leased[0].lease, None, false));
         leased = tasks(queue.spawn(queue.context(), next)).await;
         assert_eq!(leased.len(), expected);
     }

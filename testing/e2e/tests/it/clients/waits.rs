@@ -17,6 +17,8 @@ use super::harness::server::respond;
 for_all_clients!(
     a_write_and_its_wait_have_one_result,
     a_wait_begins_at_its_write_and_a_retry_attaches_to_that,
+    a_wait_starts_when_its_deferred_event_is_processed,
+    a_wait_ignores_incidents_from_before_its_write,
     a_wait_goes_on_from_its_position_after_a_cut,
     a_wait_does_not_time_out_before_it_has_caught_up,
     waits_outlast_their_node,
@@ -119,6 +121,60 @@ fn a_wait_begins_at_its_write_and_a_retry_attaches_to_that(clients: &[&'static s
         args["states"] = json!(["Running"]);
         let result = gate.driver.call("propose_and_wait", args).unwrap();
         assert_eq!(result["revision"], 5, "the write itself counts: {result}");
+    });
+}
+
+fn a_wait_starts_when_its_deferred_event_is_processed(clients: &[&'static str]) {
+    const CHAT: &str = r#"
+        format = 1
+        machine = "chat"
+        version = 1
+        initial = "Answering"
+        states.Answering.on = { ask = "defer", answer = "Listening" }
+        states.Listening.on.ask = "Answering"
+    "#;
+    let cluster = Cluster::start(1).unwrap();
+    let observer = Driver::connected("rust", &cluster.endpoints());
+    observer.call("apply", json!({ "machine": "chat", "definition": CHAT })).unwrap();
+    each(clients, |&client| {
+        let driver = Driver::connected(client, &cluster.endpoints());
+        let args = |event| json!({ "machine": "chat", "id": client, "event": event, "states": ["Listening"] });
+        let instance = json!({ "machine": "chat", "id": client });
+        driver.call("create", instance.clone()).unwrap();
+        let call = driver.begin("propose_and_wait", args("ask"));
+        let is_deferred = || driver.call("get", instance.clone()).unwrap()["deferred_count"] == 1;
+        wait_until("the question is deferred", is_deferred).unwrap();
+        // The first answer is that to an earlier question.
+        for _ in 0..2 {
+            let answer = json!({ "machine": "chat", "id": client, "event": "answer" });
+            driver.call("propose", answer).unwrap();
+        }
+        let result = driver.finish(call).unwrap();
+        assert_eq!([&result["outcome"], &result["write"]["outcome"]], ["reached", "deferred"]);
+        assert_eq!(result["revision"], 4, "{result}");
+    });
+}
+
+fn a_wait_ignores_incidents_from_before_its_write(clients: &[&'static str]) {
+    const BROKEN: &str = r#"
+        format = 1
+        machine = "broken"
+        version = 1
+        initial = "Working"
+        context.n = { type = "int", default = 0 }
+        states.Working.on.poke = "ignore"
+        states.Working.invoke = { task = "work", input.share = "1 / ctx.n", onDone = "Done" }
+        states.Done.type = "final"
+    "#;
+    let cluster = Cluster::start(1).unwrap();
+    let observer = Driver::connected("rust", &cluster.endpoints());
+    observer.call("apply", json!({ "machine": "broken", "definition": BROKEN })).unwrap();
+    each(clients, |&client| {
+        let driver = Driver::connected(client, &cluster.endpoints());
+        let created = driver.call("create_and_wait", json!({ "machine": "broken", "id": client }));
+        assert_eq!(created.unwrap()["outcome"], "incident");
+        let poke = json!({ "machine": "broken", "id": client, "event": "poke", "wait_ms": 1 });
+        assert_eq!(driver.call("propose_and_wait", poke).unwrap()["outcome"], "timed_out");
     });
 }
 

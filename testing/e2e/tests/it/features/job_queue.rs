@@ -41,7 +41,7 @@ Done.type = "final"
 "#;
 
 /// With the endpoints in this variable, the test binary is a worker process.
-const WORKER_VARIABLE: &str = "E2E_WORKER_ENDPOINTS";
+pub(super) const WORKER_VARIABLE: &str = "E2E_WORKER_ENDPOINTS";
 const TEST: &str = "features::job_queue::every_task_completes_once_while_leaders_and_workers_fail";
 const WORKERS: usize = 3;
 /// Each round creates jobs, and injects one fault while they run.
@@ -189,9 +189,15 @@ fn worker_of(workers: &[Daemon], job: u64) -> usize {
 }
 
 fn spawn_worker(cluster: &Cluster) -> Daemon {
+    Daemon::spawn(&mut worker_command(TEST, cluster)).unwrap()
+}
+
+/// Returns a command that runs the ignored test `test` as a worker process.
+pub(super) fn worker_command(test: &str, cluster: &Cluster) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", TEST, "--ignored", "--nocapture", "--quiet"]);
-    Daemon::spawn(command.env(WORKER_VARIABLE, cluster.endpoints())).unwrap()
+    command.args(["--exact", test, "--ignored", "--nocapture", "--quiet"]);
+    command.env(WORKER_VARIABLE, cluster.endpoints());
+    command
 }
 
 /// The main function of a worker process.

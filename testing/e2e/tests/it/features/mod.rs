@@ -2,4 +2,4 @@
 
 mod bulk_jobs;
 mod job_queue;
-mod refunds;
+mod sagas;

@@ -72,6 +72,8 @@ pub struct Applier<S: StateMachine> {
     reply: Vec<u8>,
     /// Whether the state machine has reported that the current entry has used up its budget.
     is_entry_full: bool,
+    /// Whether `reply` is that of a single command, and [transient](StateMachine::is_transient).
+    is_reply_transient: bool,
     /// Entries that an operator wants skipped.
     skipped: Vec<SkippedEntry>,
     /// Set once a state machine on disk is opened.
@@ -149,6 +151,7 @@ impl<S: StateMachine> Applier<S> {
             checksums: Vec::new(),
             reply: Vec::new(),
             is_entry_full: false,
+            is_reply_transient: false,
             skipped: Vec::new(),
             storage: None,
         }
@@ -182,7 +185,11 @@ impl<S: StateMachine> Applier<S> {
                 continue;
             };
             let applied = applied.expect("the entry that a caller waits for holds a command");
-            let outcome = applied.map(|()| Bytes::copy_from_slice(&self.reply));
+            let outcome = if waiter.resent && self.is_reply_transient {
+                Err(ProposeError::TimedOut)
+            } else {
+                applied.map(|()| Bytes::copy_from_slice(&self.reply))
+            };
             if waiter.forwarded {
                 forwarded.push((waiter.ticket, outcome));
                 continue;
@@ -283,6 +290,7 @@ impl<S: StateMachine> Applier<S> {
                 self.reply.clear();
                 self.reply.shrink_to(REPLY_BUFFER_BYTES);
                 self.is_entry_full = false;
+                self.is_reply_transient = false;
                 self.start_suspensions();
                 let applied = self.apply_command(bytes);
                 let outcome = applied.as_ref().map(|()| &self.reply[..]);
@@ -365,6 +373,11 @@ impl<S: StateMachine> Applier<S> {
         )? {
             None => {
                 let cached = apply(self, (!node_session).then(|| request.clone()));
+                // A node does cache the reply under an id of its own. The caller cannot retry with
+                // that id, so no other copy of the proposal may be applied.
+                if self.is_reply_transient && !node_session {
+                    return result(&cached);
+                }
                 // The commands of a group have changed the table. If they have evicted or taken the
                 // group's own id, a retry of the group is refused without a record.
                 if kind == CommandKind::Group
@@ -434,6 +447,7 @@ impl<S: StateMachine> Applier<S> {
             });
             group::put_result(&mut results, result);
             self.reply.clear();
+            self.is_reply_transient = false;
         }
         self.reply.extend_from_slice(&results.0);
         CachedReply::Reply(self.reply.as_slice().into())
@@ -511,7 +525,9 @@ impl<S: StateMachine> Applier<S> {
         let Some(command) = self.decode_unless_skipped(body, decode_command) else { return false };
         let applied = catch_unwind(AssertUnwindSafe(|| {
             let context = self.context(actor, request_id);
-            self.machine.apply(&context, command).encode(&mut self.reply);
+            let reply = self.machine.apply(&context, command);
+            reply.encode(&mut self.reply);
+            self.is_reply_transient = S::is_transient(&reply);
             self.is_entry_full = self.machine.is_entry_full();
             true
         }));
@@ -534,7 +550,7 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Raises a panic of the state machine again, with the way past it. `command` is `None` in a
-    /// timer entry.
+    /// wake entry.
     fn pass_on(&self, panic: Box<dyn Any + Send>, command: Option<&Bytes>) -> ! {
         let panic = unless_storage_failed(panic);
         let id = self.applied;

@@ -43,9 +43,16 @@ impl StateMachine for Tally {
             self.timer_ms = Some(at_ms);
             return 0;
         }
+        if amount == BUSY {
+            return BUSY;
+        }
         self.sum += amount;
         self.seen.push(context.clone());
         self.sum
+    }
+
+    fn is_transient(reply: &u64) -> bool {
+        *reply == BUSY
     }
 
     fn is_entry_full(&self) -> bool {
@@ -80,6 +87,8 @@ impl StateMachine for Tally {
 
 /// The command `TIMER + at_ms` makes the test state machine [`Tally`] set its timer to `at_ms`.
 pub(crate) const TIMER: u64 = 1 << 48;
+/// The amount that [`Tally`] rejects with the same number as a transient reply.
+pub(crate) const BUSY: u64 = TIMER - 1;
 /// The amount that makes [`Tally`] panic.
 pub(crate) const PANIC: u64 = 666;
 
@@ -100,7 +109,7 @@ fn add(term: u64, index: u64, timestamp_ms: u64, amount: u64) -> Entry {
 }
 
 fn waiting(index: u64, ticket: u64, forwarded: bool) -> Waiter {
-    Waiter { index: Index(index), ticket: Ticket(ticket), forwarded, trace: None }
+    Waiter { index: Index(index), ticket: Ticket(ticket), forwarded, resent: false, trace: None }
 }
 
 fn fresh() -> Applier<Tally> {
@@ -305,4 +314,13 @@ fn the_time_of_a_read_is_not_earlier_than_an_entry_that_the_read_sees() {
     let bootstrap = entry(0, 1, 0, Payload::Membership(Membership::default().into()));
     applier.apply(ApplyBatch { entries: vec![bootstrap, add(1, 2, 50, 5)], waiters: Vec::new() });
     assert_eq!([0, 49, 51].map(|leader_ms| applier.read_time_ms(leader_ms)), [50, 50, 51]);
+}
+
+#[test]
+fn a_transient_reply_leaves_the_outcome_of_a_resent_proposal_unknown() {
+    let waiters = [1, 2].map(|index| Waiter { resent: true, ..waiting(index, index, false) });
+    let entries = vec![add(1, 1, 0, BUSY), add(1, 2, 0, 5)];
+    let responses = fresh().apply(ApplyBatch { entries, waiters: waiters.into() }).responses;
+    assert_eq!(responses[0].outcome, Err(ProposeError::TimedOut));
+    assert!(responses[1].outcome.is_ok());
 }

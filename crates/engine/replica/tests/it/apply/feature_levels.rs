@@ -86,7 +86,7 @@ fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, A
         .collect();
     let waiting = entries[1..].iter().map(|entry| {
         let index = entry.id.index;
-        Waiter { index, ticket: Ticket(index.0), forwarded: false, trace: None }
+        Waiter { index, ticket: Ticket(index.0), forwarded: false, resent: false, trace: None }
     });
     let waiting = waiting.collect();
     let applied = applier.apply(ApplyBatch { entries, waiters: waiting });

@@ -15,7 +15,7 @@ use quorate_replica::wire::group::{
     MAX_GROUP_LEN, MAX_GROUP_REPLY_BYTES, decode_results, encode_command,
 };
 
-use super::applier::{FULL_ENTRY_SUM, Tally, envelope};
+use super::applier::{BUSY, FULL_ENTRY_SUM, Tally, envelope};
 
 const NODE_SESSION: u128 = 7;
 
@@ -49,7 +49,13 @@ fn apply<S: StateMachine>(applier: &mut Applier<S>, command: &CommandEnvelope) -
     let payload = Payload::Command(command.encode().unwrap());
     let batch = ApplyBatch {
         entries: vec![Entry { id, timestamp_ms: 0, uptime_ms: 0, payload }],
-        waiters: vec![Waiter { index: id.index, ticket: Ticket(1), forwarded: false, trace: None }],
+        waiters: vec![Waiter {
+            index: id.index,
+            ticket: Ticket(1),
+            forwarded: false,
+            resent: false,
+            trace: None,
+        }],
     };
     applier.apply(batch).responses.remove(0).outcome
 }
@@ -181,4 +187,25 @@ fn the_reply_to_a_group_is_bounded_even_if_its_commands_are_retries() {
     let results = decode_results(&reply).unwrap();
     assert!(results[..3].iter().all(Result::is_ok));
     assert_eq!(results[3..], vec![Err(ProposeError::EntryFull); MAX_GROUP_LEN - 3]);
+}
+
+#[test]
+fn a_transient_reply_is_not_cached_under_the_id_of_its_caller() {
+    let mut applier = with_open_session();
+    apply(&mut applier, &envelope(key("alone"), BUSY)).unwrap();
+    assert_eq!(sums(&mut applier, &group(1, &[add(key("line"), BUSY)])), [Ok(BUSY)]);
+    let retries = group(2, &[add(key("alone"), 1), add(key("line"), 2)]);
+    assert_eq!(sums(&mut applier, &retries), [Ok(1), Ok(3)]);
+}
+
+/// Otherwise a second copy of the group could apply a command whose caller was told that it has failed.
+#[test]
+fn a_transient_reply_is_cached_under_the_id_of_a_node() {
+    let mut applier = with_open_session();
+    let alone =
+        CommandEnvelope { node_session: true, ..envelope(in_session(NODE_SESSION, 1, 0), BUSY) };
+    for command in [alone, group(2, &[add(key("line"), BUSY)])] {
+        apply(&mut applier, &command).unwrap();
+        assert!(applier.has_reply(&command.request_id.unwrap()));
+    }
 }

@@ -106,8 +106,13 @@ impl Node {
 
     fn apply(&mut self, command: &CommandEnvelope) -> Bytes {
         let entry = self.entry(Payload::Command(command.encode().unwrap()));
-        let waiter =
-            Waiter { index: entry.id.index, ticket: Ticket(1), forwarded: false, trace: None };
+        let waiter = Waiter {
+            index: entry.id.index,
+            ticket: Ticket(1),
+            forwarded: false,
+            resent: false,
+            trace: None,
+        };
         let mut result =
             self.applier.apply(ApplyBatch { entries: vec![entry], waiters: vec![waiter] });
         result.responses.remove(0).outcome.unwrap()

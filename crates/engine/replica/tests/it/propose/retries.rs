@@ -14,7 +14,7 @@ use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
-use crate::apply::applier::envelope;
+use crate::apply::applier::{BUSY, envelope};
 use crate::support::single_node::{
     ME, PEER, SingleNode, heartbeat, heartbeat_response, key, proposal_response, propose, raft,
     respond,
@@ -436,4 +436,16 @@ fn completed_requests_leave_no_state() {
     assert_eq!(driver.outcomes().len(), 3_000);
     let status = driver.replica.status();
     assert_eq!((status.pending_len, status.pending_bytes), (0, 0));
+}
+
+#[test]
+fn a_transient_reply_to_one_of_several_copies_leaves_the_outcome_unknown() {
+    let mut driver = SingleNode::follower(|config| config.forward_retry_ticks = 2);
+    driver.turn(vec![propose(1, key(), BUSY, false), propose(2, key(), BUSY, false)]);
+    let forwarded = driver.forwarded();
+    let reply = |at: usize| respond(forwarded[at].0, forwarded[at].1, proposal_response(BUSY));
+    driver.turn(vec![reply(0)]);
+    driver.tick(2);
+    driver.turn(vec![reply(1)]);
+    assert_eq!(driver.outcomes(), [(1, Ok(BUSY)), (2, Err(ProposeError::TimedOut))]);
 }

@@ -79,7 +79,9 @@ impl SingleNode {
         config.forward_retry_ticks = 100;
         change(&mut config);
         SingleNode {
-            replica: Replica::new(config, raft).with_command_type::<u64>(),
+            replica: Replica::new(config, raft)
+                .with_command_type::<u64>()
+                .with_replies_of::<Tally>(),
             applier: Applier::new(Tally::default(), Level::FIRST, SessionLimits::default()),
             now_us: 0,
             batches: Vec::new(),

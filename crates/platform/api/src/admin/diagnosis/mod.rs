@@ -83,7 +83,7 @@ pub enum FindingCode {
     Incidents,
     /// Tasks are ready, but no worker polls for them.
     TasksUnpolled,
-    /// Work has waited for a minute or more, for example for a place under a `limit`.
+    /// Work has waited for a minute or more, for example for the storage quota.
     WorkWaiting,
     /// A node has newer rules of time zones than those that the cluster uses.
     TimeZonesOutdated,

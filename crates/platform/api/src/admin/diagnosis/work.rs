@@ -59,7 +59,7 @@ fn of_long_wait(machine: &str, waiting: u64, oldest: &LongWait) -> Finding {
     let (cause, advice) = match reason {
         WaitReason::Quota => ("for storage space", "Free some space, or raise the quota"),
         WaitReason::Limit => (
-            "for a place in a state that is at its limit",
+            "for a slot in a state that is at its limit",
             "Check whether the instances in that state are stuck",
         ),
         WaitReason::Suspended => ("for a suspended machine", "Resume that machine"),
@@ -69,10 +69,6 @@ fn of_long_wait(machine: &str, waiting: u64, oldest: &LongWait) -> Finding {
         WaitReason::Invocation => {
             ("for the items of an invocation", "Check whether those tasks or children are stuck")
         }
-        WaitReason::CancelRejected => (
-            "for a child that rejects its cancellation",
-            "Bring the child into a state that takes the cancellation, or abandon it",
-        ),
     };
     let waited = humantime::format_duration(Duration::from_secs(waited_ms / 1_000));
     let others = if waiting > 1 { format!(" (the oldest of {waiting})") } else { String::new() };

@@ -210,6 +210,7 @@ mod tests {
             tasks: Vec::new(),
             cause: None,
             deferred_ms: None,
+            deferred_sequence: None,
             context: None,
             kind: committed("start"),
             revision: 2,

@@ -25,7 +25,7 @@ pub(crate) struct ListArgs {
     target: Option<String>,
     #[command(flatten)]
     filter: FilterArgs,
-    /// Show the work that waits instead, for example for a place under a limit
+    /// Show the work that waits instead, for example for the storage quota
     #[arg(long, conflicts_with = "code")]
     waiting: bool,
     /// Maximum number of rows [default: 20 in a table, otherwise all]

@@ -256,7 +256,6 @@ fn status_name(status: ItemStatus) -> &'static str {
     match status {
         ItemStatus::Running => "running",
         ItemStatus::Cancelling => "cancelling",
-        ItemStatus::CancelRejected => "rejects its cancellation",
         ItemStatus::Completed => "completed",
         ItemStatus::Failed => "failed",
         ItemStatus::Cancelled => "cancelled",

@@ -2,6 +2,7 @@
 
 use quorate_api::outcome::{Outcome, RejectionCode};
 use quorate_api::status_codes::Exit;
+use quorate_client::Accepted;
 
 use crate::commands::instance::wait::{self, AndWaitArgs};
 use crate::commands::instance::write::{
@@ -94,7 +95,8 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
     }
     if will_wait && let Outcome::Created(created) = &creation {
         let target = Target { machine, id: created.id.clone() };
-        return wait::after_write(context, &and_wait, &target, &creation, created.etag).await;
+        let accepted = Accepted::Created(created.clone());
+        return wait::after_write(context, &and_wait, &target, &creation, &accepted).await;
     }
     Ok(creation.status_codes().exit)
 }

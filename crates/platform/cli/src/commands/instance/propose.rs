@@ -129,7 +129,7 @@ pub(crate) async fn run(
         key = format!("{key} --until {until_ms}");
     }
     let result = request.await;
-    let wait_since = result.as_ref().ok().filter(|_| args.and_wait.wait).map(|it| it.etag);
+    let awaited = result.as_ref().ok().filter(|_| args.and_wait.wait).map(|it| it.outcome.clone());
     let response = match result {
         Ok(proposed) => {
             ProposalResponse { outcome: proposed.outcome.into(), explain: proposed.explain }
@@ -148,7 +148,7 @@ pub(crate) async fn run(
     };
     if context.output.is_table() {
         print_outcome(context, &response).map_err(CliError::after_applied)?;
-    } else if wait_since.is_none() {
+    } else if awaited.is_none() {
         context.output.value(&response).map_err(CliError::after_applied)?;
     }
     if let Outcome::Committed(committed) = &response.outcome {
@@ -167,8 +167,8 @@ pub(crate) async fn run(
         };
         report_rejection(rejection, hint);
     }
-    if let Some(etag) = wait_since {
-        return wait::after_write(context, &args.and_wait, &target, &response, etag).await;
+    if let Some(accepted) = &awaited {
+        return wait::after_write(context, &args.and_wait, &target, &response, accepted).await;
     }
     Ok(response.outcome.status_codes().exit)
 }

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use quorate_api::feed::{Position, Start};
 use quorate_api::status_codes::Exit;
-use quorate_api::token::Etag;
 use quorate_api::wait::{Arrival, WaitOutcome};
-use quorate_client::Client;
 use quorate_client::request::Wait;
+use quorate_client::{Accepted, Client};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -45,7 +44,7 @@ pub(super) struct AndWaitArgs {
 /// What ends a wait.
 #[derive(clap::Args, Debug)]
 struct Goal {
-    /// The states to wait for, separated by commas [default: any final state]
+    /// The states to wait for, separated by commas [default: any final state without an error]
     #[arg(long = "state", value_name = "STATE,...", value_delimiter = ',')]
     states: Vec<String>,
     /// Give up after this long, e.g. 5m [default: no limit]
@@ -77,8 +76,8 @@ impl Goal {
         request.max_wait(self.max_wait.unwrap_or(Duration::MAX))
     }
 
-    /// The command that goes on with this wait.
-    fn resume_command(&self, target: &str, position: Position) -> String {
+    /// Names the command that continues this wait.
+    fn resume_hint(&self, target: &str, position: Position) -> String {
         let mut command = format!("quorate wait {target} --from {position}");
         if !self.states.is_empty() {
             command += &format!(" --state {}", self.states.join(","));
@@ -86,7 +85,7 @@ impl Goal {
         if self.ignore_incidents {
             command += " --ignore-incidents";
         }
-        command
+        format!("to go on without missing a change, run `{command}`")
     }
 }
 
@@ -102,20 +101,20 @@ pub(crate) async fn run(context: &mut Context, args: WaitArgs) -> Result<Exit, C
     } else if let WaitOutcome::Reached(arrival) | WaitOutcome::Ended(arrival) = &outcome {
         print_arrival(context, &args.target, arrival)?;
     }
-    conclude(&args.target, &args.goal, &outcome)
+    conclude(&args.target, &outcome, |position| args.goal.resume_hint(&args.target, position))
 }
 
-/// Waits from the `write` with this etag on. The caller has printed its table; in the other formats,
-/// it is printed here, as a part of the one result.
+/// Waits for the result of a write. The caller has printed its table; in the other formats, `write` is
+/// printed here, as a part of the one result.
 pub(super) async fn after_write(
     context: &mut Context,
     args: &AndWaitArgs,
     target: &Target,
     write: impl Serialize,
-    etag: Etag,
+    accepted: &Accepted,
 ) -> Result<Exit, CliError> {
     let name = format!("{}/{}", target.machine, target.id);
-    let result = args.goal.request(&context.client, target).since(etag).await;
+    let result = args.goal.request(&context.client, target).after(accepted).await;
     let shown = if !context.output.is_table() {
         context.output.value(&Waited { outcome: result.as_ref().ok(), write })
     } else if let Ok(WaitOutcome::Reached(arrival) | WaitOutcome::Ended(arrival)) = &result {
@@ -127,20 +126,41 @@ pub(super) async fn after_write(
     let outcome = result.map_err(|error| {
         CliError::from_read(error, &target.machine).context("the wait has failed").after_applied()
     })?;
-    conclude(&name, &args.goal, &outcome)
+    conclude(&name, &outcome, |position| {
+        // `quorate wait` could mistake the result of an earlier event for that of this one.
+        if matches!(accepted, Accepted::Deferred(_)) {
+            "to go on, repeat the command with the same --key".to_owned()
+        } else {
+            args.goal.resume_hint(&name, position)
+        }
+    })
 }
 
 fn print_arrival(context: &mut Context, target: &str, arrival: &Arrival) -> Result<(), CliError> {
     let values = Value::Object(arrival.context.clone()).to_string();
-    let row = vec![target.to_owned(), arrival.state.clone(), arrival.revision.to_string(), values];
-    context.output.table(&["INSTANCE", "STATE", "REVISION", "CONTEXT"], vec![row])
+    let mut header = vec!["INSTANCE", "STATE", "REVISION", "CONTEXT"];
+    let mut row =
+        vec![target.to_owned(), arrival.state.clone(), arrival.revision.to_string(), values];
+    if let Some(output) = &arrival.output {
+        header.push("OUTPUT");
+        row.push(Value::Object(output.clone()).to_string());
+    }
+    context.output.table(&header, vec![row])
 }
 
 /// Every outcome but `Reached` is an error, with an exit code of its own.
-fn conclude(target: &str, goal: &Goal, outcome: &WaitOutcome) -> Result<Exit, CliError> {
+fn conclude(
+    target: &str,
+    outcome: &WaitOutcome,
+    resume_hint: impl FnOnce(Position) -> String,
+) -> Result<Exit, CliError> {
     let failure = |message| CliError::new(outcome.status_codes().exit, message);
     Err(match outcome {
         WaitOutcome::Reached(_) => return Ok(Exit::Ok),
+        WaitOutcome::Ended(Arrival { state, error: Some(error), .. }) => failure(format!(
+            "{target} has failed in state {state}: {}: {}",
+            error.code, error.message
+        )),
         WaitOutcome::Ended(arrival) => {
             failure(format!("{target} has ended in the final state {}", arrival.state))
         }
@@ -153,9 +173,7 @@ fn conclude(target: &str, goal: &Goal, outcome: &WaitOutcome) -> Result<Exit, Cl
                 .hint("see `quorate incident --help`, or add --ignore-incidents to keep waiting")
         }
         WaitOutcome::TimedOut { position } => {
-            let command = goal.resume_command(target, *position);
-            failure(format!("timed out waiting for {target}"))
-                .hint(format!("to go on without missing a change, run `{command}`"))
+            failure(format!("timed out waiting for {target}")).hint(resume_hint(*position))
         }
     })
 }

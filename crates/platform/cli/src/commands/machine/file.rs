@@ -84,12 +84,17 @@ pub(crate) fn link_files(files: &mut [DefinitionFile]) -> BTreeSet<String> {
                     let own = findings
                         .iter()
                         .filter(|it| Some(it.hash) == hash && it.severity == severity);
-                    own.map(|finding| finding.misfit.clone()).collect::<Vec<_>>()
+                    own.map(|finding| finding.incompatibility.clone()).collect::<Vec<_>>()
                 },
             );
-        checked.add_misfits(text, *format, &errors, &warnings);
-        for misfit in notes {
-            note(&format!("{}, at {}: {}", path.display(), misfit.path, misfit.message));
+        checked.add_incompatibilities(text, *format, &errors, &warnings);
+        for incompatibility in notes {
+            note(&format!(
+                "{}, at {}: {}",
+                path.display(),
+                incompatibility.path,
+                incompatibility.message
+            ));
         }
     }
     let is_defined =

@@ -7,7 +7,6 @@ use std::time::Duration;
 use quorate_client::{Task, TaskError};
 use serde_json::{Map, Value};
 use tokio::process::Command;
-use tokio::sync::Notify;
 
 use super::process::{Finished, Process};
 use super::stdout::{MAX_STDOUT_BYTES, Stdout};
@@ -44,26 +43,13 @@ pub(super) fn start(arguments: &[OsString], task: &Task) -> std::io::Result<Proc
 pub(super) async fn finish(process: Process, task: &Task, kill_after: Duration) -> Attempt {
     // The line feed lets a shell script use `read`.
     let input = format!("{}\n", Value::Object(task.input.clone()));
-    let append_failed = Notify::new();
-    let mut stdout = Stdout::new(task, &append_failed);
-    let must_end = async {
-        tokio::select! {
-            () = task.cancelled() => {}
-            () = append_failed.notified() => {}
-        }
-    };
+    let mut stdout = Stdout::new(task);
+    let must_end = task.cancelled();
     let finished = match process.finish(input.as_bytes(), &mut stdout, must_end, kill_after).await {
         Ok(finished) => finished,
         Err(error) => return Attempt::failed(&error.to_string(), error.into()),
     };
-    let stdout = match stdout.finish(&finished).await {
-        Ok(stdout) => stdout,
-        Err(reason) => {
-            let stderr = String::from_utf8_lossy(&finished.stderr);
-            let error = TaskError::new("append_failed", &reason).stack(stderr.trim());
-            return Attempt::failed(&reason, error);
-        }
-    };
+    let stdout = stdout.finish(&finished).await;
     let printed = parse_output(&stdout);
     if printed.is_err() {
         note(String::from_utf8_lossy(&stdout).trim_end());

@@ -1,16 +1,17 @@
 //! What a program prints: lines that append to streams, and around them the output of its task.
 //!
 //! The worker appends on the program's behalf, so it knows whether every item was stored. It reads
-//! on only after an append has succeeded. That keeps the order, makes a fast program wait, and
+//! on only after an append has ended. That keeps the order, makes a fast program wait, and
 //! collects the lines of the meantime in the next append.
 
 use quorate_api::stream::{MAX_APPEND_BYTES, MAX_APPEND_ITEMS};
-use quorate_client::{ErrorKind, Task};
+use quorate_api::text::escape;
+use quorate_client::Task;
 use serde_json::Value;
-use tokio::sync::Notify;
 
 use super::process::Finished;
 use crate::commands::stream::parse_item;
+use crate::output::stderr::warn;
 
 /// The most bytes of an output, and of a line. It is well above the size of a context, to allow for
 /// indentation.
@@ -22,17 +23,12 @@ const QUOTED_CHARS: usize = 200;
 
 pub(super) struct Stdout<'a> {
     task: &'a Task,
-    /// Is notified if an append fails, because the rest of the run would be in vain.
-    stop: &'a Notify,
     /// The start of the line that is being printed.
     line: Vec<u8>,
     /// The start of all lines that do not append.
     output: Vec<u8>,
     pending: Pending,
     has_appended: bool,
-    may_be_cancelled: bool,
-    /// The first failure. Nothing is appended after it, so the stream has no gap.
-    error: Option<String>,
 }
 
 /// The items of the next append.
@@ -44,17 +40,9 @@ struct Pending {
 }
 
 impl<'a> Stdout<'a> {
-    pub(super) fn new(task: &'a Task, stop: &'a Notify) -> Stdout<'a> {
-        Stdout {
-            task,
-            stop,
-            line: Vec::new(),
-            output: Vec::new(),
-            pending: Pending::default(),
-            has_appended: false,
-            may_be_cancelled: false,
-            error: None,
-        }
+    pub(super) fn new(task: &'a Task) -> Stdout<'a> {
+        let pending = Pending::default();
+        Stdout { task, line: Vec::new(), output: Vec::new(), pending, has_appended: false }
     }
 
     /// Takes the next bytes that the program has printed.
@@ -68,24 +56,21 @@ impl<'a> Stdout<'a> {
         self.flush().await;
     }
 
-    /// Returns the output, which exceeds [`MAX_STDOUT_BYTES`] only if the program's has. Fails
-    /// with a message unless all items are stored.
-    pub(super) async fn finish(mut self, finished: &Finished) -> Result<Vec<u8>, String> {
+    /// Returns the output, which exceeds [`MAX_STDOUT_BYTES`] only if the program's has.
+    pub(super) async fn finish(mut self, finished: &Finished) -> Vec<u8> {
         let ends_in_append = self.line.starts_with(APPEND);
         let succeeded = finished.status.success();
         if succeeded && !finished.closed_stdout && (self.has_appended || ends_in_append) {
             let message = "the program has left a process running that could still append; wait \
                            for it, or redirect its stdout";
-            self.fail(message.to_owned());
+            self.note_loss(message).await;
         }
         // A program that has failed may have printed only a part of its last item.
         if succeeded || !ends_in_append {
             self.end_line().await;
             self.flush().await;
         }
-        // The machine may need the output of a cancelled task to undo its work. The worker of the
-        // client finds out whether it was cancelled, and fails the attempt otherwise.
-        self.error.filter(|_| !self.may_be_cancelled).map_or(Ok(self.output), Err)
+        self.output
     }
 
     async fn end_line(&mut self) {
@@ -101,11 +86,10 @@ impl<'a> Stdout<'a> {
         match parsed {
             Ok((stream, item)) => self.push(stream, item).await,
             Err(reason) => {
-                self.flush().await;
                 let line = excerpt(String::from_utf8_lossy(&line).trim_end());
-                self.fail(format!(
-                    "expected a line `::append STREAM JSON`, found `{line}`: {reason}"
-                ));
+                let message =
+                    format!("expected a line `::append STREAM JSON`, found `{line}`: {reason}");
+                self.note_loss(&message).await;
             }
         }
     }
@@ -125,20 +109,19 @@ impl<'a> Stdout<'a> {
 
     async fn flush(&mut self) {
         let Pending { stream, items, .. } = std::mem::take(&mut self.pending);
-        if self.error.is_none()
-            && !items.is_empty()
+        if !items.is_empty()
             && let Err(error) = self.task.append(&stream, &items).await
         {
-            self.may_be_cancelled =
-                error.kind() == ErrorKind::LeaseLost || self.task.is_cancelled();
             let items = excerpt(&Value::Array(items).to_string());
-            self.fail(format!("cannot append {items} to `{stream}`: {error}"));
+            self.note_loss(&format!("cannot append {items} to `{stream}`: {error}")).await;
         }
     }
 
-    fn fail(&mut self, error: String) {
-        self.error.get_or_insert(error);
-        self.stop.notify_one();
+    /// Logs why items are lost, and marks the records of the attempt as incomplete.
+    async fn note_loss(&self, message: &str) {
+        let Task { machine, instance, attempt, .. } = self.task;
+        warn(&format!("{machine}/{instance}: attempt {attempt}: {}", escape(message)));
+        self.task.mark_incomplete().await;
     }
 }
 

@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use quorate_api::feed::Start;
 use quorate_api::problem::WasApplied;
-use quorate_api::token::Etag;
 use quorate_api::wait::{Arrival, InstanceWait, WaitOutcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use crate::http::trace;
 use crate::operations::draft::{Draft, ResponseFuture, Types, convert};
-use crate::{Client, ClientError, Machine};
+use crate::{Accepted, Client, ClientError, Machine};
 
 /// Waiting.
 impl Client {
-    /// Waits until an instance reaches a state, by default any final state, and returns its context
-    /// at that time. A state that it only passes through counts too, even during a failover.
+    /// Waits until an instance reaches a state, by default any final state without `error`, and
+    /// returns its context at that time, with the `output` or the `error` of a final state. A state
+    /// that it has already left again counts too, even during a failover.
     ///
     /// The wait also ends if the instance or one of its descendants has an incident, unless you call
     /// [`ignore_incidents`](Wait::ignore_incidents).
@@ -27,8 +28,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// - Refused with `machine_not_found`, `instance_not_found`, `invalid_argument` if a state is
-    ///   unknown, or `compacted` if the changes since [`from`](Wait::from) are no longer retained.
+    /// - Refused with `machine_not_found`, `instance_not_found`, `invalid_argument` if the instance
+    ///   cannot rest in a state, or `compacted` if the changes since [`from`](Wait::from) are no
+    ///   longer retained.
     /// - [`ClientError::TypeMismatch`] if the instance does not fit the types of `M`.
     /// - [`ClientError::NotAccepted`] if no node has served the wait for the length of the call
     ///   timeout, or for 30 seconds if there is none.
@@ -66,6 +68,8 @@ pub struct Wait<S, C> {
     max_wait: Duration,
     from: Option<String>,
     ignore_incidents: bool,
+    incidents_from: Option<u64>,
+    deferred: Option<u64>,
     types: Types<(S, C)>,
 }
 
@@ -78,6 +82,8 @@ impl<S: Serialize, C> Wait<S, C> {
             max_wait: Duration::MAX,
             from: None,
             ignore_incidents: false,
+            incidents_from: None,
+            deferred: None,
             types: PhantomData,
         }
     }
@@ -103,10 +109,19 @@ impl<S: Serialize, C> Wait<S, C> {
         Wait { from: Some(from.into().to_string()), ..self }
     }
 
-    /// Also counts the change with this etag, such as that of a write, and all changes after it. It
-    /// replaces [`from`](Self::from).
-    pub fn since(self, etag: Etag) -> Self {
-        Wait { from: Some(etag.to_string()), ..self }
+    /// Makes the wait belong to a write of its instance, and replaces [`from`](Self::from). It starts
+    /// when the event is processed, which may be later if it was deferred, and ends only for incidents
+    /// that are raised from then on. It is `refused` if a deferred event causes no transition.
+    pub fn after(self, write: &Accepted) -> Self {
+        let (index, deferred) = match write {
+            Accepted::Created(created) => (created.index, None),
+            Accepted::Committed(committed) => (committed.index, None),
+            Accepted::Ignored(ignored) => (ignored.index, None),
+            Accepted::Deferred(deferred) => (deferred.index, Some(deferred.sequence)),
+            Accepted::Appended(appended) => (appended.index, None),
+        };
+        let from = write.etag().map(|etag| etag.to_string());
+        Wait { from, incidents_from: Some(index), deferred, ..self }
     }
 }
 
@@ -119,13 +134,40 @@ where
     type IntoFuture = ResponseFuture<WaitOutcome<S, Arrival<S, C>>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Wait { draft, id, states, max_wait, from, ignore_incidents, .. } = self;
+        let Wait {
+            draft,
+            id,
+            states,
+            max_wait,
+            from,
+            ignore_incidents,
+            incidents_from,
+            deferred,
+            ..
+        } = self;
         Box::pin(async move {
             draft.check()?;
             let Draft { client, machine, .. } = draft;
             let trace = trace::current();
-            let wait = InstanceWait { machine, id, states, from, ignore_incidents, trace };
-            let outcome = client.wait_shared(wait, max_wait).await?;
+            let mut wait = InstanceWait {
+                machine,
+                id,
+                states,
+                from,
+                ignore_incidents,
+                incidents_from,
+                deferred,
+                trace,
+            };
+            let started = Instant::now();
+            let mut outcome = client.wait_shared(wait.clone(), max_wait).await?;
+            if let WaitOutcome::Reached(Arrival { processed: Some(change), .. }) = outcome {
+                wait.deferred = None;
+                wait.from = Some(change.etag.to_string());
+                wait.incidents_from = Some(change.index);
+                let time_left = max_wait.saturating_sub(started.elapsed());
+                outcome = client.wait_shared(wait, time_left).await?;
+            }
             convert(outcome).map_err(|error| ClientError::mismatch(&error, WasApplied::No))
         })
     }

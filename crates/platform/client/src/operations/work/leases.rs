@@ -40,7 +40,7 @@ impl Client {
     /// # "#).await?;
     /// client.create("mail", ()).id("7").await?;
     /// for task in client.poll_tasks("mail", "my-worker", ["send"]).max(10).await?.tasks {
-    ///     let report = Report::Complete { lease: task.lease, output: None };
+    ///     let report = Report::Complete { lease: task.lease, output: None, append_failed: false };
     ///     client.report_tasks("mail", vec![report]).await?;
     /// }
     /// assert_eq!(client.get("mail", "7").await?.state, "Sent");

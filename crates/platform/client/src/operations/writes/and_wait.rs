@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_api::outcome::Created;
-use quorate_api::token::Etag;
 use quorate_api::wait::{Arrival, WaitOutcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,8 +26,8 @@ pub struct Waited<W, S, C> {
 /// The write `R`, followed by a [wait](crate::Client::wait) for its instance, which has the state
 /// type `S` and the context type `C`.
 ///
-/// The wait begins with the write itself, so it misses no state that the instance passes. If you
-/// repeat the call with the same `key`, it attaches to the same write.
+/// The wait [belongs to the write](Wait::after), so it misses no state that the instance passes. If
+/// you repeat the call with the same `key`, it attaches to the same write.
 ///
 /// # Errors
 ///
@@ -91,9 +90,7 @@ impl<M: Machine> IntoFuture for WriteAndWait<Create<M>, M::State, M::Context> {
     type IntoFuture = ResponseFuture<Waited<Created, M::State, M::Context>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(run(self.write.into_future(), self.wait, |it| {
-            (Accepted::Created(it.clone()), it.etag)
-        }))
+        Box::pin(run(self.write.into_future(), self.wait, |it| Accepted::Created(it.clone())))
     }
 }
 
@@ -102,14 +99,14 @@ impl<M: Machine> IntoFuture for WriteAndWait<Propose<M>, M::State, M::Context> {
     type IntoFuture = ResponseFuture<Waited<Proposed<M::State>, M::State, M::Context>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(run(self.write.into_future(), self.wait, |it| (it.outcome.clone(), it.etag)))
+        Box::pin(run(self.write.into_future(), self.wait, |it| it.outcome.clone()))
     }
 }
 
 async fn run<W, S, C>(
     write: ResponseFuture<W>,
     mut wait: Wait<S, C>,
-    outcome_of: fn(&W) -> (Accepted, Etag),
+    outcome_of: fn(&W) -> Accepted,
 ) -> Result<Waited<W, S, C>, ClientError>
 where
     S: Serialize + DeserializeOwned + Send + 'static,
@@ -117,11 +114,11 @@ where
 {
     wait.draft.check()?;
     let write = write.await?;
-    let (accepted, etag) = outcome_of(&write);
+    let accepted = outcome_of(&write);
     if let Accepted::Created(created) = &accepted {
         wait.id.clone_from(&created.id);
     }
-    match wait.since(etag).await {
+    match wait.after(&accepted).await {
         Ok(outcome) => Ok(Waited { write, outcome }),
         Err(error) => {
             Err(ClientError::WaitFailed { write: Box::new(accepted), error: Box::new(error) })

@@ -208,7 +208,7 @@ impl Client {
     }
 
     /// Lets a child run on without its parent, which takes that as the child's failure. Use it for
-    /// a child that rejects its cancellation. Abandoning it again has no effect.
+    /// a child that never handles its cancel event. Abandoning it again has no effect.
     ///
     /// # Errors
     ///

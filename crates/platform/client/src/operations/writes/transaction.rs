@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_api::batch::Mutation;
 use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::RejectionCode;
+use quorate_api::problem::ProblemCode;
 use quorate_api::proposal;
 use quorate_api::task::{CompleteTask, Lease};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
@@ -41,13 +42,12 @@ impl Write {
     /// taken together with the other steps or not at all. The transaction is rejected with
     /// `lease_lost` if the lease has ended. A batch cannot have such a line.
     ///
-    /// The transaction first waits for the attempt's [appends](crate::Task::append). If one has
-    /// failed, it is not sent, and fails with [`ClientError::InvalidArgument`].
+    /// The transaction first waits for the attempt's [appends](crate::Task::append).
     pub fn complete_task(machine: impl Machine, lease: Lease, output: impl Serialize) -> Write {
         let line = match serde_json::to_value(output) {
             Ok(output) => Ok(Mutation {
                 machine: machine.name().to_owned(),
-                complete: Some(CompleteTask { lease, output: Some(output) }),
+                complete: Some(CompleteTask { lease, output: Some(output), append_failed: false }),
                 ..Mutation::default()
             }),
             Err(error) => Err(ClientError::InvalidArgument(format!("invalid output: {error}"))),
@@ -192,30 +192,29 @@ impl IntoFuture for Transact {
                     Some(_) | None => line,
                 })
             });
-            let transaction = Transaction { steps: steps.collect::<Result<_, _>>()? };
-            for step in &transaction.steps {
-                if let Some(complete) = &step.complete
-                    && let Err(error) = settle_appends(complete.lease).await
-                {
-                    let detail = format!("the task cannot complete after a failed append: {error}");
-                    return Err(ClientError::InvalidArgument(detail));
-                }
+            let mut transaction = Transaction { steps: steps.collect::<Result<_, _>>()? };
+            for complete in transaction.steps.iter_mut().filter_map(|it| it.complete.as_mut()) {
+                complete.append_failed = settle_appends(complete.lease).await;
             }
-            // An error would fail an attempt whose work is done. A caller's key keeps its rejection.
-            let may_wait = draft.request_id.is_none()
-                && transaction.steps.iter().any(|step| step.complete.is_some());
+            // An error would fail an attempt whose work is done.
+            let may_wait = transaction.steps.iter().any(|step| step.complete.is_some());
             loop {
                 let operation = Operation::post(&["v1", "transactions"]).json(&transaction)?;
-                let (step, rejection) = match draft.send(operation).await? {
-                    TransactionOutcome::Committed { steps } => {
+                let error = match draft.send(operation).await {
+                    Ok(TransactionOutcome::Committed { steps }) => {
                         return steps.into_iter().map(Accepted::try_from).collect();
                     }
-                    TransactionOutcome::Rejected { step, rejection } => (step, rejection),
+                    Ok(TransactionOutcome::Rejected { step, rejection }) => {
+                        ClientError::Rejected { rejection: Box::new(rejection), step }
+                    }
+                    Err(error) => error,
                 };
-                // Waiting for the quota would hold up the tasks that let instances finish and free it.
-                let code = rejection.code;
-                if !may_wait || !code.is_temporary() || code == RejectionCode::QuotaExceeded {
-                    return Err(ClientError::Rejected { rejection: Box::new(rejection), step });
+                // Waiting for the quota would block the tasks that let instances finish and free it.
+                let is_transient =
+                    error.rejection().is_some_and(|it| it.code == RejectionCode::MachineSuspended)
+                        || error.problem().is_some_and(|it| it.code == ProblemCode::InstanceBusy);
+                if !may_wait || !is_transient {
+                    return Err(error);
                 }
                 tokio::time::sleep(COMPLETION_PAUSE).await;
             }

@@ -74,24 +74,20 @@ fn may_defer(definition: &Definition, leaf: StateId, event: &str) -> bool {
 
 /// Returns the leaves in which an instance can wait for events after it has entered one of `leaves`.
 fn resting_states(definition: &Definition, leaves: &BTreeSet<StateId>) -> BTreeSet<StateId> {
-    let mut resting = BTreeSet::new();
     let mut seen = leaves.clone();
     let mut pending = Vec::from_iter(leaves.iter().copied());
     while let Some(leaf) = pending.pop() {
-        let mut may_rest = !definition.is_final(leaf);
-        for transition in super::eventless_transitions(definition, leaf) {
-            let next = transition.target.map_or(leaf, |target| definition.initial_leaf(target));
+        let always = definition.active(leaf).flat_map(|state| &state.always);
+        for transition in always.chain(definition.raised_on_done(leaf)) {
+            let next = definition.next_leaf(leaf, transition);
             if seen.insert(next) {
                 pending.push(next);
             }
-            if transition.guard.is_none() && next != leaf {
-                may_rest = false;
+            if next != leaf && definition.is_always_enabled(leaf, transition) {
                 break;
             }
         }
-        if may_rest {
-            resting.insert(leaf);
-        }
     }
-    resting
+    seen.retain(|leaf| !definition.is_final(*leaf) && definition.may_rest(*leaf));
+    seen
 }

@@ -1,8 +1,10 @@
 //! Finds mistakes in a definition that a node could run: warnings, and errors for unknown time zones,
-//! for transitions that certainly never end, and for effects that are neither kept nor undone.
+//! for transitions that certainly never end or that lack a fallback for a full state, and for effects
+//! that are neither kept nor undone.
 
 mod compensation;
 mod deferrals;
+mod limits;
 mod stale_timers;
 
 use std::collections::BTreeSet;
@@ -71,6 +73,7 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
         missing_reentries(definition, state, report);
         unknown_task_events(definition, state, report);
         deferrals::unhandled_deferrals(definition, state, report);
+        limits::missing_fallbacks(definition, state, report);
     }
     for ZonedExpression { expression, span, path } in &draft.zoned {
         for name in expression.zones().into_iter().flatten() {
@@ -101,7 +104,7 @@ fn exits(
         if let Occasion::Event(event) = occasion {
             used.insert((transition.source, event));
         }
-        leaves.insert(transition.target.map_or(state, |to| definition.initial_leaf(to)));
+        leaves.insert(definition.next_leaf(state, transition));
     }
     leaves
 }
@@ -159,8 +162,7 @@ fn skipped_tasks(definition: &Definition, draft: &Draft, report: &mut Report) {
     for (id, state) in definition.states().zip(&draft.states) {
         let task = state.invocations.iter().find(|it| it.invocation.work.task().is_some());
         let Some(invoke) = task.filter(|_| definition.is_leaf(id)) else { continue };
-        let leaves = |it: &Transition| it.guard.is_none() && it.target.is_some_and(|to| to != id);
-        if !definition.active(id).find_map(|it| it.always.first()).is_some_and(leaves) {
+        if definition.may_rest(id) {
             continue;
         }
         let hint = "`always` does not wait for the task; use `onDone` in `invoke`";
@@ -279,7 +281,8 @@ fn starved_timers(state: &DraftState, report: &mut Report) {
     }
 }
 
-/// Reports each cycle of `always` and `onDone` transitions without guards.
+/// Reports each cycle of `always` and `onDone` transitions without guards. A `limit` does not count,
+/// because it stops the cycle only while its state is full.
 fn endless_chains(definition: &Definition, draft: &Draft, report: &mut Report) {
     let next: Vec<_> = definition.states().map(|state| certain_next(definition, state)).collect();
     let after = |state: &StateId| next[usize::from(state.0)];
@@ -305,24 +308,14 @@ fn certain_next(definition: &Definition, leaf: StateId) -> Option<StateId> {
             let on_done = node.on_done.first().filter(|it| is_certain(definition, it))?;
             return Some(definition.initial_leaf(on_done.target?));
         }
-        let on_done = definition.node(node.parent.filter(|_| node.is_final)?).on_done.first()?;
+        let on_done = definition.raised_on_done(leaf).first()?;
         return Some(definition.initial_leaf(on_done.target.filter(|_| on_done.guard.is_none())?));
     };
-    let next = always.target.map_or(leaf, |target| definition.initial_leaf(target));
+    let next = definition.next_leaf(leaf, always);
     // A transition that changes nothing ends the chain, but is pointless in the leaf itself.
     let is_pointless = always.source == Some(leaf) && always.target.is_some();
     let goes_on = next != leaf || always.actions.changes_data() || is_pointless;
     (always.guard.is_none() && goes_on).then_some(next)
-}
-
-/// Returns the `always` and `onDone` transitions that are tried when `leaf` has been entered.
-fn eventless_transitions(
-    definition: &Definition,
-    leaf: StateId,
-) -> impl Iterator<Item = &Transition> {
-    let node = definition.node(leaf);
-    let done = node.parent.filter(|_| node.is_final).map(|it| &definition.node(it).on_done);
-    definition.active(leaf).map(|state| &state.always).chain(done).flatten()
 }
 
 /// Warns of integers that other JSON parsers may round.

@@ -57,7 +57,6 @@ fn assigned_meanwhile(definition: &Definition, timer: TimerId, meter: &Meter) ->
             if [Occasion::Timer(timer), Occasion::Always].contains(&step.occasion) {
                 continue;
             }
-            let mut actions = vec![&step.transition.actions];
             if let Some(target) = step.transition.target {
                 let domain = step.domain(definition, leaf, target);
                 let keeps_timer = domain.map_or(own.is_none(), is_inside);
@@ -66,13 +65,8 @@ fn assigned_meanwhile(definition: &Definition, timer: TimerId, meter: &Meter) ->
                 if !keeps_timer || may_continue || definition.is_final(target) {
                     continue;
                 }
-                let exited = definition.ancestors(leaf).take_while(|it| Some(*it) != domain);
-                actions.extend(exited.map(|state| &definition.node(state).exit));
-                let entered = definition.tree.entered(domain, target);
-                actions.extend(entered.map(|state| &definition.node(state).entry));
             }
-            let tables = actions.into_iter().flat_map(|it| it.assign.iter());
-            assigned.extend(tables.flatten().map(|(index, _)| *index));
+            assigned.extend(step.assigned_fields(definition, leaf));
         }
     }
     assigned

@@ -39,9 +39,11 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let streams = streams::read(members, report);
     let mut top = annotated(members, "", report);
     let (tree, sources) = outline(root, members, report)?;
+    let has_limit = |id: &StateId| find(sources[usize::from(id.0)].members, "limit").is_some();
     let mut reader = Reader {
         tree: &tree,
         names: tree.states.iter().map(|state| &*state.path).collect(),
+        limited: tree.ids().filter(has_limit).collect(),
         context: &context,
         payloads: &payloads,
         streams: &streams,

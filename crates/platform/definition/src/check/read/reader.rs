@@ -17,6 +17,8 @@ pub(crate) struct Reader<'a, 'r> {
     pub(crate) tree: &'a Tree,
     /// The paths of all states.
     pub(crate) names: BTreeSet<&'a str>,
+    /// The states that have a `limit`.
+    pub(crate) limited: BTreeSet<StateId>,
     pub(crate) context: &'a [Field],
     pub(crate) payloads: &'a BTreeMap<String, Vec<Field>>,
     pub(crate) streams: &'a [Stream],

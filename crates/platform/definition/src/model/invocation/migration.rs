@@ -19,7 +19,7 @@ impl Invocation {
     pub fn unreadable_output(&self, earlier: &Invocation, meter: &Meter) -> Option<String> {
         if self.for_each.is_none() {
             // The event has the whole output, even if no expression reads it.
-            let path = misfit(&self.output, Some(&earlier.output), meter)?;
+            let path = incompatibility(&self.output, Some(&earlier.output), meter)?;
             return Some(format!("{}{path}", self.output.name));
         }
         let reads = [self.done_reads.member("outputs").map(Reads::items), self.collected("output")];
@@ -39,13 +39,13 @@ fn unreadable<const N: usize>(
     meter: &Meter,
 ) -> Option<String> {
     let mut read = reads.into_iter().flatten().map(|reads| reads.narrow(declared, meter));
-    read.find_map(|field| misfit(&field, Some(stored), meter))
+    read.find_map(|field| incompatibility(&field, Some(stored), meter))
         .map(|path| format!("{}{path}", declared.name))
 }
 
 /// Finds a part at which [`Field::restore`] may fail for a value of `stored`, and returns its path
 /// below `reader`.
-fn misfit(reader: &Field, stored: Option<&Field>, meter: &Meter) -> Option<String> {
+fn incompatibility(reader: &Field, stored: Option<&Field>, meter: &Meter) -> Option<String> {
     meter.charge(FIELD_COST);
     if stored.is_none_or(Field::is_optional) && !reader.is_optional() {
         return Some(String::new());
@@ -53,13 +53,13 @@ fn misfit(reader: &Field, stored: Option<&Field>, meter: &Meter) -> Option<Strin
     let stored = stored?;
     match (&reader.kind, &stored.kind) {
         (Type::Object(_), Type::Object(_)) => reader.members().iter().find_map(|member| {
-            let path = misfit(member, stored.member(&member.name), meter)?;
+            let path = incompatibility(member, stored.member(&member.name), meter)?;
             Some(format!(".{}{path}", member.name))
         }),
         (Type::List(_), Type::List(_)) | (Type::Map(_), Type::Map(_))
             if reader.max_length == stored.max_length =>
         {
-            misfit(reader.item()?, stored.item(), meter)
+            incompatibility(reader.item()?, stored.item(), meter)
         }
         _ => (!reader.accepts_all(stored)).then(String::new),
     }

@@ -285,6 +285,15 @@ impl Child {
 }
 
 impl FinalResult {
+    /// Returns whether an expression reads `created` or `streams`, which no history record contains.
+    pub fn needs_instance(&self) -> bool {
+        let reads = |it: &Expression| it.reads_created() || it.reads_streams();
+        match self {
+            FinalResult::Output(output) => output.iter().any(|(_, value)| reads(value)),
+            FinalResult::Error { message, .. } => message.as_deref().is_some_and(reads),
+        }
+    }
+
     /// Computes the output as the text of a JSON object, or the message of the error if it has one.
     ///
     /// # Errors

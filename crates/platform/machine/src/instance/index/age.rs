@@ -19,11 +19,12 @@ use crate::instance::record::IndexPosition;
 use crate::storage::Storage;
 use crate::storage::key::{kind, text_of};
 
-/// The most entries that are read at once in order to reverse them.
+/// The most entries that are buffered for reverse iteration.
 const MAX_WINDOW_LEN: usize = 64;
 
-/// When an instance entered its state: 48 bits of Unix time in milliseconds, and then 56 bits of the
-/// event's id, which makes it unique. The event alone would not do, because an import sets the time.
+/// When an instance entered its state: 48 bits of Unix time in milliseconds, and then 56 bits of
+/// the event's id, which makes it unique. The event's id alone would not sort by time, because an
+/// import can set an earlier time.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Entered(pub(crate) u128);
 
@@ -42,8 +43,8 @@ impl Entered {
 }
 
 fn age_key(definition: DefinitionId, state: StateId, entered: Entered) -> Slice {
-    // Every transition builds two of these keys, so they take a shortcut past `Key`. At 20 bytes they
-    // need no allocation.
+    // Build the key directly, without `Key`: every transition needs two of them, and at 20 bytes
+    // they need no allocation.
     let mut key = [kind::AGE; 20];
     key[1..5].copy_from_slice(&definition.to_be_bytes());
     key[5..7].copy_from_slice(&state.0.to_be_bytes());
@@ -126,7 +127,7 @@ pub(crate) struct ByAge<'a> {
     meter: &'a Meter,
     /// For each cursor that has not ended: its next event, or a lower bound if it is not open yet.
     order: BinaryHeap<Reverse<(Entered, usize)>>,
-    /// Opening a cursor reads the disk, so each is opened only when its turn comes.
+    /// One cursor per leaf. They are opened lazily, because opening one reads the disk.
     cursors: Vec<(Leaf, Option<Cursor<'a>>)>,
 }
 

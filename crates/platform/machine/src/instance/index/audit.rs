@@ -3,7 +3,7 @@
 use quorate_definition::meter::Meter;
 use quorate_store::{Slice, Table};
 
-use super::{DeadlineCache, Indexed, Reindexing, age, occupancy};
+use super::{DeadlineCache, Indexed, Reindexing, age, occupancy, queue};
 use crate::instance::deferred::audit_deferred;
 use crate::instance::record::{id_of, instance_key};
 use crate::instance::{Database, Instance};
@@ -32,6 +32,8 @@ impl Database {
                 let change = Reindexing { machine: machine.id(), id: instance.id, old: None, new };
                 deadlines.update(&mut rebuilt, &change);
                 occupancy::update(&mut rebuilt, &change);
+                queue::insert(&mut rebuilt, &instance);
+                counts.queued += u64::from(instance.ticket().is_some());
                 age::update(&mut rebuilt, &mut counts, &change);
                 counts.indexes.update(&mut rebuilt, &mut quota, &change, meter);
 

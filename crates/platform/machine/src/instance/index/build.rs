@@ -1,8 +1,8 @@
 //! Replaces the declared indexes of a machine when a new version changes them.
 //!
-//! The new generation is built in timer entries, in id order.
+//! The new generation is built in wake entries, in id order.
 //! Until it is complete, commands update both generations and queries use the old one,
-//! which is then removed in timer entries too.
+//! which is then removed in wake entries too.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::quota::Quota;
 use crate::storage::Storage;
 use crate::storage::audit::Audit;
 
-/// The budget for the first step of a build, which the new version takes at once.
+/// The budget for the first step of a build, which runs in the entry that adds the new version.
 const BUILD_BUDGET: usize = 50_000;
 /// How many entries are removed in the time that it takes to index one instance.
 const REMOVALS_PER_INSTANCE: usize = 4;
@@ -28,10 +28,10 @@ const REMOVALS_PER_INSTANCE: usize = 4;
 /// The declared indexes of a machine.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::instance) struct Indexes {
-    /// Covers all instances.
+    /// The complete set, which queries use. `pending` is the one being built.
     pub(super) active: Option<IndexSet>,
     pending: Option<IndexSet>,
-    /// The pending set has the instances up to this id.
+    /// The id of the last instance that the pending set covers.
     built: Option<Arc<str>>,
 }
 
@@ -65,13 +65,13 @@ impl Indexes {
         empty
     }
 
-    /// What both generations add to the storage quota.
+    /// The bytes that both generations count against the storage quota.
     pub(in crate::instance) fn bytes(&self) -> u64 {
         self.active.iter().chain(&self.pending).map(|set| set.bytes).sum()
     }
 }
 
-/// The work on indexes that waits for a timer entry.
+/// The work on indexes that waits for a wake entry.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::instance) struct IndexWork {
     next_generation: u64,
@@ -186,7 +186,7 @@ impl Database {
         self.retire(replaced.as_ref());
     }
 
-    /// Leaves the entries of a set to later timer entries. They no longer count towards the quota.
+    /// Queues a set's entries for removal by wake entries, and frees their quota immediately.
     fn retire(&mut self, set: Option<&IndexSet>) {
         if let Some(&IndexSet { generation, bytes: bytes @ 1.., .. }) = set {
             self.quota.resize(bytes, 0);

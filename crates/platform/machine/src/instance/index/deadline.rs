@@ -23,8 +23,8 @@ use crate::storage::{SharedMap, SharedSet, Storage};
 
 /// Lower bounds for the deadlines of all machines that may have one.
 ///
-/// Queries through `&self` tighten them. The lock is never contended; unlike a `RefCell`, it lets
-/// threads share a view.
+/// Queries tighten the bounds through `&self`. The lock is never contended; unlike a `RefCell`, it
+/// lets threads share a view.
 #[derive(Debug, Default)]
 pub(in crate::instance) struct DeadlineCache(Mutex<Bounds>);
 
@@ -85,13 +85,13 @@ impl Bounds {
 }
 
 impl DeadlineCache {
-    /// Notes that a machine may have any deadlines, because it was just loaded.
+    /// Adds a machine that was just loaded, with the weakest lower bound.
     pub(in crate::instance) fn add_unknown(&mut self, machine: &Machine) {
         let bound = LowerBound { machine: machine.id(), at_ms: 0, is_exact: false };
         self.lock().set(machine.latest().shared_name(), Some(bound));
     }
 
-    /// Forgets a deleted machine. Another one may get its name.
+    /// Removes the bound of a deleted machine, whose name may be reused.
     pub(in crate::instance) fn forget(&mut self, name: &str) {
         self.lock().set(name.into(), None);
     }
@@ -124,7 +124,7 @@ impl DeadlineCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Bounds> {
-        // A failed read unwinds before it changes a bound.
+        // Poisoning is harmless, because a failed read unwinds before it changes a bound.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

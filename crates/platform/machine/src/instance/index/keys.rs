@@ -25,11 +25,11 @@ pub(super) struct Generation(pub(super) u64);
 
 impl Generation {
     pub(super) fn prefix(self) -> Key {
-        // A varint, because the table compares the first bytes of a key fastest.
+        // Use a short varint, because keys that differ in their first bytes compare fastest.
         Key::new(kind::INDEX).bytes(&to_slice(&self.0))
     }
 
-    /// The start of the keys of all instances with one value and state.
+    /// The key prefix of all instances with one value and state.
     pub(super) fn range(self, filter: &[u8], state: &str) -> Key {
         self.prefix().bytes(filter).text(state)
     }

@@ -2,10 +2,11 @@
 //!
 //! | file | key | value |
 //! |---|---|---|
-//! | `age` | `AGE` definition, state, event | the id of the instance that entered the state with the event |
-//! | `deadline` | `DEADLINE` machine, time, event | the id of that instance, which has a timer then |
+//! | `age` | `AGE` definition, state, event | the id of the instance that entered the state then |
+//! | `deadline` | `DEADLINE` machine, time, event | the id of the instance whose timer is due |
 //! | `occupancy` | `OCCUPANCY` machine, state, value | the number of instances, for `limit.per` |
-//! | `keys`, `set`, `build` | `INDEX` generation, … | nothing; the *declared* `indexes` of a machine (ADR 48) |
+//! | `queue` | `WAITER` machine, state, value, ticket | an instance that waits for a limit |
+//! | `keys`, `set`, `build` | `INDEX` generation, … | nothing; the declared `indexes` (ADR 48) |
 
 pub(super) mod age;
 mod audit;
@@ -13,6 +14,7 @@ mod build;
 mod deadline;
 mod keys;
 mod occupancy;
+pub(super) mod queue;
 mod set;
 
 use quorate_definition::Definition;
@@ -43,7 +45,7 @@ impl<'a> Indexed<'a> {
         }
     }
 
-    /// The instance as the indexes have it, unless it is new.
+    /// The instance as it is currently indexed, or `None` if it is new.
     fn stored(instance: &'a Instance<'_>) -> Option<Indexed<'a>> {
         let stored = instance.stored.as_ref()?;
         Some(Indexed {

@@ -1,27 +1,43 @@
 //! The counts for `limit.per`: how many instances within a state have each value of a field.
 
-use quorate_definition::StateId;
 use quorate_definition::expr::Data;
+use quorate_definition::{Definition, StateId};
 
 use super::{Indexed, Reindexing, keys};
-use crate::catalog::MachineId;
-use crate::chart::Occupancy;
+use crate::catalog::{Machine, MachineId};
 use crate::instance::Database;
+use crate::job::LimitKey;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{Storage, broken_invariant};
 
-fn count_key(machine: MachineId, state: &str, value: &Data) -> Key {
-    Key::new(kind::OCCUPANCY).bytes(&machine.to_be_bytes()).text(state).bytes(&keys::value(value))
+pub(super) fn limit_key(
+    definition: &Definition,
+    state: StateId,
+    per_value: Option<&Data>,
+) -> LimitKey {
+    LimitKey { state: definition.shared_state(state), per_value: per_value.map(keys::value) }
 }
 
-/// The keys of the counts that include an instance.
+/// Returns the key of a limit among the keys of one `kind`. It is no prefix of another limit's key.
+pub(super) fn table_key(kind: u8, machine: MachineId, limit: &LimitKey) -> Key {
+    // No encoded value starts with this byte.
+    let value = limit.per_value.as_deref().unwrap_or(&[u8::MAX]);
+    Key::new(kind).bytes(&machine.to_be_bytes()).text(&limit.state).bytes(value)
+}
+
+/// Returns the limits with `per` towards which an instance counts.
+pub(super) fn keyed_limits(instance: Indexed<'_>) -> impl Iterator<Item = LimitKey> {
+    let Indexed { definition, position, context } = instance;
+    definition
+        .limits(position.state)
+        .filter_map(|(state, _, per)| Some(limit_key(definition, state, Some(&context[per?]))))
+}
+
+/// Returns the keys of the counts that include an instance.
 fn count_keys(machine: MachineId, instance: Option<Indexed<'_>>) -> Vec<Key> {
-    let Some(Indexed { definition, position, context }) = instance else { return Vec::new() };
-    let key = |(state, _, per): (StateId, u64, Option<usize>)| {
-        Some(count_key(machine, definition.state_name(state), &context[per?]))
-    };
-    definition.limits(position.state).filter_map(key).collect()
+    let limits = instance.into_iter().flat_map(keyed_limits);
+    limits.map(|limit| table_key(kind::OCCUPANCY, machine, &limit)).collect()
 }
 
 pub(super) fn update(storage: &mut Storage, change: &Reindexing<'_>) {
@@ -49,12 +65,11 @@ fn count(storage: &Storage, key: &Key) -> u64 {
     storage.get(key).map_or(0, |count| decode(&count))
 }
 
-impl Occupancy for Database {
-    fn occupants(&self, machine: &str, state: &str, per_value: Option<&Data>) -> u64 {
-        let machine = self.catalog.known(machine);
-        match per_value {
-            Some(value) => count(&self.storage, &count_key(machine.id(), state, value)),
-            None => self.population(machine).count_in(state),
-        }
+/// Returns the number of instances, in all versions, that count towards a limit.
+pub(super) fn occupants(db: &Database, machine: &Machine, limit: &LimitKey) -> u64 {
+    if limit.per_value.is_some() {
+        count(&db.storage, &table_key(kind::OCCUPANCY, machine.id(), limit))
+    } else {
+        db.population(machine).count_in(&limit.state)
     }
 }

@@ -24,9 +24,9 @@ use crate::storage::key::{Key, text_of};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct IndexSet {
     pub(super) generation: Generation,
-    /// The indexed fields. They are given by name, so that one set covers all versions.
+    /// The indexed fields. They are stored by name, so that one set covers all versions.
     pub(super) fields: Arc<[String]>,
-    /// What the entries add to the storage quota.
+    /// The bytes that the entries count against the storage quota.
     pub(super) bytes: u64,
 }
 
@@ -64,7 +64,8 @@ impl IndexSet {
         quota.resize(old_bytes, self.bytes);
     }
 
-    /// A field has no entry if the instance's version lacks it, or if it is not a scalar there.
+    /// Returns an instance's index keys. A field that its version lacks, or that is no scalar, has
+    /// none.
     fn keys(&self, id: &str, instance: Indexed<'_>, meter: &Meter) -> Vec<Key> {
         meter.charge(LOOKUP_COST);
         let state = instance.definition.state_name(instance.position.state);

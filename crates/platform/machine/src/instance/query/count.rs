@@ -10,7 +10,7 @@ use super::list::{Filter, MAX_LIST_SCAN, Selection};
 use crate::error::QueryError;
 use crate::instance::Database;
 
-/// A count that is under way; see [`View::count_step`](crate::View::count_step).
+/// A count in progress; see [`View::count_step`](crate::View::count_step).
 #[derive(Clone, Debug)]
 pub struct Tally {
     filter: Filter,
@@ -25,15 +25,15 @@ pub struct Tally {
 fn add_to_count(count: &mut Count, leaf: &str, instances: u64) {
     count.total += instances;
     count.states.get_mut(leaf).into_iter().for_each(|sum| *sum += instances);
-    // A leaf of one version may be a parent in another.
+    // Add to `parents` too, because a leaf of one version may be a parent in another.
     for path in ancestor_paths(leaf) {
         count.parents.get_mut(path).into_iter().for_each(|sum| *sum += instances);
     }
 }
 
 impl Database {
-    /// Counts the instances in each state, of one version or of all. The states of that version, or
-    /// of the newest one, appear even if they have none.
+    /// Counts the instances in each state, over all versions. The states of the newest version
+    /// appear even if they have none.
     pub(crate) fn count(&self, machine: &str) -> Result<Count, QueryError> {
         let definition = self.catalog.find_definition(machine, None)?;
         let population = self.find_population(machine)?;

@@ -42,13 +42,13 @@ impl Database {
         }
         let name = reason.unknown_name()?;
         let similar = if let Reason::UnknownTimeZone { .. } = reason {
-            // Users cannot add to this list, so all of it can be searched.
+            // Search all zone names without a limit, because users cannot add to them.
             did_you_mean(name, self.zones.names())
         } else {
             let known = self.known_names(reason, definition)?;
             did_you_mean(name, known.take(MAX_SUGGESTION_CANDIDATES))
         }?;
-        // The name may have been defined since the rejection.
+        // Do not suggest the name itself, which may have been defined since the rejection.
         (similar != name).then(|| format!("{reason}; did you mean {similar:?}?"))
     }
 
@@ -74,7 +74,8 @@ impl Database {
                 return Some(Box::new(definition.tasks().iter().map(|task| &*task.name)));
             }
             Reason::StreamNotFound { .. } => {
-                return Some(Box::new(definition.streams().iter().map(|stream| &*stream.name)));
+                let machine = self.catalog.get(definition.name())?;
+                return Some(Box::new(machine.streams().map(|(name, _)| &**name)));
             }
             Reason::UnknownState { .. } => {
                 return Some(Box::new(

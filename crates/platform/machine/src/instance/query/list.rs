@@ -15,7 +15,7 @@ use crate::instance::record::{Instance, id_of};
 /// The maximum number of instances that one call of [`View::list`](crate::View::list) looks at.
 pub const MAX_LIST_SCAN: usize = 100_000;
 
-/// What it costs to read an instance that an index refers to, rather than the next one by id.
+/// The cost of reading an instance through an index, rather than sequentially by id.
 const RANDOM_READ_COST: usize = 8;
 /// The work that a page may spend on sorting the instances with a prefix by age.
 const SORT_BUDGET: usize = 10_000;
@@ -73,7 +73,7 @@ impl<'a> Selection<'a> {
         Ok(Selection { prefix: &filter.prefix, state, condition, equalities, is_equality, meter })
     }
 
-    /// Passes an instance to `accept` if it matches. Returns whether to go on.
+    /// Passes an instance to `accept` if it matches. Returns whether to continue.
     fn offer(
         &mut self,
         instance: &Instance<'_>,
@@ -83,7 +83,7 @@ impl<'a> Selection<'a> {
         self.meter.start_instance();
         let is_match = instance.id.starts_with(self.prefix)
             && self.state.is_none_or(|state| is_within_path(instance.state_name(), state))
-            && self.condition.holds(instance, self.meter);
+            && self.condition.matches(instance, self.meter);
         (!is_match || accept(instance)) && !self.meter.is_exhausted()
     }
 }
@@ -149,8 +149,8 @@ impl Database {
         self.scan_by_id(population, (prefix, state), &equalities, after, meter, offer)
     }
 
-    /// Passes instances to `visit` in id order, until it returns false. These include all that have the
-    /// prefix, the state and the equalities. Returns the last id if more instances follow.
+    /// Passes instances to `visit` in id order, until it returns false. These include all that have
+    /// the prefix, the state and the equalities. Returns the last id if more instances follow.
     pub(crate) fn scan_by_id(
         &self,
         population: Population<'_>,
@@ -190,7 +190,7 @@ impl Database {
     ) -> Option<String> {
         let leaves = population.occupied(selection.state);
         let after = after.and_then(|cursor| cursor.parse().ok()).map(Entered);
-        // Opening the indexes does not count, or a page might end before its first instance.
+        // Do not charge for opening the indexes, or a page might end before its first instance.
         let seeks = Meter::default();
         let mut next = None;
         let few = self.few_by_age(population, selection.prefix);
@@ -262,8 +262,8 @@ impl Database {
     }
 }
 
-/// Returns a text below `prefix` such that hardly any id lies between them, because an index can
-/// only be read from after an id. `None` for the empty prefix.
+/// Returns a string that sorts just before `prefix`, to use as an exclusive start for an index
+/// scan. `None` for the empty prefix.
 fn just_before(prefix: &str) -> Option<String> {
     let mut text = prefix.to_owned();
     let last = text.pop()?;

@@ -1,12 +1,12 @@
 //! Reads a page of a stream.
 
 use quorate_api::feed::LogPosition;
-use quorate_api::stream::{StreamCursor, StreamEnd, StreamEndReason, StreamExtent, StreamPage};
+use quorate_api::stream::{StreamCursor, StreamEnd, StreamExtent, StreamPage};
 use quorate_definition::invocation::FinalResult;
 use quorate_definition::meter::Meter;
 use quorate_definition::{MAX_NAME_BYTES, did_you_mean};
 
-use crate::error::QueryError;
+use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
 use crate::instance::{Database, InstanceHeader};
 use crate::stream::{Head, StreamKey, StreamStart};
 
@@ -36,7 +36,7 @@ impl Database {
         let records = head.read_records(&self.storage, offset, limit)?;
 
         let cursor = match start {
-            // A later index would have the cursor refused after more restores than necessary.
+            // Keep the old cursor: one with a later index would be invalidated by more restores.
             StreamStart::After(cursor) if records.is_empty() => cursor,
             StreamStart::After(_) | StreamStart::Oldest | StreamStart::Offset(_) => StreamCursor {
                 epoch: self.events.position(LogPosition { index: head.index, sub: 0 }).epoch,
@@ -46,7 +46,7 @@ impl Database {
             },
         };
         let more = cursor.offset < next_offset;
-        let end = instance.end_of(name).filter(|_| !more && head.open_attempts == 0);
+        let end = instance.stream_end().filter(|_| !more && head.open_attempts == 0);
         Ok(StreamPage { records, cursor, more, first_offset, next_offset, length, end })
     }
 
@@ -70,30 +70,25 @@ impl Database {
         {
             return Ok(head);
         }
-        // A cursor shows that an earlier version has declared the stream.
-        if instance.definition.stream(key.name).is_some() || matches!(start, StreamStart::After(_))
-        {
+        let machine = self.catalog.known(instance.definition.name());
+        if machine.declaring(key.name).is_some() {
             return Ok(Head::empty_at(self.events.end().index));
         }
-        let names = instance.definition.streams().iter().map(|stream| &*stream.name);
+        let names = machine.streams().map(|(name, _)| &**name).take(MAX_SUGGESTION_CANDIDATES);
         let suggestion = did_you_mean(key.name, names).map(str::to_owned);
         Err(QueryError::StreamNotFound { stream: key.name.to_owned(), suggestion })
     }
 }
 
 impl InstanceHeader {
-    /// Why no item can be appended to a stream any more, if that is so.
-    fn end_of(&self, stream: &str) -> Option<StreamEnd> {
+    /// The end of the instance's streams, if it is in a final state.
+    fn stream_end(&self) -> Option<StreamEnd> {
         let InstanceHeader { definition, state, .. } = self;
-        let reason = if definition.stream(stream).is_none() {
-            StreamEndReason::Removed
-        } else {
-            definition.is_final(*state).then_some(StreamEndReason::Final)?
-        };
         let error = match &definition.node(*state).result {
             Some(FinalResult::Error { code, .. }) => Some(code.to_string()),
             _ => None,
         };
-        Some(StreamEnd { reason, state: definition.state_name(*state).to_owned(), error })
+        let end = || StreamEnd { state: definition.state_name(*state).to_owned(), error };
+        definition.is_final(*state).then(end)
     }
 }

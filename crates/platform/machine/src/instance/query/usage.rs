@@ -54,8 +54,8 @@ impl Database {
         let mut usage = Vec::new();
         let mut unlisted = self.instance_count();
         for machine in machines {
-            let room = MAX_SERIES.saturating_sub(usage.len()).min(MAX_SERIES_PER_MACHINE);
-            if room == 0 {
+            let capacity = MAX_SERIES.saturating_sub(usage.len()).min(MAX_SERIES_PER_MACHINE);
+            if capacity == 0 {
                 usage.push(overflow(OVERFLOW_LABEL.into(), unlisted));
                 break;
             }
@@ -63,9 +63,9 @@ impl Database {
             let name = machine.latest().shared_name();
             unlisted -= population.total();
             let states = states_in_use(population);
-            let has_overflow = states.len() > room;
+            let has_overflow = states.len() > capacity;
             let mut rest = population.total();
-            for (state, PathUsage { instances, open }) in states.into_iter().take(room) {
+            for (state, PathUsage { instances, open }) in states.into_iter().take(capacity) {
                 rest -= instances;
                 let oldest = self.oldest(population, &open, &meter);
                 let oldest_since_ms = oldest.map(|record| record.since_ms);

@@ -107,7 +107,7 @@ fn costs_are_stable() {
     assert_eq!(costs, [55, 107, 40, 214, 236, 222]);
 }
 
-/// An unused kind of key, whose values a pretended release wants in upper case.
+/// An unused kind of key, whose values a fake migration converts to upper case.
 const OLD_KIND: u8 = 200;
 const TO_UPPER_CASE: &[StoreMigration] = &[StoreMigration {
     level: 2,

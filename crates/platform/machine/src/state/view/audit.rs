@@ -2,7 +2,7 @@
 
 use super::View;
 use crate::blocked::Blocked;
-use crate::instance::{Instance, audit_deferred, recount_deferred_work};
+use crate::instance::{Instance, audit_deferred, audit_queues, recount_deferred_work};
 use crate::invocation::{audit_runs, recount_closed_runs};
 use crate::job::Job;
 use crate::storage::audit::Audit;
@@ -40,9 +40,10 @@ impl View {
     fn audit_work(&self, instances: &[Instance<'_>], audit: &mut Audit) {
         let storage = &self.db.storage;
         let blocked = self.db.blocked.audit(storage, audit);
-        let waiting = blocked.iter().filter(|it| it.hold.is_waiting()).map(|it| &it.job);
+        let waiting = blocked.iter().filter(|it| it.block.is_waiting()).map(|it| &it.job);
         let channels: Vec<_> = waiting.clone().filter_map(Job::channel).collect();
         let queued = self.db.jobs.audit(storage, &channels, audit);
+        audit_queues(&self.db, instances, &queued, audit);
         let mut open_work = recount_closed_runs(storage);
         for job in &queued {
             open_work.count_job(job, 1);
@@ -56,21 +57,21 @@ impl View {
         let tasks = self.read_tasks(|tasks| tasks.audit(audit));
         self.db.audit_streams(instances, &tasks, audit);
         let jobs: Vec<&Job> = queued.iter().chain(waiting).collect();
-        let mut holds = audit_runs(storage, instances, &tasks, &jobs, audit);
-        holds
-            .extend(instances.iter().flat_map(Instance::stalled_steps).map(|stalled| stalled.hold));
+        let mut blocks = audit_runs(storage, instances, &tasks, &jobs, audit);
+        blocks.extend(instances.iter().flat_map(Instance::blocked_steps).map(|step| step.block));
 
-        // The other jobs carry their work with them, so nothing else refers to them.
+        // Whether a run, an item or an instance holds a handle to this blocked job. The other jobs
+        // are self-contained.
         let has_owner = |it: &&Blocked| {
             matches!(
                 it.job,
                 Job::AdvanceRun(_) | Job::CancelChild(_) | Job::RepairItem(_) | Job::RetryStep(..)
             )
         };
-        let mut owned: Vec<_> = blocked.iter().filter(has_owner).map(|it| it.hold).collect();
-        holds.sort_by_key(|hold| hold.number);
-        owned.sort_by_key(|hold| hold.number);
-        audit.compare("holds of runs, items and instances", holds, owned);
+        let mut owned: Vec<_> = blocked.iter().filter(has_owner).map(|it| it.block).collect();
+        blocks.sort_by_key(|block| block.number);
+        owned.sort_by_key(|block| block.number);
+        audit.compare("block handles of runs, items and instances", blocks, owned);
     }
 
     /// Returns the keys in the table, apart from those that are never deleted. None should be left

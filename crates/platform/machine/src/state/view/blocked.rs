@@ -9,9 +9,10 @@ use super::View;
 use crate::blocked::{Blocked, BlockedWork, Status};
 use crate::error::{QueryError, reading};
 use crate::events::{Address, EventId};
-use crate::instance::{Apply, Database, Instance, LinkStatus};
+use crate::instance::{Apply, Database, Instance, LinkStatus, describe_queues};
+use crate::repair::describe_with_input;
 
-/// How many of each sort of blocked work the description of an instance has.
+/// The maximum number of incidents, and of waiting work, in the description of an instance.
 const MAX_DESCRIBED: usize = 20;
 
 fn read_cursor(cursor: Option<&str>) -> Result<u64, QueryError> {
@@ -19,8 +20,8 @@ fn read_cursor(cursor: Option<&str>) -> Result<u64, QueryError> {
 }
 
 impl View {
-    /// Returns the machines that have incidents or waiting work, sorted by name, without reading the disk.
-    /// They can include deleted machines, whose messages are still delivered.
+    /// Returns the machines that have incidents or waiting work, sorted by name, without reading
+    /// the disk. They can include deleted machines, whose messages are still delivered.
     pub fn blocked_counts(&self) -> Vec<BlockedCounts> {
         self.db.blocked.counts().collect()
     }
@@ -58,15 +59,15 @@ impl View {
                 .filter(|it| !self.db.events.was_purged(storage, &it.subject.instance));
             let entry = &Context::new(EntryId::default(), self.db.now_ms());
             let (db, meter) = (&mut self.db.clone(), &Meter::default());
-            let mut apply = Apply { db, entry, meter, on_step: &|_| {} };
+            let apply = &mut Apply::new(db, entry, meter, &|_| {});
             let mut incidents = Vec::new();
             for incident in shown {
-                // Inputs can be large, so they can end the page early.
+                // End the page early if computing large inputs has used up the budget.
                 if meter.is_exhausted() {
-                    next = Some(incident.hold.number);
+                    next = Some(incident.block.number);
                     break;
                 }
-                incidents.push(apply.describe_with_input(incident));
+                incidents.push(describe_with_input(apply, incident));
             }
             Ok(IncidentList {
                 total: self.db.blocked.len_of(machine, Status::Incident),
@@ -81,10 +82,10 @@ impl View {
         })
     }
 
-    /// Returns at most `limit` pieces of the waiting work of a machine. `cursor` is that of the previous page.
+    /// Returns a page of at most `limit` waiting jobs of a machine, starting at `cursor`.
     ///
     /// # Errors
-    /// If the machine neither exists nor has such work, the cursor is not valid, or the store fails.
+    /// If the machine neither exists nor has such work, the cursor is invalid, or the store fails.
     pub fn waiting_work(
         &self,
         machine: &str,
@@ -116,27 +117,33 @@ impl View {
     pub(super) fn describe_blocked(
         &self,
         instance: &Instance<'_>,
+        incidents_from: u64,
         described: &mut quorate_api::instance::Instance,
     ) {
         let Database { blocked, storage, .. } = &self.db;
         let address = instance.address();
-        let own =
-            |status| blocked.of_instance(storage, &address, status, MAX_DESCRIBED).into_iter();
-        described.waiting = own(Status::Waiting).map(|it| it.describe_waiting(storage)).collect();
-        described.incidents = own(Status::Incident).map(Blocked::describe_incident).collect();
-        // An instance that has had children keeps their run.
+        let own = |status, from_index| {
+            blocked.of_instance(storage, &address, status, from_index, MAX_DESCRIBED).into_iter()
+        };
+        described.waiting =
+            own(Status::Waiting, 0).map(|it| it.describe_waiting(storage)).collect();
+        described.waiting.extend(describe_queues(instance));
+        described.incidents =
+            own(Status::Incident, incidents_from).map(Blocked::describe_incident).collect();
+        // Only an instance with such runs can have children, whose incidents are shown too.
         if !instance.record.runs.latest.is_empty() || instance.record.runs.stopping > 0 {
-            described.incidents.extend(self.incidents_below(address.created));
+            described.incidents.extend(self.incidents_below(address.created, incidents_from));
         }
     }
 
-    fn incidents_below(&self, ancestor: EventId) -> Vec<Incident> {
+    fn incidents_below(&self, ancestor: EventId, from_index: u64) -> Vec<Incident> {
         let meter = &Meter::default();
         let all = self
             .db
             .blocked
             .of_descendants(&self.db.storage, ancestor, meter)
-            .take_while(|_| !meter.is_exhausted());
+            .take_while(|_| !meter.is_exhausted())
+            .filter(|it| it.since_index >= from_index);
         let attached = all.filter(|it| !self.is_detached(&it.subject.instance, ancestor, meter));
         attached.take(MAX_DESCRIBED).map(Blocked::describe_incident).collect()
     }

@@ -7,28 +7,28 @@ use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::Context;
 
 use super::View;
-use crate::bulk::BulkJob;
+use crate::bulk::{BulkJob, begin_job, step_job};
 use crate::error::{QueryError, Reason, Rejected, reading};
 use crate::instance::Apply;
 use crate::state::transaction::check_running;
 use crate::state::{Command, MAX_FEATURE_LEVEL, Reply};
 
 impl View {
-    /// Returns the running bulk jobs and those that have ended last, newest first.
+    /// Returns the running bulk jobs and the most recently ended ones, newest first.
     pub fn bulk_jobs(&self) -> Vec<&BulkJob> {
         let mut jobs: Vec<_> = self.scheduler.bulk_jobs.all().collect();
         jobs.sort_by_key(|job| Reverse(job.id));
         jobs
     }
 
-    /// Returns a bulk job, unless it has ended long ago.
+    /// Returns a bulk job, if it is running or among the most recently ended ones.
     pub fn bulk_job(&self, id: u64) -> Option<&BulkJob> {
         self.scheduler.bulk_jobs.all().find(|job| job.id == id)
     }
 
-    /// Takes one step of the job that `command` would start, on a copy of the state. `earlier` is the
-    /// result of the previous step, and `now_ms` the Unix time that machines see. The reply is a
-    /// [`Reply::Job`] or a rejection.
+    /// Runs one step of the job that `command` would start, on a copy of the state. `earlier` is
+    /// the result of the previous step, and `now_ms` the Unix time that machines see. The reply is
+    /// a [`Reply::Job`] or a rejection.
     ///
     /// ```
     /// use quorate_machine::{Command, MigrateCommand, Registry, Reply};
@@ -64,11 +64,12 @@ impl View {
             db.catalog.get(machine).ok_or_else(|| Rejected::machine_not_found(entry, machine))?;
             db.tasks.advance(entry, db.test_clock, false);
             db.events.begin(entry);
-            let mut apply = Apply { db, entry, meter: &Meter::default(), on_step: &|_| {} };
-            // A client hands it back, so it must not lead to another machine.
+            let meter = &Meter::default();
+            let apply = &mut Apply::new(db, entry, meter, &|_| {});
+            // `earlier` comes from the client, so ignore it if it names another machine.
             let earlier = earlier.filter(|job| *job.machine == *machine);
-            let mut job = earlier.map_or_else(|| apply.begin_job(0, &operation), Ok)?;
-            apply.step_job(&operation, &mut job);
+            let mut job = earlier.map_or_else(|| begin_job(apply, 0, &operation), Ok)?;
+            step_job(apply, &operation, &mut job);
             Ok(job)
         };
         reading(|| Ok(step().into()))

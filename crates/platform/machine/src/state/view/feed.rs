@@ -26,8 +26,8 @@ impl View {
     /// Checks that a position from a client belongs to the history of this view.
     ///
     /// # Errors
-    /// [`QueryError::UnknownPosition`]. That is final only if the view comes from a linearizable
-    /// read, because a view that lags behind does not know the newest positions.
+    /// [`QueryError::UnknownPosition`]. This error is conclusive only if the view comes from a
+    /// linearizable read, because a view that lags behind does not know the newest positions.
     pub fn check_position(&self, Position { epoch, log }: Position) -> Result<(), QueryError> {
         let is_known = log <= self.db.events.end() && self.db.events.has_entry(epoch, log.index);
         if is_known { Ok(()) } else { Err(QueryError::UnknownPosition) }
@@ -67,7 +67,7 @@ impl View {
     /// instances.
     ///
     /// Returns `None` if that cannot give all changes under this id: the instance is deleted, its
-    /// history does not reach back that far, or they do not fit a page of `limit` events. Use
+    /// history does not reach back that far, or they exceed a page of `limit` events. Use
     /// [`View::feed_after`] then.
     ///
     /// # Errors
@@ -98,7 +98,7 @@ impl View {
         Ok(events)
     }
 
-    /// Returns the position from which a reader with this filter gets the events at or after
+    /// Returns the position from which a reader with this filter receives the events at or after
     /// `time_ms` (Unix time). `None` until the first command is applied.
     ///
     /// # Errors

@@ -19,22 +19,35 @@ impl View {
     /// # Errors
     /// If the machine or the instance does not exist, or the store fails.
     pub fn instance(&self, machine: &str, id: &str) -> Result<Instance, QueryError> {
+        self.instance_with_incidents_from(machine, id, 0)
+    }
+
+    /// Like [`View::instance`], but omits the incidents that were raised before this log index.
+    ///
+    /// # Errors
+    /// If the machine or the instance does not exist, or the store fails.
+    pub fn instance_with_incidents_from(
+        &self,
+        machine: &str,
+        id: &str,
+        index: u64,
+    ) -> Result<Instance, QueryError> {
         reading(|| {
             let instance = self.db.find(machine, id)?;
             let mut described = self.db.describe_instance(&instance);
             describe_runs(&self.db, &instance, &mut described);
-            self.describe_blocked(&instance, &mut described);
+            self.describe_blocked(&instance, index, &mut described);
             Ok(described)
         })
     }
 
     /// Returns at most `limit` instances that match the filter. They are sorted by id, or by age if
-    /// `Filter::before_ms` or `Filter::newest_first` is set. If more instances may follow, also returns the value of `after`
-    /// for the next page. A page may be shorter than `limit`, because one call scans at most
-    /// [`MAX_LIST_SCAN`](crate::MAX_LIST_SCAN) instances, and fewer if they are large, the
-    /// condition is expensive or the order is by age. In id order, an equality on an indexed field
-    /// limits the scan to the instances that satisfy it. So does a prefix, in age order only if few
-    /// ids have it.
+    /// `Filter::before_ms` or `Filter::newest_first` is set. If more instances may follow, also
+    /// returns the value of `after` for the next page. A page may be shorter than `limit`, because
+    /// one call scans at most [`MAX_LIST_SCAN`](crate::MAX_LIST_SCAN) instances, and fewer if they
+    /// are large, the condition is expensive or the order is by age. In id order, an equality on an
+    /// indexed field limits the scan to the instances that satisfy it. So does a prefix, in age
+    /// order only if few ids have it.
     ///
     /// # Errors
     /// If the machine or the state does not exist, the condition is not valid, or the store fails.

@@ -9,6 +9,7 @@ mod open_work;
 mod relations;
 mod streams;
 mod tasks;
+mod waits;
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use quorate_api::statistics::Statistics;
 use quorate_api::storage::StorageUsage;
 use quorate_definition::Definition;
 
+pub use self::waits::FinalOutcome;
 use crate::access::{Access, Principals};
 use crate::error::{QueryError, Rejected, reading};
 use crate::instance::{Database, StateUsage};
@@ -159,8 +161,8 @@ impl View {
         self.db.describe(rejected)
     }
 
-    /// Whether the cluster is paused after a restore. No timer, task, message or retention then runs,
-    /// and proposals are rejected.
+    /// Whether the cluster is paused after a restore. No timer, task, message or retention then
+    /// runs, and proposals are rejected.
     pub fn is_paused(&self) -> bool {
         self.db.suspensions.is_cluster_paused
     }

@@ -1,4 +1,5 @@
-//! Counts the work of instances that their states and contexts do not show.
+//! Counts the open work of instances (tasks, timers, messages and so on), which their states and
+//! contexts do not show.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,10 +18,10 @@ use crate::job::Job;
 const BLOCKED_KINDS: [(Status, &str); 2] =
     [(Status::Waiting, kind::WAITING_WORK), (Status::Incident, kind::INCIDENTS)];
 
-/// The numbers of the messages that are on their way from or to one machine.
+/// The counts of in-flight messages from or to one machine.
 #[derive(Default)]
 struct Messages {
-    /// A sender is given by the event that created it.
+    /// Keyed by the event that created the sender.
     by_sender: BTreeMap<EventId, u64>,
     by_receiver: BTreeMap<String, u64>,
     total: u64,
@@ -63,7 +64,8 @@ impl View {
         })
     }
 
-    /// Once the budget is spent, this still finds each kind, but no longer counts all of it.
+    /// Counts an instance's open work by kind. Once the budget is spent, every kind is still
+    /// reported, but its count may be too low.
     fn work_of(
         &self,
         instance: &Instance<'_>,
@@ -102,7 +104,8 @@ impl View {
         counts
     }
 
-    /// Messages have no index by instance, so this reads the queued and the waiting jobs.
+    /// Counts the in-flight messages of a machine. This scans the queued and the waiting jobs,
+    /// because messages have no index by instance.
     fn messages_of(&self, machine: &str) -> Messages {
         let storage = &self.db.storage;
         let meter = &Meter::new(MAX_LIST_SCAN);
@@ -145,8 +148,8 @@ impl View {
         messages
     }
 
-    /// Returns the machines that have jobs which could concern `machine`. A deleted machine may have
-    /// sent messages to any other.
+    /// Returns the machines that have jobs which could concern `machine`. A deleted machine may
+    /// have sent messages to any other.
     fn busy_senders(&self, machine: &str) -> BTreeSet<String> {
         let queued = self.db.jobs.machines().map(ToString::to_string);
         let waiting = self.db.blocked.counts().filter(|it| it.waiting > 0).map(|it| it.machine);

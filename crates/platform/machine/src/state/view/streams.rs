@@ -7,13 +7,13 @@ use crate::error::{QueryError, reading};
 use crate::stream::StreamStart;
 
 impl View {
-    /// Returns consecutive records of a stream: at most `limit`, which is clamped to 1 to 1,000, and
-    /// fewer if they exceed 1 MiB.
+    /// Returns consecutive records of a stream: at most `limit`, which is clamped to 1 to 1,000,
+    /// and fewer if they exceed 1 MiB.
     ///
     /// # Errors
-    /// If the machine, the instance or the stream does not exist; if the start has expired, is beyond
-    /// the end or is yet to be imported; if the cursor is of another stream, or of a log entry that
-    /// this view does not have; or if the store fails.
+    /// If the machine, the instance or the stream does not exist; if the start has expired, is
+    /// beyond the end or is yet to be imported; if the cursor is of another stream, or of a log
+    /// entry that this view does not have; or if the store fails.
     pub fn read_stream(
         &self,
         machine: &str,

@@ -19,13 +19,14 @@ impl View {
     }
 
     /// Returns a value that changes with the tasks of a machine, without reading the disk. Time
-    /// changes tasks only through timer entries, so a waiting request needs no clock.
+    /// changes tasks only through wake entries, so a waiting request needs no clock.
     pub fn task_changes(&self, machine: &str) -> TaskChanges {
         self.read_tasks(|tasks| tasks.task_changes(machine))
     }
 
-    /// Returns the turn of a poll for one key, if it could start a task now and would take a place
-    /// under a limit that all keys share. With several such queues, it is the earliest turn.
+    /// Returns the round-robin position of a single-key poll, if it could start a task now and
+    /// would use a slot of a queue-wide limit. With several such queues, it is the earliest
+    /// position.
     ///
     /// # Errors
     /// If the store fails.
@@ -73,7 +74,8 @@ impl View {
         leases: &[Lease],
         now_ms: u64,
     ) -> Result<Vec<LeasedTask>, QueryError> {
-        // The retry of a poll from before the backup gets its cached reply, and must start nothing either.
+        // A paused cluster hands out no tasks, even if a retried poll from before the backup
+        // receives its cached reply.
         if self.is_paused() {
             return Ok(Vec::new());
         }
@@ -100,8 +102,8 @@ impl View {
         Ok(task)
     }
 
-    /// Background work removes the items of a purged instance. Their data must not be readable while
-    /// that work is suspended or waits for its turn.
+    /// Removes the data from a task of a purged instance. Background work deletes such tasks, but
+    /// the data must not be readable while that work is suspended or queued.
     fn redact_if_purged(&self, machine: &str, task: &mut api::Task) -> Result<(), QueryError> {
         if self.purge_count() == 0 {
             return Ok(());

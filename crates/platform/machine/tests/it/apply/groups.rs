@@ -59,7 +59,13 @@ impl Node {
         let id = EntryId::new(1, self.0.applied().index.0 + 1);
         let payload = Payload::Command(envelope.encode().unwrap());
         let entry = Entry { id, timestamp_ms: 1_000, uptime_ms: 0, payload };
-        let waiter = Waiter { index: id.index, ticket: Ticket(1), forwarded: false, trace: None };
+        let waiter = Waiter {
+            index: id.index,
+            ticket: Ticket(1),
+            forwarded: false,
+            resent: false,
+            trace: None,
+        };
         let mut applied = self.0.apply(ApplyBatch { entries: vec![entry], waiters: vec![waiter] });
         applied.responses.remove(0).outcome.unwrap()
     }

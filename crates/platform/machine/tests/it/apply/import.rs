@@ -110,12 +110,12 @@ fn an_import_into_a_nested_state_starts_its_timers_but_runs_nothing() {
 }
 
 #[test]
-fn an_import_respects_limits_and_existing_instances() {
+fn an_import_ignores_limits_and_respects_existing_instances() {
     let mut driver = driver();
     for (id, state, expected) in [
         ("1", "Paid", "created"),
         ("2", "Paid", "created"),
-        ("3", "Paid", "limit_reached"),
+        ("3", "Paid", "created"),
         ("1", "Done", "already_exists"),
         ("4", "Refunded", "no_transition"),
         ("4", "Done", "created"),
@@ -123,7 +123,7 @@ fn an_import_respects_limits_and_existing_instances() {
         let reply = summary(&driver.apply(&instance(id, Import::in_state(state))));
         assert!(reply.starts_with(expected), "{id} in {state}: {reply}");
     }
-    assert_eq!(driver.registry.count("order").unwrap().total, 3);
+    assert_eq!(driver.registry.count("order").unwrap().total, 4);
     assert!(instance("5", entered("New", 4_999)).check().is_err());
 }
 

@@ -299,3 +299,16 @@ fn the_signed_text_counts_towards_the_memory_limit() {
     };
     assert_eq!(bytes_with("k1234567890") - bytes_with("k"), 10);
 }
+
+#[test]
+fn a_transient_rejection_does_not_use_up_a_signature() {
+    let mut driver = cluster();
+    let mut text = SignedText { id: "new".to_owned(), ..start() };
+    text.proposal.create = true;
+    let signed = sign(&text, 1);
+    driver.apply(&Command::Watermark { is_reached: true });
+    assert!(apply(&mut driver, &signed).starts_with("quota_exceeded"));
+    driver.apply(&Command::Watermark { is_reached: false });
+    apply(&mut driver, &signed);
+    assert_eq!(driver.registry.instance("lifecycle", "new").unwrap().state, "Running");
+}

@@ -561,19 +561,18 @@ fn a_target_state_is_matched_against_the_leaf_at_rest_and_its_parents() {
 }
 
 #[test]
-fn limits_apply_to_the_state_at_rest() {
+fn an_event_needs_a_slot_only_in_the_state_at_rest() {
     let mut chart = Chart::new(
         r#"
         initial = "A"
-        states.A.on.go = [{ target = "Gate", guard = "ctx.n == 0" }, "Overflow"]
+        states.A.on.go = ["Gate", "Overflow"]
         states.Gate = { limit.max = 1, always = "Busy" }
-        states.Busy.limit.max = 1
+        states.Busy = {}
         states.Overflow = {}
         "#,
     );
     chart.driver.line("propose m/0 !Gate create={}");
     assert_eq!(chart.send("go"), "A -go-> Busy r2");
-    assert_eq!(chart.driver.line("propose m/2 go create={}"), "A -go-> Overflow r2");
 }
 
 #[test]

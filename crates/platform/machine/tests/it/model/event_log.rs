@@ -72,7 +72,7 @@ struct Pair {
     memory: Registry,
     disk: Registry,
     store: MemoryStore,
-    /// The log. `None` stands for a timer entry.
+    /// The log. `None` stands for a wake entry.
     log: Vec<Option<Command>>,
     /// Every event so far.
     events: Vec<FeedEvent>,

@@ -1,4 +1,4 @@
-use quorate_api::relations::{EventCauseKind, InvocationStatus, ItemStatus};
+use quorate_api::relations::{EventCauseKind, InvocationStatus};
 use quorate_api::task::LeasedTask;
 use quorate_machine::Limits;
 use serde_json::json;
@@ -105,43 +105,6 @@ fn ids_do_not_repeat_after_a_reentry_or_a_deletion() {
     machines.create("parent/p", json!({}));
     assert_eq!(machines.count("child"), 6);
     assert_eq!(machines.state("parent/p"), "A");
-}
-
-#[test]
-fn a_child_that_rejects_its_cancellation_is_waited_for_until_it_is_abandoned() {
-    let mut machines = Machines::family("");
-    machines.propose("child/p.1.0 finish");
-    machines.propose("child/p.1.1 stick");
-    machines.propose("parent/p stop");
-    machines.wait(600_000);
-    assert_eq!(machines.waiting("parent"), "p child child: cancel_rejected");
-    assert_eq!(machines.get("parent/p").waiting[0].target.as_deref(), Some("child/p.1.1"));
-    assert_eq!(machines.children("parent/p")[1].status, ItemStatus::CancelRejected);
-
-    assert_eq!(machines.abandon("child/p.1.1"), "abandoned");
-    assert_eq!([machines.state("parent/p"), machines.state("child/p.1.1")], ["Stopped", "Stuck"]);
-    assert_eq!(machines.waiting("parent"), "");
-    assert!(machines.abandon("parent/p").contains("not a child"));
-}
-
-/// Regression test: the cancellation counted as taken, and the parent waited unseen.
-#[test]
-fn a_cancellation_that_is_ignored_or_deferred_is_repeated() {
-    for handler in ["ignore", "defer"] {
-        let child =
-            format!("{CHILD}\nstates.Stuck.on.cancel = '{handler}'\nstates.Stuck.on.free = 'A'");
-        let mut machines = Machines::new(&[("child", &child), ("parent", &parent(""))]);
-        machines.create("parent/p", json!({ "n": 1 }));
-        machines.propose("child/p.1.0 stick");
-        machines.propose("parent/p stop");
-        assert_eq!(machines.waiting("parent"), "p child child: cancel_rejected");
-        machines.propose("child/p.1.0 free");
-        machines.wait(60_000);
-        assert_eq!(
-            (machines.state("child/p.1.0"), machines.waiting("parent")),
-            ("Undoing".into(), "".into())
-        );
-    }
 }
 
 #[test]

@@ -266,7 +266,7 @@ fn a_new_parent_must_fit_the_outputs_of_old_children() {
 }
 
 #[test]
-fn a_forced_misfit_is_an_incident_and_later_only_a_warning() {
+fn a_forced_incompatibility_is_an_incident_and_later_only_a_warning() {
     let mut machines = Machines::with_delivery();
     machines.define("box", 2, BOX);
     machines.create("delivery/e", json!({}));
@@ -404,7 +404,7 @@ fn a_renamed_field_or_a_changed_key_of_a_task_is_a_warning() {
 }
 
 #[test]
-fn a_known_misfit_is_new_at_a_further_place() {
+fn a_known_incompatibility_is_new_at_a_further_place() {
     let chart = |places: &[&str]| {
         let send = ".send = { machine = 'bill', id = 'id', event = 'refund' }\n";
         let sends: String = places.iter().flat_map(|place| ["states.", place, send]).collect();
@@ -419,14 +419,14 @@ fn a_known_misfit_is_new_at_a_further_place() {
 
 #[test]
 fn a_machine_is_needed_until_its_abandoned_children_exist() {
-    let child = format!("{BOX}\nstates.A.limit.max = 1");
     let parent = "states.A.invoke = { machine = 'box', abandon = true, forEach = '2' }";
-    let mut machines = Machines::new(&[("box", &child), ("m", parent)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::new(&[("box", BOX), ("m", parent)]);
+    machines.driver.apply(&super::creation("m/p"));
+    machines.driver.set_quota(1);
     machines.delete("m/p");
     let deletion = Command::Drop { machine: "m".into(), force: false };
     assert!(machines.apply(&deletion).contains("abandoned children"));
-    machines.propose("box/p.1.0 pack");
+    machines.driver.set_quota(u64::MAX);
     machines.retry_waiting();
     assert_eq!(machines.apply(&deletion), "dropped");
     assert_eq!(machines.count("box"), 2);

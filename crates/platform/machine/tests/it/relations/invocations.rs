@@ -5,7 +5,7 @@ use quorate_machine::Command;
 use quorate_machine::task::TaskCommand;
 use serde_json::json;
 
-use super::shapes::{Form, Invoker, STOPPABLE, Shape, WORKER};
+use super::shapes::{Form, Invoker, STOPPABLE, Shape};
 use super::{Machines, creation};
 use crate::support::{propose, summary};
 
@@ -24,7 +24,7 @@ fn no_item_starts_after_the_state_is_exited() {
             invoker.machines.driver.apply(&creation("m/p"));
             (0..entries).for_each(|_| invoker.machines.driver.wake());
             let children = usize::try_from(invoker.machines.count("work")).unwrap();
-            // No timer entry comes between the exit and the poll.
+            // No wake entry comes between the exit and the poll.
             invoker.machines.driver.apply(&propose("m/p stop"));
             let begun = invoker.begin();
             invoker.machines.wait(0);
@@ -45,7 +45,7 @@ fn no_report_takes_a_transition_or_commits_a_transaction_after_the_state_is_exit
         invoker.machines.driver.apply(&propose("m/p leave"));
         for task in invoker.tasks.values() {
             let output = Some(json!({ "result": 1 }));
-            let operation = CompleteTask { lease: task.lease, output }.into();
+            let operation = CompleteTask { lease: task.lease, output, append_failed: false }.into();
             let complete = Command::Task(TaskCommand { machine: "m".into(), operation });
             let steps = vec![propose("m/p flag"), complete];
             let reply = summary(&invoker.machines.driver.apply(&Command::Transact(steps)));
@@ -288,62 +288,13 @@ fn an_on_done_that_fails_is_an_incident_and_its_retry_repeats_no_item() {
     }
 }
 
-const NARROW: &str =
-    "states.A.on.skip = 'Narrow'\nstates.Narrow = { limit.max = 1, on.leave = 'Done' }";
-
-/// Completes all items, the first one last, while `m/other` has the only place in the state `Narrow`.
-fn completed_before_a_full_state(shape: Shape, chart: &str) -> Invoker {
-    let mut invoker = Invoker::start(shape, chart);
-    invoker.machines.propose("m/other skip create={}");
-    invoker.complete(&shape.items()[1..]);
-    invoker.complete(&[0]);
-    invoker
-}
-
 #[test]
-fn on_done_waits_for_a_place_under_a_limit() {
+fn on_done_takes_its_fallback_at_a_limit() {
+    let narrow = "states.A.on.skip = 'Narrow'\nstates.Narrow.limit.max = 1";
     for shape in Shape::all() {
-        let mut invoker =
-            completed_before_a_full_state(shape, &shape.chart("'Narrow'", &[], NARROW));
-        invoker.machines.retry_waiting();
-        assert_eq!(invoker.machines.waiting("m"), "p transition work: limit");
-        assert_eq!(invoker.machines.incidents("m"), "");
-        invoker.machines.propose("m/other leave");
-        invoker.machines.retry_waiting();
-        assert_eq!(invoker.state(), "Narrow");
-        assert_eq!(invoker.machines.waiting("m"), "");
-    }
-}
-
-#[test]
-fn on_done_tries_its_next_transition_at_a_limit() {
-    for shape in Shape::all() {
-        let on_done = "[{ guard = 'ctx.flag == 0', target = 'Narrow' }, 'Done']";
-        let mut chart = shape.chart(on_done, &[], NARROW);
-        if shape.form == Form::List {
-            // The `onDone` of a state is chosen by its guards alone, like `always`.
-            chart = chart.replace("input.n = '0'", &format!("input.n = '0', onDone = {on_done}"));
-        }
-        assert_eq!(completed_before_a_full_state(shape, &chart).state(), "Done");
-    }
-}
-
-#[test]
-fn a_child_waits_for_a_place_in_its_first_state() {
-    for shape in shapes_with_children() {
-        let mut invoker =
-            Invoker::define(shape, &shape.chart("'Done'", &["onError = 'Undoing'"], UNDOING));
-        invoker.machines.define("work", 2, &format!("{WORKER}states.A.limit.max = 1"));
-        invoker.machines.create("work/other", json!({ "n": 9 }));
-        invoker.machines.create("m/p", json!({}));
-        assert!(invoker.machines.waiting("m").starts_with("p child work: limit"));
-        invoker.machines.delete("work/other");
-        for _ in shape.items() {
-            invoker.machines.retry_waiting();
-            let begun = invoker.begin();
-            assert_eq!(begun.len(), 1);
-            invoker.complete(&begun);
-        }
+        let mut invoker = Invoker::start(shape, &shape.chart("['Narrow', 'Done']", &[], narrow));
+        invoker.machines.propose("m/other skip create={}");
+        invoker.complete(&shape.items());
         assert_eq!(invoker.state(), "Done");
     }
 }

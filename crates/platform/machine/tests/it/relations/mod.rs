@@ -7,9 +7,11 @@ mod deferred;
 mod deployments;
 mod incidents;
 mod invocations;
+mod limits;
 mod messages;
 mod migration;
 mod operations;
+mod parent_cancel;
 mod peers;
 mod shapes;
 mod suspensions;
@@ -63,7 +65,7 @@ fn parent(keys: &str) -> String {
 }
 
 /// A registry whose machines start in `A`. Instances are written `MACHINE/ID`. Each command is
-/// followed by the timer entries that are due, as in a cluster, and by an audit.
+/// followed by the wake entries that are due, as in a cluster, and by an audit.
 struct Machines {
     driver: Driver,
 }

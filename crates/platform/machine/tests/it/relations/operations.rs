@@ -98,7 +98,8 @@ fn a_transaction_completes_the_second_attempt_of_an_item() {
     machines.wait(3_600_000);
     let complete = |task: &LeasedTask| {
         assert_eq!(task.attempt, 2);
-        let operation = Operation::Complete { lease: task.lease, output: None.into() };
+        let operation =
+            Operation::Complete { lease: task.lease, output: None.into(), append_failed: false };
         Command::Task(TaskCommand { machine: "mailing".into(), operation })
     };
     // They are suspects now, so a worker gets one at a time.

@@ -106,6 +106,8 @@ fn held_messages_leave_the_queue_of_their_sender_and_keep_their_order() {
     assert_eq!(machines.driver.registry.queued_jobs(), []);
     assert_eq!(machines.waiting("sender"), "s message hear: suspended");
     assert_eq!(machines.field("receiver/r", "heard"), json!([]));
+    let open_work = machines.driver.registry.open_work("receiver", ["r"]).unwrap();
+    assert_eq!(open_work.instances["r"]["messages"], 3);
 
     machines.driver.apply(&propose("sender/s tell"));
     machines.resume("receiver");

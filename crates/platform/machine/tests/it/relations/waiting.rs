@@ -10,112 +10,90 @@ use crate::support::propose;
 const ROOM: &str = r#"
     context.notes = { type = "int", default = 0 }
     on.note.assign.notes = "ctx.notes + 1"
-    on.ask.send = { machine = "none", id = "id", event = "x" }
-    states.A.on = { enter = "Narrow", sleep = "Sleeping", close = "Closed", "send.rejected" = "Narrow" }
-    states.Sleeping = { after.1s = "Narrow", on.wake = "A" }
+    states.A.on = { enter = "Inside", close = "Closed", finish = "Done" }
     states.Closed.on = { enter = "defer", open = "A" }
-    states.Narrow = { limit.max = 1, on.leave = "A" }
+    states.Inside.on.leave = "A"
+    states.Done.type = "final"
 "#;
 
-const GUEST: &str = r#"
+const GUEST: &str = r#"states.A.on.note.send = { machine = "room", id = "'r'", event = "note" }"#;
+
+/// The instance `h` creates `room/h1` only when `room/h0` has ended. Until then, its messages for
+/// `room/h1` wait.
+const HOST: &str = r#"
+    states.A.invoke = { machine = "room", forEach = 2, id = "id + string(index)", maxConcurrency = 1 }
     [states.A.on]
-    enter.send = { machine = "room", id = "'r'", event = "enter" }
-    leave.send = { machine = "room", id = "'r'", event = "leave" }
-    note.send = { machine = "room", id = "'r'", event = "note" }
-    evict.send = { machine = "room", id = "'other'", event = "leave" }
+    enter.send = { machine = "room", id = "id + '1'", event = "enter" }
+    leave.send = { machine = "room", id = "id + '1'", event = "leave" }
+    note.send = { machine = "room", id = "id + '1'", event = "note" }
+    finish_first.send = { machine = "room", id = "id + '0'", event = "finish" }
+    note_first.send = { machine = "room", id = "id + '0'", event = "note" }
 "#;
 
-/// Has `guest/g` and `room/r`, while `room/other` takes the only place in `Narrow`.
-fn full_room(limits: Limits) -> Machines {
+/// Has `guest/g` and `room/r`.
+fn with_guest(limits: Limits) -> Machines {
     let mut machines = Machines::with_limits(&[("room", ROOM), ("guest", GUEST)], limits);
-    machines.propose("room/other enter create={}");
     machines.create("room/r", json!({}));
     machines.create("guest/g", json!({}));
     machines
 }
 
-#[test]
-fn work_waits_for_a_place_and_rests_while_nothing_changes() {
-    for (target, events, expected) in [
-        ("guest/g", "enter", "g message enter: limit"),
-        ("room/r", "sleep", "r timer 1s: limit"),
-        ("room/r", "close enter open", "r deferred_event enter: limit"),
-        ("room/r", "ask", "r message x: limit"),
-    ] {
-        let mut machines = full_room(Limits::default());
-        events.split(' ').for_each(|event| _ = machines.propose(&format!("{target} {event}")));
-        machines.wait(1_000);
-        let history = machines.history("room/r");
-        machines.retry_waiting();
-        assert_eq!(machines.waiting("guest") + &machines.waiting("room"), expected);
-        assert_eq!(machines.get(target).waiting.len(), 1, "{events}");
-        assert_eq!(machines.history("room/r"), history);
-        let entries_in_an_hour: u64 = (0..60).map(|_| machines.wait(60_000)).sum();
-        assert_eq!(entries_in_an_hour, 5, "{events}");
-
-        machines.restart();
-        machines.delete("room/other");
-        machines.retry_waiting();
-        assert_eq!(machines.state("room/r"), "Narrow", "{events}");
-        assert_eq!(machines.driver.registry.blocked_counts(), [], "{events}");
-    }
+/// Has `host/h` and its first child.
+fn with_host(limits: Limits) -> Machines {
+    let mut machines = Machines::with_limits(&[("room", ROOM), ("host", HOST)], limits);
+    machines.create("host/h", json!({}));
+    machines
 }
 
 #[test]
-fn a_waiting_timer_is_cancelled_with_its_state() {
-    let mut machines = full_room(Limits::default());
-    machines.propose("room/r sleep");
-    machines.wait(1_000);
-    machines.propose("room/r wake");
-    assert_eq!(machines.waiting("room"), "");
-    machines.delete("room/other");
+fn waiting_work_rests_while_nothing_changes() {
+    let mut machines = with_host(Limits::default());
+    machines.propose("host/h enter");
     machines.retry_waiting();
-    assert_eq!(machines.state("room/r"), "A");
+    assert_eq!(machines.waiting("host"), "h message enter: invocation");
+    assert_eq!(machines.get("host/h").waiting.len(), 1);
+    let entries_in_an_hour: u64 = (0..60).map(|_| machines.wait(60_000)).sum();
+    assert_eq!(entries_in_an_hour, 5);
+
+    machines.restart();
+    machines.propose("room/h0 finish");
+    machines.retry_waiting();
+    assert_eq!(machines.state("room/h1"), "Inside");
+    assert_eq!(machines.driver.registry.blocked_counts(), []);
 }
 
 #[test]
-fn a_waiting_message_holds_up_only_later_ones_between_the_same_instances() {
+fn a_waiting_message_blocks_only_later_ones_between_the_same_instances() {
     for background_budget in [1, 200_000] {
-        let mut machines = full_room(Limits { background_budget, ..Limits::default() });
-        for event in ["enter", "note", "leave", "enter"] {
-            machines.propose(&format!("guest/g {event}"));
+        let mut machines = with_host(Limits { background_budget, ..Limits::default() });
+        for event in ["enter", "note", "leave", "enter", "note_first"] {
+            machines.propose(&format!("host/h {event}"));
         }
-        assert_eq!(machines.get("guest/g").waiting[0].held, 3);
-        machines.propose("guest/h note create={}");
-        assert_eq!(machines.events("room/r"), "note");
+        assert_eq!(machines.get("host/h").waiting[0].held, 3);
+        assert_eq!(machines.events("room/h0"), "note");
 
-        // The last message is sent once the place is free, and before the first is tried again.
-        machines.driver.apply(&propose("guest/g evict"));
-        machines.propose("guest/g leave");
+        // The last message is sent once the receiver exists, and before the first is tried again.
+        machines.propose("host/h finish_first");
+        machines.propose("host/h leave");
         machines.retry_waiting();
-        assert_eq!(machines.events("room/r"), "note enter note leave enter leave");
+        assert_eq!(machines.events("room/h1"), "enter note leave enter leave");
     }
 }
 
 #[test]
-fn a_message_that_becomes_an_incident_holds_up_nothing() {
-    let mut machines = full_room(Limits::default());
-    machines.propose("guest/g enter");
-    machines.propose("guest/g note");
-    machines.propose("room/r sleep");
+fn a_message_that_becomes_an_incident_blocks_nothing() {
+    let mut machines = with_host(Limits::default());
+    machines.propose("host/h leave");
+    machines.propose("host/h note");
+    machines.propose("room/h0 finish");
     machines.retry_waiting();
-    assert_eq!(machines.incidents("guest"), "g message enter: no_transition");
-    assert_eq!(machines.events("room/r"), "sleep enter:no_transition note");
+    assert_eq!(machines.incidents("host"), "h message leave: no_transition");
+    assert_eq!(machines.events("room/h1"), "leave:no_transition note");
 
-    // A retry that meets a passing cause needs no further one.
-    machines.propose("room/r wake");
-    assert_eq!(machines.retry("guest"), "1 repaired");
-    assert_eq!(machines.waiting("guest"), "g message enter: limit");
-}
-
-#[test]
-fn a_released_message_that_waits_for_a_place_is_not_overtaken_by_its_sender() {
-    let mut machines = full_room(Limits::default());
-    for line in ["room/r close", "guest/g enter", "room/r open", "guest/g leave", "guest/g evict"] {
-        machines.propose(line);
-    }
-    machines.retry_waiting();
-    assert_eq!(machines.events("room/r"), "close open enter leave");
+    // A retry that meets a transient error needs no further retry.
+    machines.driver.registry.suspend("room");
+    assert_eq!(machines.retry("host"), "1 repaired");
+    assert_eq!(machines.waiting("host"), "h message leave: suspended");
 }
 
 /// Regression test: the orders were paid, and their shipments never existed.
@@ -228,35 +206,29 @@ fn above_the_quota_a_loop_takes_one_step_a_minute_whatever_drives_it() {
 }
 
 #[test]
-fn a_backlog_of_blocked_work_neither_hides_nor_delays_that_of_another_machine() {
-    let mut machines = full_room(Limits { max_retries_per_step: 10, ..Limits::default() });
-    machines.define("crowd", 1, &GUEST.replace(r#""room""#, r#""hall""#));
-    machines.define("hall", 1, ROOM);
-    machines.propose("hall/other enter create={}");
-    machines.create("hall/r", json!({}));
+fn a_backlog_of_waiting_work_does_not_delay_that_of_another_machine() {
+    let mut machines = with_host(Limits { max_retries_per_step: 10, ..Limits::default() });
+    machines.define("crowd", 1, HOST);
     for id in 0..1_000 {
-        machines.driver.apply(&propose(&format!("crowd/{id} leave create={{}}")));
-        machines.driver.apply(&propose(&format!("crowd/{id} enter")));
+        machines.driver.apply(&propose(&format!("crowd/{id}- enter create={{}}")));
     }
-    machines.propose("guest/g leave");
-    machines.propose("guest/g enter");
+    machines.propose("host/h enter");
     let expected = json!([
-        { "machine": "crowd", "incidents": 1_000, "waiting": 1_000 },
-        { "machine": "guest", "incidents": 1, "waiting": 1 },
+        { "machine": "crowd", "incidents": 0, "waiting": 1_000 },
+        { "machine": "host", "incidents": 0, "waiting": 1 },
     ]);
     assert_eq!(json!(machines.driver.registry.blocked_counts()), expected);
-    assert_eq!(machines.incidents("guest"), "g message leave: no_transition");
 
-    machines.delete("room/other");
+    machines.propose("room/h0 finish");
     let entries = machines.wait(Limits::default().retry_pause_ms);
     assert!(entries <= 3, "{entries}");
-    assert_eq!(machines.state("room/r"), "Narrow");
+    assert_eq!(machines.state("room/h1"), "Inside");
 }
 
 #[test]
 fn every_machine_gets_its_turn_however_small_the_budget() {
     let wide = "states.A.invoke = { task = 'work', forEach = 50000, input.n = 'item' }";
-    let mut machines = full_room(Limits { background_budget: 1, ..Limits::default() });
+    let mut machines = with_guest(Limits { background_budget: 1, ..Limits::default() });
     for name in ["a", "m", "z"] {
         machines.define(name, 1, wide);
         machines.driver.apply(&creation(&format!("{name}/p")));
@@ -275,37 +247,12 @@ fn a_large_invocation_does_not_delay_the_timers_and_messages_of_its_own_machine(
         states.A.invoke = { task = "work", forEach = 50000, input.n = "item" }
         states.A.after.1s.send = { machine = "room", id = "'r'", event = "note" }
     "#;
-    let mut machines = full_room(Limits { background_budget: 1, ..Limits::default() });
+    let mut machines = with_guest(Limits { background_budget: 1, ..Limits::default() });
     machines.define("m", 1, chart);
     machines.driver.apply(&creation("m/p"));
     machines.driver.clock_offset_ms += 1_000;
     (0..3).for_each(|_| machines.driver.wake());
     assert_eq!(machines.events("room/r"), "note");
-}
-
-#[test]
-fn the_passing_of_time_ends_a_wait_in_an_idle_cluster() {
-    let child = "states.A.on.cancel = { guard = 'now > 2000000', target = 'B' }\nstates.B.type = 'final'\ncontext.n.type = 'int'";
-    let mut machines = Machines::new(&[("child", child), ("parent", &super::parent(""))]);
-    machines.create("parent/p", json!({}));
-    machines.propose("parent/p stop");
-    machines.retry_waiting();
-    assert_eq!(machines.state("parent/p"), "Stopping");
-    machines.wait(2_000_000);
-    assert_eq!(machines.state("parent/p"), "Stopped");
-}
-
-#[test]
-fn a_sender_does_not_learn_the_context_of_its_receiver() {
-    let room = ROOM.replace("limit.max = 1", "limit = { max = 1, per = 'ctx.notes' }");
-    let mut machines = Machines::new(&[("room", &room), ("guest", GUEST)]);
-    ["room/other", "room/r"].iter().for_each(|it| _ = machines.create(it, json!({ "notes": 77 })));
-    machines.propose("room/other enter");
-    machines.propose("guest/g enter create={}");
-    assert_eq!(
-        machines.get("guest/g").waiting[0].message,
-        r#"state "Narrow" has reached its limit of 1 instance"#
-    );
 }
 
 #[test]
@@ -331,7 +278,7 @@ fn messages_that_breed_stop_at_twice_the_quota() {
 
 #[test]
 fn a_released_event_is_due_but_not_overdue() {
-    let mut machines = full_room(Limits::default());
+    let mut machines = with_guest(Limits::default());
     machines.propose("room/r close");
     machines.propose("room/r enter");
     machines.driver.apply(&propose("room/r open"));

@@ -141,7 +141,7 @@ fn a_handler_can_release_name_a_delay_or_give_up() {
         let release = json!({ "action": "release", "delay_ms": 10 });
         assert_eq!(jobs.report(task.lease, release), "released");
         assert_eq!(jobs.status("a"), "A scheduled");
-        // The poll does not need a timer entry to notice that the delay is over.
+        // The poll does not need a wake entry to notice that the delay is over.
         jobs.driver.clock_offset_ms += 10;
     }
     assert_eq!(jobs.get("a").tasks[0].attempts.len(), 5);
@@ -174,7 +174,8 @@ fn a_lease_ends_on_time_even_if_no_timer_entry_has_noticed() {
     assert_eq!(jobs.status("a"), "A running lease_expired");
     assert_eq!(jobs.complete(old), "lease_lost");
     assert_eq!(jobs.complete(Lease { epoch: 8, ..new.lease }), "lease_lost");
-    let operation = api::CompleteTask { lease: new.lease, output: None }.into();
+    let operation =
+        api::CompleteTask { lease: new.lease, output: None, append_failed: false }.into();
     let elsewhere = TaskCommand { machine: "lifecycle".into(), operation };
     assert!(summary(&jobs.driver.apply(&Command::Task(elsewhere))).starts_with("lease_lost"));
     assert_eq!(jobs.complete(new.lease), "completed");
@@ -352,7 +353,9 @@ fn an_entry_stops_at_its_budget_but_always_makes_progress() {
     let mut jobs = Jobs::with_limits(&queue(""), Limits { task_budget: 1, ..Limits::default() });
     jobs.add("a b");
     let leases = [jobs.poll(2)[0].lease, jobs.poll(2)[0].lease];
-    let reports = leases.map(|lease| api::Report::Complete { lease, output: None }).into();
+    let reports = leases
+        .map(|lease| api::Report::Complete { lease, output: None, append_failed: false })
+        .into();
     let TaskReply::Polled { results, .. } = jobs.send(api::ReportTasks { reports }) else {
         panic!()
     };
@@ -374,8 +377,12 @@ fn a_transaction_completes_a_task_entirely_or_not_at_all() {
     let mut jobs = Jobs::new(CHARGE);
     jobs.add("a");
     let lease = jobs.start();
-    let good = jobs.command(api::CompleteTask { lease, output: Some(json!({ "id": "ch" })) });
-    let bad = jobs.command(api::CompleteTask { lease, output: None });
+    let good = jobs.command(api::CompleteTask {
+        lease,
+        output: Some(json!({ "id": "ch" })),
+        append_failed: false,
+    });
+    let bad = jobs.command(api::CompleteTask { lease, output: None, append_failed: false });
     let before = jobs.queue();
     for steps in [[good.clone(), propose("m/b bump")], [propose("m/b bump create={}"), bad]] {
         let reply = summary(&jobs.driver.apply(&Command::Transact(steps.into())));

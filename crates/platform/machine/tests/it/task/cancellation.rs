@@ -53,7 +53,7 @@ fn the_outcome_says_what_is_known_about_all_attempts() {
         ("start cancel wait", "unknown"),
         ("start wait wait start fail cancel", "unknown"),
         ("start interrupt start fail cancel", "unknown"),
-        ("start misfit cancel", "completed"),
+        ("start incompatibility cancel", "completed"),
         ("start hold fail wait cancel", "failed"),
     ] {
         let mut jobs = Jobs::new(SAGA);
@@ -70,7 +70,7 @@ fn the_outcome_says_what_is_known_about_all_attempts() {
                     jobs.report(lease.unwrap(), report);
                 }
                 "release" => _ = jobs.report(lease.unwrap(), json!({ "action": "release" })),
-                "misfit" => _ = jobs.report(lease.unwrap(), success(json!({ "id": 1 }))),
+                "incompatibility" => _ = jobs.report(lease.unwrap(), success(json!({ "id": 1 }))),
                 event => _ = jobs.propose(&format!("a {event}")),
             }
         }
@@ -110,24 +110,16 @@ fn an_overdue_timer_comes_before_an_outcome_and_before_a_start() {
 }
 
 #[test]
-fn the_end_of_a_compensation_waits_for_a_slot_and_is_an_incident_if_no_guard_holds() {
+fn the_end_of_a_compensation_is_an_incident_if_no_guard_holds() {
     let mut jobs = Jobs::new(
         r#"
         states.A = { invoke.task = "work", on.cancel = "Cancelling" }
-        states.Cancelling = { compensate = true, onDone = { target = "Narrow", guard = "ctx.n == 0" } }
-        states.Narrow.limit.max = 1
+        states.Cancelling = { compensate = true, onDone = { target = "A", guard = "ctx.n < 0" } }
         "#,
     );
-    jobs.add("a b c+");
-    for id in ["a", "b", "c+"] {
-        jobs.propose(&format!("{id} cancel"));
-    }
-    assert_eq!(json!(jobs.get("b").waiting[0].reason), "limit");
-    assert_eq!(jobs.get("c+").incidents[0].name, "(compensated)");
-    assert_eq!((0..100).map(|_| jobs.wait(1_000)).sum::<u64>(), 2, "one try, and one after a rest");
-    jobs.delete("a");
-    jobs.wait(100);
-    assert_eq!(jobs.status("b"), "Narrow");
+    jobs.add("a");
+    jobs.propose("a cancel");
+    assert_eq!(jobs.get("a").incidents[0].name, "(compensated)");
 }
 
 #[test]

@@ -149,7 +149,7 @@ fn new_settings_apply_to_open_tasks_in_bounded_steps() {
     jobs.add("a1 b1 c1 a2 b2 c2");
     jobs.poll(3);
     jobs.add("d1 d+");
-    // A stricter rule holds at once, before any timer entry has gone through the keys.
+    // A stricter rule holds at once, before any wake entry has gone through the keys.
     jobs.define(&queue("ordered = true\nlease = '5s'"));
     let tasks = jobs.poll(9);
     assert_eq!(instances(&tasks), "d1");

@@ -106,8 +106,9 @@ fn an_attempt_that_has_timed_out_keeps_its_place_until_it_reports() {
 fn only_the_lease_that_a_transaction_has_used_counts_as_completed() {
     let mut jobs = Jobs::new(&queue(""));
     jobs.add("a");
-    let complete =
-        |jobs: &Jobs, lease| jobs.command(CompleteTask { lease, output: Some(json!({})) });
+    let complete = |jobs: &Jobs, lease| {
+        jobs.command(CompleteTask { lease, output: Some(json!({})), append_failed: false })
+    };
     let old = jobs.start();
     // The second step is rejected, which undoes the first.
     jobs.driver.apply(&Command::Transact(vec![complete(&jobs, old), complete(&jobs, old)]));

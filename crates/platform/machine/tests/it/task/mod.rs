@@ -137,7 +137,7 @@ impl Jobs {
         })
     }
 
-    /// Lets time pass, and applies the timer entries that are due. Returns their number.
+    /// Lets time pass, and applies the wake entries that are due. Returns their number.
     fn wait(&mut self, delay_ms: u64) -> u64 {
         self.driver.clock_offset_ms += delay_ms;
         self.driver.fire_timeouts()

@@ -68,7 +68,11 @@ fn act_as_worker(jobs: &mut Jobs, lease: Lease, rng: &mut fastrand::Rng) {
         }
         3 => _ = jobs.send(Operation::Renew(vec![Renewal { lease, progress: Some(garbage) }])),
         4 => {
-            let reports = vec![Report { lease, action: Action::Complete(Output::Json(garbage)) }];
+            let reports = vec![Report {
+                lease,
+                action: Action::Complete(Output::Json(garbage)),
+                append_failed: false,
+            }];
             jobs.send(Operation::Poll { reports, request: None });
         }
         _ => _ = jobs.report(lease, success(json!({ "id": 1 }))),

@@ -6,15 +6,14 @@ use quorate_api::stream::{MAX_ITEM_BYTES, StreamPage};
 use quorate_api::task::Lease;
 use quorate_machine::task::{Operation, Output};
 use quorate_machine::{
-    Command, DefineCommand, Limits, MigrateCommand, QueryError, Reply, StateObserver, StreamStart,
-    View,
+    Command, DefineCommand, Limits, QueryError, Reply, StateObserver, StreamStart, View,
 };
 use quorate_replica::request::RequestId;
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::{Value, json};
 
-use super::{Jobs, failure, permanent, read, success};
-use crate::support::{definition, propose, summary};
+use super::{Jobs, failure, permanent, read};
+use crate::support::{definition, propose};
 
 /// A task that may append to `log`, followed by further `keys`.
 fn chart(keys: &str) -> String {
@@ -75,8 +74,13 @@ impl Jobs {
             };
             text + &record.attempt.map(|it| format!("@{}", it.first_offset)).unwrap_or_default()
         });
-        let end = page.end.map(|end| format!("[{:?} {}]", end.reason, end.state));
+        let end = page.end.map(|end| format!("[{}]", end.state));
         records.chain(end).collect::<Vec<_>>().join(" ")
+    }
+
+    fn repair_only_incident(&mut self, mut body: Value) {
+        body["ids"] = json!([self.get("a").incidents[0].id]);
+        assert_eq!(self.repair(body).counts.changed, 1);
     }
 
     fn quota_used(&self) -> u64 {
@@ -98,7 +102,7 @@ fn an_append_makes_no_revision_and_the_end_follows_the_last_record() {
     let cursor = first.cursor.to_string().parse().unwrap();
     let last = jobs.page(StreamStart::After(cursor), 2).unwrap();
     assert_eq!((last.records.len(), last.records[0].offset, last.more), (1, 2, false));
-    let end = json!({ "reason": "final", "state": "Cancelled", "error": "cancelled" });
+    let end = json!({ "state": "Cancelled", "error": "cancelled" });
     assert_eq!(json!(last.end), end);
     let beyond = QueryError::OffsetBeyondEnd { offset: 4, next_offset: 3 };
     assert_eq!(jobs.page(StreamStart::Offset(4), 1), Err(beyond));
@@ -126,39 +130,112 @@ fn a_rejected_append_or_transaction_stores_nothing() {
     assert_starts(&jobs.append("x", Some(other)), "lease_lost");
 
     jobs.complete(lease);
-    assert_eq!(jobs.log(), "done [Final Done]");
+    assert_eq!(jobs.log(), "done [Done]");
 }
 
 #[test]
 fn every_end_of_an_attempt_is_written_even_above_the_quota() {
     type End = fn(&mut Jobs, Lease) -> String;
-    let cases: [(End, &str); 8] = [
-        (|jobs, lease| jobs.complete(lease), "(completed)@0 done [Final Done]"),
+    let cases: [(End, &str); 7] = [
+        (|jobs, lease| jobs.complete(lease), "(completed)@0 done [Done]"),
         (
             |jobs, lease| {
-                let step = jobs.command(Operation::Complete { lease, output: Output::None });
+                let step = jobs.command(Operation::Complete {
+                    lease,
+                    output: Output::None,
+                    append_failed: false,
+                });
                 jobs.audited(&Command::Transact(vec![step]))
             },
-            "(completed)@0 done [Final Done]",
+            "(completed)@0 done [Done]",
         ),
         (|jobs, lease| jobs.report(lease, failure("no")), "(failed)@0"),
         (|jobs, lease| jobs.report(lease, permanent("no")), "(failed)@0"),
-        (|jobs, lease| jobs.report(lease, success(json!({ "n": "text" }))), "(failed)@0"),
         (|jobs, lease| jobs.report(lease, json!({ "action": "release" })), "(released)@0"),
         (|jobs, _| jobs.wait(10_000).to_string(), "(lease_expired)@0"),
-        (|jobs, _| jobs.propose("a cancel"), "(cancelled)@0 bye [Final Cancelled]"),
+        (|jobs, _| jobs.propose("a cancel"), "(cancelled)@0 bye [Cancelled]"),
     ];
     for (end, expected) in cases {
-        let mut jobs = with_instance("tasks.work.output.n = { type = 'int', default = 0 }");
+        let mut jobs = with_instance("");
         let lease = jobs.start();
         jobs.append("x", Some(lease));
         jobs.driver.set_quota(1);
-        assert_starts(&jobs.append("full", Some(lease)), "quota_exceeded");
         end(&mut jobs, lease);
         assert_starts(&jobs.append("late", Some(lease)), "lease_lost");
         jobs.complete(lease);
         assert_eq!(jobs.log(), format!("x@0 {expected}"));
     }
+}
+
+#[test]
+fn each_attempt_has_an_allowance_above_the_quota() {
+    let mut jobs = with_instance("");
+    let first = jobs.start();
+    let large = "x".repeat(150_000);
+    assert_starts(&jobs.append(&large, Some(first)), "appended");
+    jobs.driver.set_quota(1);
+    assert_starts(&jobs.append("caller", None), "quota_exceeded");
+    assert_starts(&jobs.append(&large, Some(first)), "appended");
+    assert_starts(&jobs.append(&large, Some(first)), "appended");
+    assert_starts(&jobs.append("x", Some(first)), "quota_exceeded");
+
+    jobs.report(first, json!({ "action": "release" }));
+    let second = jobs.start();
+    assert_starts(&jobs.append("x", Some(second)), "appended");
+}
+
+#[test]
+fn a_success_after_a_failed_append_completes_the_task_with_incomplete_records() {
+    let mut jobs = with_instance("");
+    let lease = jobs.start();
+    jobs.append("x", Some(lease));
+    jobs.report(lease, json!({ "action": "complete", "append_failed": true }));
+    assert_eq!(jobs.log(), "x@0 (incomplete)@0 done [Done]");
+}
+
+/// Has the instance `a`, whose attempt has appended and then returned an invalid output.
+fn with_invalid_output(append_failed: bool) -> Jobs {
+    let mut jobs = with_instance("tasks.work.output.n = { type = 'int', default = 0 }");
+    let lease = jobs.start();
+    jobs.append("x", Some(lease));
+    let output = json!({ "n": "text" });
+    jobs.report(
+        lease,
+        json!({ "action": "complete", "output": output, "append_failed": append_failed }),
+    );
+    assert_eq!(jobs.log(), "x@0");
+    jobs
+}
+
+#[test]
+fn resolving_an_invalid_output_ends_the_attempt_as_completed() {
+    let mut jobs = with_invalid_output(false);
+    jobs.repair_only_incident(json!({ "action": "resolve", "output": {} }));
+    assert_eq!(jobs.log(), "x@0 (completed)@0 done [Done]");
+}
+
+#[test]
+fn a_repair_remembers_that_the_records_are_incomplete() {
+    let mut jobs = with_invalid_output(true);
+    jobs.repair_only_incident(json!({ "action": "resolve", "output": {} }));
+    assert_eq!(jobs.log(), "x@0 (incomplete)@0 done [Done]");
+}
+
+#[test]
+fn a_rerun_ends_the_attempt_with_the_invalid_output_as_failed() {
+    let mut jobs = with_invalid_output(true);
+    jobs.repair_only_incident(json!({ "action": "retry", "rerun": true }));
+    let lease = jobs.start();
+    jobs.append("y", Some(lease));
+    jobs.complete(lease);
+    assert_eq!(jobs.log(), "x@0 (failed)@0 y@2 (completed)@2 done [Done]");
+}
+
+#[test]
+fn a_cancellation_ends_the_attempt_that_awaits_a_repair() {
+    let mut jobs = with_invalid_output(false);
+    jobs.propose("a cancel");
+    assert_eq!(jobs.log(), "x@0 (cancelled)@0 bye [Cancelled]");
 }
 
 #[test]
@@ -196,7 +273,7 @@ fn the_end_waits_for_the_attempts_that_a_fan_out_cancels_later() {
     assert_starts(&jobs.append("late", Some(lease)), "lease_lost");
     assert_eq!(jobs.log(), "x@0 bye");
     jobs.wait(0);
-    assert_eq!(jobs.log(), "x@0 bye (cancelled)@0 [Final Cancelled]");
+    assert_eq!(jobs.log(), "x@0 bye (cancelled)@0 [Cancelled]");
 }
 
 #[test]
@@ -247,32 +324,20 @@ fn a_cursor_continues_neither_in_rewritten_history_nor_in_another_instance() {
 }
 
 #[test]
-fn an_attempt_neither_appends_nor_completes_after_a_restore() {
-    // In the second case, the backup does not show that the attempt appends at all.
-    for (before_backup, expected) in
-        [(Some("do"), "do@0 (lease_expired)@0 stop@2"), (None, "stop@0")]
-    {
-        let mut jobs = with_instance("");
-        let lease = jobs.start();
-        if let Some(word) = before_backup {
-            jobs.append(word, Some(lease));
-        }
-        let backup = jobs.snapshot();
-        jobs.append("not", Some(lease));
+fn an_attempt_that_outlives_a_restore_completes_with_incomplete_records() {
+    let mut jobs = with_instance("");
+    let lease = jobs.start();
+    // The backup does not show that the attempt appends at all.
+    let backup = jobs.snapshot();
+    jobs.append("not", Some(lease));
 
-        jobs.driver.registry.restore(&mut &backup[..]).unwrap();
-        jobs.driver.epoch += 1;
-        jobs.audited(&Command::PauseCluster);
-        jobs.audited(&Command::ResumeCluster);
-        assert_starts(&jobs.append("pay", Some(lease)), "lease_lost");
-        assert_eq!(jobs.complete(lease), "lease_lost");
-
-        jobs.wait(0);
-        jobs.wait(60_000);
-        let next = jobs.start();
-        jobs.append("stop", Some(next));
-        assert_eq!(jobs.log(), expected);
-    }
+    jobs.driver.registry.restore(&mut &backup[..]).unwrap();
+    jobs.driver.epoch += 1;
+    jobs.audited(&Command::PauseCluster);
+    jobs.audited(&Command::ResumeCluster);
+    jobs.append("pay", Some(lease));
+    jobs.complete(lease);
+    assert_eq!(jobs.log(), "pay@0 (incomplete)@0 done [Done]");
 }
 
 #[test]
@@ -299,60 +364,81 @@ fn a_purge_removes_records_in_steps_and_its_compaction_waits_for_them() {
     assert_eq!(jobs.quota_used(), empty);
 }
 
-#[test]
-fn a_migration_keeps_a_removed_stream_and_refuses_another_type() {
-    let plain = |keys: &str| format!("states.A.on.end = 'Done'\n{keys}");
-    let mut jobs = Jobs::new(&plain("streams.log.items = 'string'"));
-    jobs.add("a");
-    jobs.append("x y", None);
-    for (keys, warning) in [("", "no longer declared"), ("streams.log.items = 'int'", "new type")] {
-        let header =
-            "format = 1\nmachine = 'm'\nversion = 2\ninitial = 'A'\nstates.Done.type = 'final'";
-        let new = definition(&format!("{header}\n{}", plain(keys)));
-        let command = DefineCommand::new([&*new], false);
-        let (_, plan) = jobs.driver.registry.plan_deployment(&command, None, &|_| true);
-        assert!(plan.warnings[0].message.contains(warning), "{plan:?}");
-    }
-
-    jobs.define(&plain(""));
-    jobs.migrate();
-    assert_eq!(jobs.log(), "x y [Removed A]");
-    assert_eq!(jobs.get("a").streams["log"].length, 2);
-    assert_starts(&jobs.append("z", None), "stream_not_found");
-
-    jobs.define(&plain(
-        "streams.log = { items = 'int', retention.maxItems = 2 }
-         states.A.always = { guard = 'streams.log.length == 2', target = 'Done', append.log = '7' }",
-    ));
-    assert!(summary(&Reply::Job(jobs.migrate().into())).contains("may not fit its new type"));
-    jobs.driver.migrate(MigrateCommand { allow_data_loss: true, ..MigrateCommand::new("m") });
-    assert_eq!(jobs.log(), "y 7 [Final Done]");
+/// A machine without tasks, followed by further `keys`.
+fn plain(keys: &str) -> String {
+    format!("states.A.on.end = 'Done'\n{keys}")
 }
 
 #[test]
-fn a_new_member_of_stored_items_must_be_optional() {
-    let with = |member: &str| {
-        let items = format!("{{ type = 'object', fields = {{ a.type = 'int' {member} }} }}");
-        format!("states.A.on.end = 'Done'\nstreams.log.items = {items}")
-    };
-    let mut jobs = Jobs::new(&with(""));
+fn an_older_instance_uses_a_new_stream() {
+    let mut jobs = Jobs::new(&plain(""));
     jobs.add("a");
-    jobs.audited(&append(json!({ "items": [{ "a": 1 }] })));
-    jobs.define(&with(", b = { type = 'int', default = 0 }"));
-    assert_eq!(jobs.migrate().counts.changed, 0);
-    jobs.define(&with(", b = { type = 'int', optional = true }"));
-    assert_eq!(jobs.migrate().counts.changed, 1);
+    assert_starts(&jobs.append("x", None), "stream_not_found");
+    jobs.define(&plain("streams.log.items = 'string'"));
+    assert_eq!(jobs.log(), "");
+    jobs.append("x", None);
+    assert_eq!((jobs.log().as_str(), jobs.get("a").streams["log"].length), ("x", 1));
+    jobs.delete("a");
+    assert_eq!(jobs.driver.registry.audit(), Vec::<String>::new());
 }
 
 #[test]
-fn a_migration_does_not_remove_a_stream_while_an_attempt_appends_to_it() {
+fn a_stream_continues_after_a_migration_to_a_version_without_it() {
     let mut jobs = with_instance("");
     let lease = jobs.start();
     jobs.append("x", Some(lease));
     jobs.define(&chart("").replace(".log", ".renamed"));
-    assert!(summary(&Reply::Job(jobs.migrate().into())).contains("is appending"));
-    jobs.complete(lease);
     assert_eq!(jobs.migrate().counts.changed, 1);
+    jobs.append("y", Some(lease));
+    jobs.complete(lease);
+    assert_eq!(jobs.log(), "x@0 y@0 (completed)@0 [Done]");
+}
+
+#[test]
+fn a_new_retention_applies_from_the_next_append() {
+    let mut jobs = Jobs::new(&plain("streams.log.items = 'string'"));
+    jobs.add("a");
+    jobs.append("x y", None);
+    jobs.define(&plain("streams.log = { items = 'string', retention.maxItems = 1 }"));
+    assert_eq!(jobs.log(), "x y");
+    jobs.append("z", None);
+    assert_eq!(jobs.log(), "z");
+}
+
+/// The breaking findings of a next version of [`plain`] that declares `log` with these `items`.
+fn breaks(jobs: &Jobs, items: &str) -> Vec<String> {
+    let header =
+        "format = 1\nmachine = 'm'\nversion = 2\ninitial = 'A'\nstates.Done.type = 'final'";
+    let new = definition(&format!("{header}\n{}", plain(&format!("streams.log.items = {items}"))));
+    let command = DefineCommand::new([&*new], false);
+    let (_, plan) = jobs.driver.registry.plan_deployment(&command, None, &|_| true);
+    plan.breaks.into_iter().filter_map(|it| it.path).collect()
+}
+
+#[test]
+fn another_type_breaks_a_deployment_once_the_machine_has_instances() {
+    let mut jobs = Jobs::new(&plain("streams.log.items = 'string'"));
+    assert!(breaks(&jobs, "'int'").is_empty());
+    jobs.add("a");
+    assert_eq!(breaks(&jobs, "'int'"), ["streams.log"]);
+}
+
+#[test]
+fn a_new_member_of_the_items_must_be_optional() {
+    let with = |member| format!("{{ type = 'object', fields = {{ a.type = 'int' {member} }} }}");
+    let mut jobs = Jobs::new(&plain(&format!("streams.log.items = {}", with(""))));
+    jobs.add("a");
+    assert_eq!(breaks(&jobs, &with(", b = { type = 'int', default = 0 }")), ["streams.log"]);
+    assert!(breaks(&jobs, &with(", b = { type = 'int', optional = true }")).is_empty());
+}
+
+#[test]
+fn an_import_refuses_a_stream_that_no_version_declares() {
+    let mut jobs = Jobs::new(&chart(""));
+    let streams = read(json!({ "old": { "first_offset": 0, "next_offset": 1, "length": 1 } }));
+    let import = quorate_machine::Import { streams, ..quorate_machine::Import::in_state("A") };
+    let creation = Command::creation("m".into(), "a".into(), None, Some(import));
+    assert_starts(&jobs.audited(&creation), "stream_not_found");
 }
 
 #[test]
@@ -373,12 +459,11 @@ fn imported_records_come_before_what_is_appended_meanwhile() {
     let in_session = |session| Some(RequestId::Session { session, sequence: 1, acknowledged: 0 });
     jobs.driver.request_id = in_session(1);
     let extent = json!({ "first_offset": 5, "next_offset": 7, "length": 6 });
-    let streams = read(json!({ "log": extent, "old": extent }));
+    let streams = read(json!({ "log": extent }));
     let import = quorate_machine::Import { streams, ..quorate_machine::Import::in_state("A") };
     jobs.audited(&Command::creation("m".into(), "a".into(), None, Some(import)));
     jobs.propose("a cancel");
     assert_eq!(jobs.get("a").streams["log"].length, 7);
-    assert_eq!(jobs.get("a").streams["old"].length, 6);
 
     let import = |offsets: &[u64]| {
         let record =
@@ -400,7 +485,7 @@ fn imported_records_come_before_what_is_appended_meanwhile() {
     assert!(jobs.audited(&import(&[6])).contains("another import"));
     jobs.driver.request_id = in_session(1);
     jobs.audited(&import(&[6]));
-    assert_eq!(jobs.log(), "5 6 bye [Final Cancelled]");
+    assert_eq!(jobs.log(), "5 6 bye [Cancelled]");
 
     jobs.delete("a");
     jobs.wait(0);

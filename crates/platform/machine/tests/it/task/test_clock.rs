@@ -134,40 +134,27 @@ fn a_paused_cluster_does_not_wake_for_its_leases() {
     assert_eq!(jobs.status("a"), "A failed lease_expired");
 }
 
-#[test]
-fn waiting_work_neither_holds_up_the_clock_nor_needs_it() {
-    let chart = "states.A.invoke = { task = 'work', onDone = 'B' }\n\
-                 states.B = { limit.max = 1, on.leave = 'Done' }";
-    let mut jobs = start_at(HOUR_MS, chart);
-    jobs.add("a b");
-    for task in jobs.poll(2) {
-        jobs.complete(task.lease);
-    }
-    assert_eq!(advance(&mut jobs, 1, true), HOUR_MS);
-    // This makes the work try again, and then pause.
-    jobs.add("c");
-    jobs.wait(0);
-    assert_eq!(jobs.get("b").state, "A");
-    jobs.propose("a leave");
-    jobs.wait(0);
-    assert_eq!(jobs.get("b").state, "B");
-}
-
 fn exceed_quota(jobs: &mut Jobs) {
     let change = StorageChange { quota_bytes: Some(1), ..Default::default() };
     jobs.driver.apply(&Command::Configure(change));
 }
 
 #[test]
-fn work_that_waits_for_room_does_not_slow_the_clock() {
-    let chart =
-        r#"states.A.on.go.send = { machine = "m", id = "'b'", event = "go", create = true }"#;
+fn waiting_work_neither_slows_the_clock_nor_needs_it() {
+    let chart = r#"
+        states.A.on.go.send = { machine = "m", id = "'b'", event = "end", create = true }
+        states.A.on.end = "Done"
+    "#;
     let mut jobs = start_at(HOUR_MS, chart);
     jobs.add("a");
     exceed_quota(&mut jobs);
     jobs.driver.line("propose m/a go");
     assert_eq!(advance(&mut jobs, 365 * 24, true), 365 * 24 * HOUR_MS);
     assert_eq!(jobs.driver.registry.instance("m", "a").unwrap().waiting.len(), 1);
+
+    jobs.driver.set_quota(u64::MAX);
+    jobs.wait(0);
+    assert_eq!(jobs.get("b").state, "Done");
 }
 
 #[test]

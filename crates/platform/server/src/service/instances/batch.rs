@@ -32,7 +32,7 @@ use tracing::Span;
 
 use crate::error::{ApiError, Result};
 use crate::net::connection::Reservation;
-use crate::service::request::write::{Submitted, WriteOptions, validate};
+use crate::service::request::write::{Submitted, WriteOptions, is_busy, validate};
 use crate::service::{Interrupt, RequestContext, Service, parse_actor, parse_request_id};
 use crate::telemetry::{ProposalContext, record_status};
 
@@ -376,6 +376,10 @@ impl Batch {
                     if matches!(reply, Err(ProposeError::EntryFull)) {
                         pipeline.waiting.push(line);
                     } else {
+                        // The client retries this line, so later lines must not overtake it.
+                        if reply.as_ref().is_ok_and(is_busy) {
+                            pipeline.failed.insert(line.instance);
+                        }
                         let reply = reply.map(|reply| Proposed { reply, index, steps: None });
                         pipeline.results.insert(line.number, Some(reply.map_err(Failure::Propose)));
                     }

@@ -210,6 +210,15 @@ impl Service {
         let rejection =
             |code, error: ProposeError| Ok(Err(Rejection::new(code, error.to_string())));
         match result {
+            // As an error, it makes clients retry, and keep the order of their lines.
+            Ok(Proposed { reply, .. }) if is_busy(&reply) => {
+                self.telemetry.count_outcome(RejectionCode::InstanceBusy.as_str());
+                Err(ApiError::new(
+                    ProblemCode::InstanceBusy,
+                    "the instance must first process its overdue timers and deferred events",
+                    "retry later, with the same key",
+                ))
+            }
             Ok(Proposed { reply: Reply::Rejected(rejected), .. }) => {
                 Ok(Err(self.describe(rejected).await))
             }
@@ -256,6 +265,11 @@ impl Service {
         self.telemetry.count_outcome(outcome.label());
         Ok(outcome)
     }
+}
+
+/// Whether a command was rejected because its instance has not caught up yet.
+pub(in crate::service) fn is_busy(reply: &Reply) -> bool {
+    reply.rejection().is_some_and(|it| it.reason.code() == RejectionCode::InstanceBusy)
 }
 
 /// Converts the reply to a creation or a proposal that was not rejected.

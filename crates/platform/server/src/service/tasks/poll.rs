@@ -330,13 +330,13 @@ fn depth(value: &Value) -> usize {
 ///
 /// If the text cannot be read faithfully, this reports `output_invalid`. Refusing the request
 /// instead would lose the other reports in it, and all those handlers would run again.
-pub(crate) fn completion(lease: Lease, output: Option<&str>) -> Report {
+pub(crate) fn completion(lease: Lease, output: Option<&str>, append_failed: bool) -> Report {
     match output.map(parse_json_value).transpose() {
-        Ok(output) => Report::Complete { lease, output },
+        Ok(output) => Report::Complete { lease, output, append_failed },
         Err(message) => {
             let code = error_code::OUTPUT_INVALID.to_owned();
             let error = TaskError { code, message, stack: None };
-            Report::Fail { lease, error, permanent: true, delay_ms: None }
+            Report::Fail { lease, error, permanent: true, delay_ms: None, append_failed }
         }
     }
 }

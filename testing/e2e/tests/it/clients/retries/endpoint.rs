@@ -261,7 +261,7 @@ pub(crate) fn response(name: &str, event: &str) -> (u16, String) {
         "invalid_argument" => problem(400, "no"),
         "unauthenticated" => problem(401, "no"),
         "forbidden" => problem(403, "no"),
-        "overloaded" => problem(429, "no"),
+        "overloaded" | "instance_busy" => problem(429, "no"),
         "internal" => problem(500, "yes"),
         "no_leader" | "disk_full" | "not_ready" | "stopping" | "removed" => problem(503, "no"),
         "timed_out" | "request_id_expired" | "newer_error" => problem(504, "unknown"),

@@ -304,7 +304,7 @@ impl Reader<'_, '_> {
         delay_ms.map(Schedule::Fixed)
     }
 
-    /// Checks the rules for timers that involve other states.
+    /// Checks the number of timers that run concurrently.
     pub(crate) fn check_timers(&mut self, root: &DraftState, states: &[DraftState]) {
         let tree = self.tree;
         let draft = |id: StateId| &states[usize::from(id.0)];
@@ -317,21 +317,6 @@ impl Reader<'_, '_> {
                     "too many timers in a state and its ancestors: {running} (limit {MAX_RUNNING_TIMERS})"
                 );
                 self.report.error(state.key_span, &state.key_path, message, None);
-            }
-            let timeout = state.timers.last().filter(|timer| timer.kind == TimerKind::Timeout);
-            let target = timeout.and_then(|timer| timer.transitions.last()?.transition.target);
-            let Some(target) = target else { continue };
-            let mut entered = tree.entered(tree.domain(state.id, target, true), target);
-            if entered.any(|id| draft(id).limit.is_some()) {
-                let message =
-                    "the last `onTimeout` transition cannot target a state with a `limit`";
-                let hint = Some("add a fallback to a state without a `limit`".to_owned());
-                self.report.error(
-                    state.key_span,
-                    &join(&state.key_path, "onTimeout"),
-                    message,
-                    hint,
-                );
             }
         }
     }

@@ -173,10 +173,17 @@ impl Reader<'_, '_> {
             };
             always_matches = draft.transition.is_unconditional()
                 && draft.from.is_empty()
+                && !self.enters_limit(&draft.transition)
                 && self.report.error_count() == errors;
             transitions.push(draft);
         }
         transitions
+    }
+
+    fn enters_limit(&self, transition: &Transition) -> bool {
+        transition.target.is_some_and(|target| {
+            self.tree.newly_entered(transition.source, target).any(|it| self.limited.contains(&it))
+        })
     }
 
     fn transition(

@@ -1,6 +1,7 @@
 //! Each hazard refuses the instance, until its flag allows it.
 
 use quorate_machine::{Hazard, MigrateCommand, Mismatch, Reason};
+use quorate_replica::state_machine::StateMachine;
 use serde_json::json;
 
 use super::{OUTPUT, inputs, invoke, mismatch, plain, restarting, start};
@@ -150,18 +151,17 @@ fn deferred_events_must_still_fit() {
 
 #[test]
 fn messages_on_their_way_must_still_fit() {
-    let chart = |event| format!("states.A.on.{event} = 'B'\nstates.B.limit.max = 1");
+    let chart = |event| format!("states.A.on.{event} = 'B'\nstates.B = {{}}");
     let mut machines = start(&chart("pay"));
-    machines.propose("m/other pay create={}");
     machines.define("bank", 1, "states.A.on.go.send = { machine = 'm', id = 'id', event = 'pay' }");
     machines.create("bank/p", json!({}));
-    machines.propose("bank/p go");
+    machines.driver.apply(&crate::support::propose("bank/p go"));
+    machines.driver.registry.suspend("bank");
     machines.revise(&chart("paid"));
     let hazard = Hazard::Messages { sender: "bank".into(), version: 1, event: "pay".into() };
     assert_eq!(machines.hazard(plain()), hazard);
 
-    machines.delete("m/other");
-    machines.retry_waiting();
+    machines.apply(&quorate_machine::Command::Resume { machine: "bank".into() });
     assert_eq!(machines.state("m/p"), "B");
     machines.accepts(plain());
 }

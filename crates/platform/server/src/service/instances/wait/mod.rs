@@ -221,6 +221,7 @@ impl WaitSet {
                     self.end(&wait, Ok(WaitOutcome::TimedOut { position }))
                 }
                 Ok(Finding::Ended(outcome)) => self.end(&wait, Ok(outcome)),
+                Ok(Finding::Impossible(error)) => self.end(&wait, Err(error)),
                 Err(QueryError::Gone) => self.end(&wait, Err(changes_are_gone())),
                 Err(error) => self.end(&wait, Err(error.into())),
             }
@@ -270,13 +271,13 @@ impl WaitSet {
             let record = event.record();
             let mut rest = Vec::new();
             for live in self.live.remove(&instance).unwrap_or_default() {
-                let LiveWait { wait, pending } = &live;
-                if event.position.log <= pending.position.log {
+                let LiveWait { wait, pending: Pending { position, definition, .. } } = &live;
+                if event.position.log <= position.log {
                     rest.push(live);
-                } else if size.is_full() || wait.goal.needs_recheck(&record.kind) {
+                } else if size.is_full() || wait.goal.needs_recheck(definition, &record.kind) {
                     self.behind.push_back(live.into_behind(self.shown));
                 } else if let Some(outcome) =
-                    wait.goal.after_change(Some(&pending.definition), record.clone())
+                    wait.goal.after_change(Some(definition), event.position, record.clone(), None)
                 {
                     size.add(&outcome);
                     self.end(wait, Ok(outcome));

@@ -53,7 +53,6 @@ async fn has_finding(cluster: &Cluster, code: &str) -> bool {
     column(&cluster.get(FINDINGS).await.1["findings"], "code").contains(&json!(code))
 }
 
-/// Regression test: the result of a report named the value for which a state was at its limit.
 #[tokio::test]
 async fn a_failed_transition_tells_the_worker_nothing_of_the_context() {
     let definition = r#"
@@ -61,34 +60,26 @@ async fn a_failed_transition_tells_the_worker_nothing_of_the_context() {
         machine = "mail"
         version = 1
         initial = "Sending"
-        context.account = { type = "string", default = "private" }
         context.zero = { type = "int", default = 0 }
         [states]
         Sending.invoke.task = "send"
         Sending.invoke.input.copies = "1"
-        Sending.invoke.onDone = "Sent"
+        Sending.invoke.onDone = "Closed"
         Sending.invoke.onError = { target = "Closed", guard = "1 / ctx.zero > 0" }
-        Sent = { limit = { max = 1, per = "ctx.account" }, on.close = "Closed" }
         Closed.type = "final"
     "#;
     let cluster = Cluster::one().await;
     cluster.define("mail", definition).await;
     cluster.create("mail", "0").await;
-    cluster.create("mail", "1").await;
-    cluster.create("mail", "2").await;
 
     let leases = lease_all(&cluster).await;
     let error = json!({ "code": "bounced", "message": "" });
-    let fail = json!({ "lease": leases[2], "action": "fail", "error": error, "permanent": true });
-    let reports = [complete(&leases[0]), complete(&leases[1]), fail];
-    let response = cluster.check(call("tasks/report", &json!({ "reports": reports }))).await.1;
-    assert_eq!(response["results"][2]["error"]["code"], "transition_failed", "{response}");
-
-    for (id, field, detail) in [(1, "waiting", "private"), (2, "incidents", "zero")] {
-        assert!(!response.to_string().contains(detail), "{response}");
-        let instance = cluster.get(&format!("{MACHINE}/instances/{id}")).await.1;
-        assert!(instance[field].to_string().contains(detail), "{instance}");
-    }
+    let fail = json!({ "lease": leases[0], "action": "fail", "error": error, "permanent": true });
+    let response = cluster.check(call("tasks/report", &json!({ "reports": [fail] }))).await.1;
+    assert_eq!(response["results"][0]["error"]["code"], "transition_failed", "{response}");
+    assert!(!response.to_string().contains("zero"), "{response}");
+    let instance = cluster.get(&format!("{MACHINE}/instances/0")).await.1;
+    assert!(instance["incidents"].to_string().contains("zero"), "{instance}");
 }
 
 /// If the retry waited instead, the task would be stuck until its lease ended.

@@ -1,8 +1,9 @@
 //! Request ids over HTTP: keys and sessions.
 
+use quorate_machine::{Limits, Registry};
 use serde_json::json;
 
-use crate::tests::support::{Cluster, INSTANCES, TestRequest, post};
+use crate::tests::support::{Cluster, INSTANCES, TestRequest, batch, post, put};
 
 const SESSION: &str = "00112233445566778899aabbccddeeff";
 
@@ -119,4 +120,52 @@ async fn invalid_headers_are_refused() {
         200,
         "a trace context that cannot be read is ignored"
     );
+}
+
+#[tokio::test]
+async fn a_transient_rejection_is_not_stored_under_its_key() {
+    let cluster = Cluster::one().await;
+    cluster.create("lifecycle", "old").await;
+    let step = r#"{"steps":[{"machine":"lifecycle","id":"b"}]}"#;
+    let writes = [
+        (post(INSTANCES, r#"{"id":"a"}"#).header("Idempotency-Key", "a"), 201),
+        (post("/v1/transactions", step).header("Idempotency-Key", "b"), 200),
+    ];
+    let used = cluster.get("/v1/storage").await.1["used_bytes"].clone();
+    cluster.check(put("/v1/storage", &json!({ "quota_bytes": used }).to_string())).await;
+    for (write, _) in writes.clone() {
+        let rejection = cluster.fails(write, 409, "quota_exceeded").await;
+        assert!(rejection["index"].is_null(), "it says nothing about other attempts: {rejection}");
+    }
+    cluster.check(put("/v1/storage", r#"{"quota_bytes":1000000000}"#)).await;
+    for (write, status) in writes {
+        assert_eq!(cluster.check(write).await.0, status);
+    }
+}
+
+#[tokio::test]
+async fn a_line_for_a_busy_instance_fails_with_its_successors_and_can_be_sent_again() {
+    const LEDGER: &str = r#"
+        format = 1
+        machine = "ledger"
+        version = 1
+        initial = "Shut"
+        states.Shut.on = { entry = "defer", open = "Open" }
+        states.Open.on = { entry = "Open", pay = "Open" }
+    "#;
+    let limits = || Limits { catch_up_budget: 1, ..Limits::default() };
+    let cluster = Cluster::new(1).registry(move || Registry::with_limits(limits())).start().await;
+    cluster.define("ledger", LEDGER).await;
+    cluster.create("ledger", "1").await;
+    let line = |event| json!({ "machine": "ledger", "id": "1", "event": event });
+    let pay = json!({ "machine": "ledger", "id": "1", "event": "pay", "key": "k" });
+    // These share a log entry, except for the last line, which has another actor.
+    let later = json!({ "machine": "ledger", "id": "1", "event": "pay", "actor": "ann" });
+    let lines = [vec![line("entry"); 10], vec![line("open"), pay.clone(), later]].concat();
+    let results = cluster.run_batch(0, batch(&lines)).await;
+    assert_eq!([&results[11]["code"], &results[11]["applied"]], ["instance_busy", "no"]);
+    assert_eq!(results[12]["code"], "not_ready");
+
+    cluster.get_until("/v1/machines/ledger/instances/1", |_, it| it["revision"] == 12).await;
+    assert_eq!(cluster.run_batch(0, batch(&[pay])).await[0]["outcome"], "committed");
 }

@@ -4,6 +4,5 @@ mod event_log;
 mod fuzz;
 mod incidents;
 mod indexes;
-mod properties;
 mod random;
 mod xstate;

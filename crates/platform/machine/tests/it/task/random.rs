@@ -1,9 +1,8 @@
-//! Random commands, for what must hold whatever happens. The simulator has the model of the rules.
+//! Polls for several tasks, after random commands. `testing/swarm` checks the other rules of queues.
 
-use quorate_api::task::{Lease, TaskStatus};
+use quorate_api::task::Lease;
 use quorate_machine::task::{Action, LeaseRequest, Operation, Output, Renewal, Report};
 use quorate_machine::{Command, Limits};
-use quorate_replica::state_machine::StateMachine;
 use serde_json::json;
 
 use super::{Jobs, failure, permanent, success};
@@ -79,13 +78,12 @@ fn act_as_worker(jobs: &mut Jobs, lease: Lease, rng: &mut fastrand::Rng) {
     }
 }
 
-/// Returns the state after the random commands, and then checks that all of it can be freed.
-fn run(seed: u64, restores: bool) -> Vec<u8> {
+fn run(seed: u64) {
     let rng = &mut fastrand::Rng::with_seed(seed);
     let limits = Limits { max_tasks_per_step: 2, max_tasks_in_key_record: 2, ..Limits::default() };
     let mut jobs = Jobs::with_limits(&chart(rng), limits);
     let mut leases = Vec::new();
-    for step in 0..500 {
+    for _ in 0..500 {
         let id = rng.u32(..INSTANCES).to_string();
         match rng.u32(..30) {
             0..5 => {
@@ -111,32 +109,11 @@ fn run(seed: u64, restores: bool) -> Vec<u8> {
             _ if leases.is_empty() => {}
             _ => act_as_worker(&mut jobs, leases.swap_remove(rng.usize(..leases.len())), rng),
         }
-        if restores && step % 50 == 0 {
-            let snapshot = jobs.snapshot();
-            jobs.driver.registry.restore(&mut &snapshot[..]).unwrap();
-        }
-        if step % 10 == 0 {
-            let tasks = jobs.driver.registry.list_tasks("m", None, None, 999, None).unwrap().tasks;
-            for status in TaskStatus::ALL {
-                let listed = tasks.iter().filter(|task| task.status == status).count();
-                assert_eq!(listed as u64, jobs.queue().counts.get(status), "seed {seed}");
-            }
-        }
     }
     assert!(jobs.queue().completed > 10, "seed {seed}");
-    let snapshot = jobs.snapshot();
-    (0..INSTANCES).for_each(|id| jobs.delete(&id.to_string()));
-    jobs.wait(5_000);
-    assert_eq!(jobs.stored_keys(), 0, "seed {seed}");
-    jobs.driver.apply(&Command::Drop { machine: "m".into(), force: true });
-    let empty = quorate_machine::Registry::new().storage_usage();
-    assert_eq!(jobs.driver.registry.storage_usage().used_bytes, empty.used_bytes, "seed {seed}");
-    snapshot
 }
 
 #[test]
-fn indexes_stay_consistent_and_snapshots_change_nothing() {
-    for seed in 0..5 {
-        assert!(run(seed, false) == run(seed, true), "seed {seed}");
-    }
+fn a_poll_leases_what_was_forecast_and_what_single_polls_would() {
+    (0..5).for_each(run);
 }

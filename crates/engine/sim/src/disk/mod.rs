@@ -152,8 +152,7 @@ impl SimDisk {
         self.state().crash(CrashEffect::Kept);
     }
 
-    /// Allows `operations` more changes and syncs. After them every call fails with an error that
-    /// [`is_stop`] recognizes, until the next crash.
+    /// Allows `operations` more changes and syncs. After them every call fails, until the next crash.
     pub fn crash_after(&self, operations: u64) {
         self.state().operations_left = Some(operations);
     }
@@ -243,11 +242,6 @@ impl SimDisk {
         state.names.remove(name);
         state.durable_names.remove(name);
     }
-}
-
-/// Whether `error` comes from the simulated stop that [`SimDisk::crash_after`] has scheduled.
-pub fn is_stop(error: &io::Error) -> bool {
-    error.to_string() == STOPPED
 }
 
 impl Disk for SimDisk {

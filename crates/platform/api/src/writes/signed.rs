@@ -59,11 +59,6 @@ pub struct AddKey {
     pub public_key: String,
 }
 
-/// Formats bytes as lower-case hex digits.
-pub fn to_hex(bytes: &[u8]) -> String {
-    hex::encode(bytes)
-}
-
 /// Parses exactly `N` bytes of lower-case hex digits, so that a key or a signature has only one
 /// spelling.
 pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
@@ -74,11 +69,11 @@ pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 
 #[cfg(test)]
 mod tests {
-    use super::{from_hex, to_hex};
+    use super::from_hex;
 
     #[test]
     fn hex_must_be_lower_case_and_of_the_exact_length() {
-        assert_eq!(from_hex(&to_hex(&[0, 0x9a, 0xff])), Some([0, 0x9a, 0xff]));
+        assert_eq!(from_hex("009aff"), Some([0, 0x9a, 0xff]));
         for wrong in ["", "009af", "009aff0", "009aff00", "009AFF", "009ag0", "+09aff", "é9af"] {
             assert_eq!(from_hex::<3>(wrong), None, "{wrong}");
         }

@@ -180,20 +180,6 @@ impl<'a> FeedReader<'a> {
         Some(last_before.map(|event| event.position()).unwrap_or_default().max(start.position))
     }
 
-    /// Returns the number of events after `after`: of the filter's machine, or else of all.
-    pub(crate) fn len_after(self, after: LogPosition, filter: &EventFilter) -> u64 {
-        let machine = filter.machine.as_deref();
-        let mut len = 0;
-        self.scan(after.max(self.start(filter)), machine, |next| {
-            len = match machine.and_then(|name| self.log.feed.machine(name)) {
-                Some(machine) => machine.len - next.number_in_machine,
-                None => self.log.feed.len - next.number,
-            };
-            false
-        });
-        len
-    }
-
     /// Passes the events after `after` to `visit` until it returns false, or a limit is reached.
     /// With `machine`, only the events of that machine are passed. Returns the position up to which
     /// all events were accepted or skipped.

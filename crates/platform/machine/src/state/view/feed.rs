@@ -135,17 +135,4 @@ impl View {
     pub fn purges(&self, from: u64, limit: usize) -> Result<Vec<Purge>, QueryError> {
         reading(|| Ok(self.db.events.purges_from(&self.db.storage, from).take(limit).collect()))
     }
-
-    /// Returns the number of events in the feed after `after`. If the filter names a machine, only
-    /// its events count; the rest of the filter is ignored.
-    ///
-    /// # Errors
-    /// If the store fails.
-    pub fn feed_len_after(
-        &self,
-        after: LogPosition,
-        filter: &EventFilter,
-    ) -> Result<u64, QueryError> {
-        reading(|| Ok(self.db.feed().len_after(after, filter)))
-    }
 }

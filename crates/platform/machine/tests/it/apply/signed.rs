@@ -2,7 +2,7 @@
 //! even if it reaches the log.
 
 use quorate_api::proposal::{Expect, Propose};
-use quorate_api::signed::{PURPOSE, SignedText, to_hex};
+use quorate_api::signed::{PURPOSE, SignedText};
 use quorate_machine::{
     AccessChange, Command, Hash, Limits, Principal, PublicKey, Registry, SignedProposal,
     verify_signature,
@@ -239,10 +239,10 @@ fn the_history_proves_a_transition_after_a_restart_and_without_the_key() {
     let [created, started] = &history.records[..] else { panic!("{history:?}") };
     assert!(created.signed.is_none());
     let proof = started.signed.as_ref().unwrap();
-    assert_eq!((&proof.text, &proof.public_key), (&signed.text, &to_hex(&public(1))));
+    assert_eq!((&proof.text, &proof.public_key), (&signed.text, &hex::encode(public(1))));
     assert!(
         verify_signature(&public(1), &proof.text, &signed.signature)
-            && proof.signature == to_hex(&signed.signature)
+            && proof.signature == hex::encode(signed.signature)
     );
 }
 

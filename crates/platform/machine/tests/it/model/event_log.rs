@@ -167,9 +167,6 @@ impl Pair {
         let Some(middle) = kept.get(kept.len() / 2) else { return };
         let rest = &kept[kept.len() / 2 + 1..];
         assert_eq!(read_feed(registry, middle.position.log, filter), rest);
-        if filter.state.is_none() {
-            assert_eq!(registry.feed_len_after(middle.position.log, filter), Ok(rest.len() as u64));
-        }
         let time_ms = middle.record().time_ms + 1;
         let from = registry.feed_position_at(time_ms, filter).unwrap().unwrap();
         assert_eq!(registry.check_position(from), Ok(()));

@@ -32,7 +32,6 @@ fn a_failed_read_fails_queries_and_stops_apply() {
         view.list("lifecycle", &Filter::default(), 1, None).err(),
         view.list("lifecycle", &by_age, 1, None).err(),
         view.feed_after(start, &all, 1).err(),
-        view.feed_len_after(start, &all).err(),
         view.feed_position_at(5, &all).err(),
     ] {
         let is_damage =

@@ -6268,7 +6268,7 @@ export interface components {
         };
         /**
          * @description What a migration does to timers, and to tasks and children, including those that have yet to start. A `forEach`
-         *     has no items while it is an incident, or waits for the outcomes of another invocation.
+         *     has no items while it is an incident.
          */
         MigrationCounts: {
             /**

@@ -1493,7 +1493,7 @@ class Migrate(TypedDict):
 class MigrationCounts(TypedDict):
     """
     What a migration does to timers, and to tasks and children, including those that have yet to start. A `forEach`
-    has no items while it is an incident, or waits for the outcomes of another invocation.
+    has no items while it is an incident.
     """
 
     cancelled: int

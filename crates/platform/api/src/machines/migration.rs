@@ -95,7 +95,7 @@ pub enum MigrationOverride {
 }
 
 /// What a migration does to timers, and to tasks and children, including those that have yet to start. A `forEach`
-/// has no items while it is an incident, or waits for the outcomes of another invocation.
+/// has no items while it is an incident.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]

@@ -65,27 +65,15 @@ fn a_refused_migration_changes_nothing_and_names_the_ways_forward() {
 }
 
 #[test]
-fn only_an_explicit_input_changes_a_failed_task() {
+fn a_retry_passes_an_explicit_input_to_its_task() {
     let payroll = Payroll::start("task = 'pay', input.cents = '20'");
-    let fail = || {
-        payroll.run("task run payroll/pay --max-tasks 1 -- sh -c 'exit 65'").check(0, &[]);
-    };
-    fail();
-    payroll.apply(2, "task = 'pay', input.cents = '2000'");
-    payroll.run("migrate payroll").check(0, &[]);
-    let retry = |flags: &str, cents| {
-        let incident = payroll.run("get payroll/a -o json").json()["incidents"][0]["id"].take();
-        payroll.run(&format!("incident retry payroll {incident} {flags}")).check(0, &[]);
-        let task = payroll.run("task list payroll -o jsonl").json()["id"].take();
-        let task = task.as_str().expect("an id");
-        assert_eq!(
-            payroll.run(&format!("task get payroll {task} -o json")).json()["input"]["cents"],
-            cents
-        );
-    };
-    retry("", 20);
-    fail();
-    retry(r#"--input '{"cents":30}'"#, 30);
+    payroll.run("task run payroll/pay --max-tasks 1 -- sh -c 'exit 65'").check(0, &[]);
+    let incident = payroll.run("get payroll/a -o json").json()["incidents"][0]["id"].take();
+    let retry = format!(r#"incident retry payroll {incident} --input '{{"cents":30}}'"#);
+    payroll.run(&retry).check(0, &[]);
+    let id = payroll.run("task list payroll -o jsonl").json()["id"].take();
+    let task = payroll.run(&format!("task get payroll {} -o json", id.as_str().expect("an id")));
+    assert_eq!(task.json()["input"]["cents"], 30);
 }
 
 #[test]

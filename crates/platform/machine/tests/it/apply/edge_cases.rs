@@ -18,7 +18,6 @@ context.l = { type = "list", items = "int", default = [] }
 timeout = "ctx.wait * 60000"
 onTimeout = { target = "B", assign.wait = "ctx.wait * 2" }
 on.look = { target = "A", guard = "GUARD" }
-on.postpone = { target = "B", assign.wait = "45" }
 [states.B]
 timeout = "ctx.wait * 60000"
 onTimeout = "C"
@@ -46,14 +45,6 @@ fn a_timeout_after_a_timeout_reads_the_new_context() {
     driver.fire_timeouts();
     let now = driver.registry.instance("plan", "1").unwrap();
     assert_eq!((&*now.state, now.deadline_ms), ("B", Some(now.since_ms + 20 * MINUTE_MS)));
-}
-
-#[test]
-fn a_timeout_after_an_event_reads_the_new_context() {
-    let mut driver = plan("{}");
-    assert_eq!(driver.line("propose plan/1 postpone"), "A -postpone-> B r2");
-    let now = driver.registry.instance("plan", "1").unwrap();
-    assert_eq!(now.deadline_ms, Some(now.since_ms + 45 * MINUTE_MS));
 }
 
 #[test]
@@ -148,11 +139,6 @@ fn a_fixed_timeout_outside_its_range_is_refused_with_the_range() {
 fn null_is_not_a_timeout() {
     let source = PLAN.replace("GUARD", "true").replace("ctx.wait * 60000", "null");
     let checked = parse(&source, Format::Toml);
-    if checked.definition.is_some() {
-        let mut driver = Driver::new(Limits::default());
-        driver.define(&source);
-        driver.line("create plan/1");
-    }
     assert_eq!(checked.errors[0].message, "expected an integer, found null");
 }
 

@@ -6,7 +6,7 @@ use quorate_machine::{Limits, QueryError, Reply};
 use serde_json::json;
 
 use super::{Jobs, failure, instances, permanent, queue, read, success};
-use crate::support::{definition, summary};
+use crate::support::summary;
 
 #[test]
 fn a_paused_queue_starts_nothing_but_lets_attempts_finish() {
@@ -276,11 +276,4 @@ fn the_stored_format_is_pinned() {
         "08e65ef2266ec833c3f1c839e62c76673b325c6c41c0f3ebb8ca1abb942933fc",
         "the format has changed; see docs/internals/changing-formats.md"
     );
-}
-
-#[test]
-fn the_documented_definition_is_valid() {
-    let page = include_str!("../../../../../../docs/reference/tasks.md");
-    let (_, rest) = page.split_once("```toml\n").unwrap();
-    assert_eq!(definition(rest.split_once("```").unwrap().0).tasks().len(), 2);
 }

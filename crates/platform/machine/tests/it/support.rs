@@ -52,6 +52,16 @@ impl Driver {
         round_trip(&self.registry.apply(&context, command))
     }
 
+    pub(crate) fn delete(&mut self, machine: &str, id: &str, force: bool) -> Reply {
+        let (machine, id) = (machine.to_owned(), id.to_owned());
+        self.apply(&Command::Delete { machine, id, force, skip_undo: false, etag: None })
+    }
+
+    pub(crate) fn purge(&mut self, machine: &str, id: &str) -> Reply {
+        let (machine, id) = (machine.to_owned(), id.to_owned());
+        self.apply(&Command::Purge { machine, id, force: true, skip_undo: false, etag: None })
+    }
+
     /// Carries out one step of a migration.
     pub(crate) fn migrate(&mut self, command: MigrateCommand) -> BulkJob {
         self.start_job(&Command::Migrate(command))

@@ -95,13 +95,7 @@ fn a_job_visits_each_instance_of_its_start_once_whatever_happens_meanwhile() {
     for line in ["propose job/0 touch", "propose job/7 touch"] {
         driver.line(line);
     }
-    driver.apply(&Command::Delete {
-        machine: "job".into(),
-        id: "8".into(),
-        force: true,
-        skip_undo: false,
-        etag: None,
-    });
+    driver.delete("job", "8", true);
     create(driver, 8);
     assert_eq!(driver.finish_job(id).counts.changed, 8);
     assert_eq!(revisions(driver, 9), [3, 2, 2, 2, 2, 2, 2, 3, 1]);

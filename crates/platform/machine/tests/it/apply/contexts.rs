@@ -158,13 +158,7 @@ fn a_transition_for_a_role_is_refused_to_callers_without_it() {
 }
 
 pub(crate) fn delete(driver: &mut Driver, id: &str, force: bool) -> String {
-    summary(&driver.apply(&Command::Delete {
-        machine: "order".to_owned(),
-        id: id.to_owned(),
-        force,
-        skip_undo: false,
-        etag: None,
-    }))
+    summary(&driver.delete("order", id, force))
 }
 
 #[test]

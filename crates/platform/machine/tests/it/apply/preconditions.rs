@@ -85,13 +85,7 @@ fn every_read_and_write_gives_the_etag_of_the_last_change() {
     assert_ne!(first.etag, second.etag);
     assert_eq!([second.etag, ignored.etag], [current(&driver); 2]);
 
-    driver.apply(&Command::Delete {
-        machine: "job".into(),
-        id: "0".into(),
-        force: true,
-        skip_undo: false,
-        etag: None,
-    });
+    driver.delete("job", "0", true);
     driver.line("create job/0");
     assert!(driver.line(&format!("propose job/0 start etag={created}")).starts_with("conflict"));
 }

@@ -484,14 +484,7 @@ fn a_nested_final_state_does_not_end_the_instance() {
     assert_eq!(chart.send("finish"), "P.A -finish-> P.F r2");
     assert_eq!((chart.get().is_final, chart.get().timers.len()), (false, 1));
     assert!(chart.send("finish").starts_with("no_transition: "));
-    let delete = Command::Delete {
-        machine: "m".into(),
-        id: "1".into(),
-        force: false,
-        skip_undo: false,
-        etag: None,
-    };
-    assert!(matches!(chart.driver.apply(&delete), Reply::Rejected(_)));
+    assert!(matches!(chart.driver.delete("m", "1", false), Reply::Rejected(_)));
     assert_eq!(chart.send("again"), "P.F -again-> P.A r3");
     assert_eq!(chart.send("finish"), "P.A -finish-> End r4");
     assert_eq!((chart.get().is_final, &*chart.get().timers[0].name), (true, "retain"));

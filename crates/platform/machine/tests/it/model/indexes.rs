@@ -242,13 +242,7 @@ impl World {
     }
 
     fn delete(&mut self, id: &str) {
-        self.driver.apply(&Command::Delete {
-            machine: "m".into(),
-            id: id.into(),
-            force: true,
-            skip_undo: false,
-            etag: None,
-        });
+        self.driver.delete("m", id, true);
         self.observe(id);
     }
 

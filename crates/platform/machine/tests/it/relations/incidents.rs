@@ -248,13 +248,7 @@ fn a_purge_erases_the_incidents_of_its_instance() {
         let mut machines = with_incident(kind);
         let before = machines.used_bytes();
         raise(&mut machines, "q", kind);
-        machines.driver.apply(&Command::Purge {
-            machine: "m".into(),
-            id: "q".into(),
-            force: true,
-            skip_undo: false,
-            etag: None,
-        });
+        machines.driver.purge("m", "q");
         assert_eq!(machines.incidents("m"), format!("p {kind} {name}: {code}"));
         assert_eq!(feed(&machines).len(), 1, "{kind}");
         machines.wait(0);
@@ -474,13 +468,7 @@ fn a_failed_occurrence_is_retried_although_the_period_has_grown() {
 fn the_incident_of_a_purged_instance_cannot_be_retried() {
     for (kind, ..) in KINDS {
         let mut machines = with_incident(kind);
-        machines.driver.apply(&Command::Purge {
-            machine: "m".into(),
-            id: "p".into(),
-            force: true,
-            skip_undo: false,
-            etag: None,
-        });
+        machines.driver.purge("m", "p");
         assert_eq!(machines.retry("m"), "0 repaired", "{kind}");
     }
 }

@@ -118,13 +118,7 @@ fn the_queue_of_a_deleted_machine_goes_with_its_last_item() {
         let mut machines = Machines::with_limits(&[("mailing", MAILING)], limits);
         machines.create("mailing/m", json!({}));
         let machine = "mailing".to_owned();
-        machines.driver.apply(&Command::Delete {
-            machine: machine.clone(),
-            id: "m".into(),
-            force: true,
-            skip_undo: false,
-            etag: None,
-        });
+        machines.driver.delete(&machine, "m", true);
         assert_eq!(machines.apply(&Command::Drop { machine, force: true }), "dropped");
         assert_eq!(machines.driver.registry.audit(), Vec::<String>::new());
         assert_eq!(machines.driver.registry.wake_at_ms(), None);

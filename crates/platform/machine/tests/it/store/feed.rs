@@ -82,14 +82,7 @@ fn each_change_appears_once_and_in_order() {
     driver.apply(&Command::Transact(vec![pay, pack]));
     driver.clock_offset_ms += 31 * MINUTE_MS;
     assert_eq!(driver.line("propose order/1 !Shipped"), "Paid -(force)-> Shipped r5");
-    let delete = Command::Delete {
-        machine: "order".into(),
-        id: "1".into(),
-        force: false,
-        skip_undo: false,
-        etag: None,
-    };
-    driver.apply(&delete);
+    driver.delete("order", "1", false);
     let all = [
         "1.1 order/ defined r0",
         "2.0 order/1 created New r1",
@@ -117,13 +110,7 @@ fn an_event_has_the_context_after_its_change() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1","amount":30}"#);
     driver.line(r#"propose order/1 pay data={"amount":31}"#);
-    driver.apply(&Command::Delete {
-        machine: "order".into(),
-        id: "1".into(),
-        force: true,
-        skip_undo: false,
-        etag: None,
-    });
+    driver.delete("order", "1", true);
     let registry = &driver.registry;
     let page = registry.feed_after(start(registry), &EventFilter::default(), 9).unwrap();
     let amount = |event: &FeedEvent| event.record().context?["amount"].as_i64();

@@ -127,13 +127,7 @@ fn the_history_and_the_feed_have_whole_contexts_while_retention_removes_old_ones
             }
         }
 
-        driver.apply(&Command::Delete {
-            machine: "doc".into(),
-            id: "1".into(),
-            force: true,
-            skip_undo: false,
-            etag: None,
-        });
+        driver.delete("doc", "1", true);
         driver.clock_offset_ms += 1 << 40;
         driver.apply(&Command::Configure(feed_of(0)));
         driver.fire_timeouts();

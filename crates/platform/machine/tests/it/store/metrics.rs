@@ -151,13 +151,7 @@ fn series_beyond_the_limits_are_summed_up_and_a_deletion_makes_room() {
         ["m0 1", "m1 1", "m2 1", "m3 1", "m4 1", "(other) 2"]
     );
 
-    driver.apply(&Command::Delete {
-        machine: "m0".into(),
-        id: "a".into(),
-        force: true,
-        skip_undo: false,
-        etag: None,
-    });
+    driver.delete("m0", "a", true);
     driver.apply(&Command::Drop { machine: "m0".into(), force: true });
     driver.line("propose m6/a go");
     let after = counters(&driver);

@@ -53,13 +53,7 @@ fn the_log_has_at_most_a_third_more_than_the_feed_and_the_histories() {
                         let reply = driver.line(&format!("propose doc/{id} note data={data}"));
                         assert!(reply.starts_with("A -"), "{reply}");
                     }
-                    3 => drop(driver.apply(&Command::Delete {
-                        machine,
-                        id,
-                        force: true,
-                        skip_undo: false,
-                        etag: None,
-                    })),
+                    3 => drop(driver.delete("doc", &id, true)),
                     _ => {}
                 }
             }

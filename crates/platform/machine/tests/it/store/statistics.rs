@@ -46,16 +46,6 @@ fn edges(registry: &Registry) -> Vec<String> {
     edges.collect()
 }
 
-fn delete(driver: &mut Driver, machine: &str, id: &str) {
-    driver.apply(&Command::Delete {
-        machine: machine.into(),
-        id: id.into(),
-        force: true,
-        skip_undo: false,
-        etag: None,
-    });
-}
-
 #[test]
 fn edges_name_their_triggers_and_states_their_oldest_instance() {
     let mut driver = driver(Limits::default());
@@ -100,7 +90,7 @@ fn edges_are_limited_per_machine_and_in_all_even_after_a_restore() {
     assert_eq!(walk("gate", "a"), (vec![1], 2));
     assert_eq!(walk("gate", "b"), (vec![2], 4));
 
-    delete(&mut driver, "door", "a");
+    driver.delete("door", "a", true);
     assert_eq!(
         summary(&driver.apply(&Command::Drop { machine: "door".into(), force: true })),
         "dropped"
@@ -147,7 +137,7 @@ fn deleted_machines_and_instances_leave_no_statistics_behind() {
     driver.apply(&Command::Migrate(MigrateCommand::new("door")));
     assert_eq!(stored_keys(&mut driver), 1);
 
-    ["a", "b"].into_iter().for_each(|id| delete(&mut driver, "door", id));
+    ["a", "b"].into_iter().for_each(|id| _ = driver.delete("door", id, true));
     assert_eq!(
         summary(&driver.apply(&Command::Drop { machine: "door".into(), force: true })),
         "dropped"

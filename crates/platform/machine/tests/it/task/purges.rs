@@ -14,15 +14,7 @@ const SECRET: &str = "4111-1111";
 
 impl Jobs {
     fn purge(&mut self, id: &str) -> Reply {
-        let machine = "m".into();
-        let id = id.into();
-        self.driver.apply(&Command::Purge {
-            machine,
-            id,
-            force: true,
-            skip_undo: false,
-            etag: None,
-        })
+        self.driver.purge("m", id)
     }
 
     /// Whether any key or value of the state holds the secret.

@@ -1,7 +1,7 @@
 //! Applies the commands that write to a stream without a transition.
 //!
-//! They decode only the header of the instance, and do not write it, so a large context does not
-//! slow them down.
+//! These commands decode only the header of the instance's record, and never write that record, so
+//! a large context does not slow them down.
 
 use std::sync::Arc;
 
@@ -17,8 +17,8 @@ use crate::stream::{AppendCommand, StoredRecord, StreamKey};
 use crate::task::Task;
 use crate::transition::{catch_up, not_found};
 
-/// The budget for validating the items of one command. Their size does not bound that work, because
-/// defaults can make them much larger.
+/// The budget for validating the stream items of one append command. The size limit of a command
+/// does not bound that work, because default values can make the items much larger.
 pub const CHECK_BUDGET: usize = 300_000;
 
 /// Applies a command that has passed [`AppendCommand::check`].
@@ -106,8 +106,8 @@ fn append_to(
     Ok(appended)
 }
 
-/// Returns the task of a lease, if it belongs to `instance` and is neither cancelled nor timed
-/// out.
+/// Returns the task that is running under `lease`. Fails if the lease has ended, or if the task
+/// belongs to another instance, was cancelled or has timed out.
 fn running_task(
     apply: &Apply<'_>,
     instance: &InstanceHeader,
@@ -124,14 +124,13 @@ fn running_task(
     Ok(task)
 }
 
-/// Validates items, given with their positions, and rewrites them in their stored form.
+/// Validates stream items, each paired with its index, and rewrites them in their stored form.
 fn check_items<'a>(
     apply: &Apply<'_>,
     stream: &Stream,
     mut items: impl Iterator<Item = (u64, &'a mut String)>,
 ) -> Result<(), Reason> {
-    // Use a fresh budget, so that the result does not depend on the timers that have just
-    // fired.
+    // Use a fresh budget, so that validation does not depend on the cost of timers that just fired.
     let own = Meter::new(CHECK_BUDGET);
     let result = items.try_for_each(|(position, item)| {
         if own.is_exhausted() {
@@ -145,10 +144,10 @@ fn check_items<'a>(
     result
 }
 
-/// Marks the appends of all running attempts as incomplete. A restore undoes the appends after its
-/// backup, and the backup does not show which attempts made any (ADR 107).
+/// Marks the stream output of all running task attempts as incomplete. A restore loses the appends
+/// made after its backup, and the backup does not show which attempts made any (ADR 107).
 ///
-/// This takes one entry however many attempts there are, but nothing waits for a paused cluster.
+/// All attempts are marked in one log entry, without a budget, because the cluster is paused.
 pub(crate) fn note_restore(apply: &mut Apply<'_>) {
     let machines = apply.db.catalog.machines().filter(|machine| machine.has_streams());
     let names: Vec<String> = machines.map(|machine| machine.name().to_owned()).collect();

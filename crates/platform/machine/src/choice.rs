@@ -4,100 +4,100 @@ use quorate_api::task::Lease;
 
 /// A scheduling decision of the registry, reported to a [`StateObserver`](crate::StateObserver).
 ///
-/// The semantics leave open how much work an entry does, and partly in which order. The simulator's
-/// model follows these choices, and checks that each is allowed and that no work is starved. A
-/// choice never includes the result of its step.
+/// The semantics leave open how much work a log entry does, and partly in which order. The
+/// simulator's reference model replays these choices, and checks that each is allowed and that no
+/// work is starved. A choice says what is attempted, never with which result.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Choice<'a> {
-    /// Gives the machine with this name its turn in a wake entry.
+    /// The scheduler starts the background work of the named machine in a wake entry.
     Turn(&'a str),
-    /// Works on an instance.
+    /// The registry does background work on an instance, such as firing its timers.
     Instance(InstanceName<'a>, InstanceChoice<'a>),
-    /// Works on the run with this number.
+    /// The registry works on the run (one execution of an invocation) with this number.
     Run(u64, RunChoice),
-    /// Tries to deliver a message.
+    /// The registry tries to deliver a message to its receiver.
     Deliver(MessageName<'a>),
-    /// Tries to tell a sender that its message was rejected.
+    /// The registry tries to tell a sending instance that its message was rejected.
     Return(MessageName<'a>),
-    /// Ends the lease or the delay of the task with this number.
+    /// The registry expires the lease, or ends the delay, of the task with this number.
     Expire(u64),
-    /// Checks that the task with this number has not been cancelled, before starting it.
+    /// Before starting the task with this number, the registry checks that it was not cancelled.
     Consider(u64),
-    /// Starts an attempt.
+    /// The registry starts an attempt of a task under this lease.
     Start(Lease),
-    /// Repairs the incident with this id, which an operator has selected.
+    /// The registry repairs the incident with this id, at an operator's request.
     Repair(u64),
-    /// Works on the bulk job with this id.
+    /// The registry works on the bulk job with this id.
     Bulk(u64, BulkChoice<'a>),
 }
 
 /// What a [`Choice::Bulk`] does.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum BulkChoice<'a> {
-    /// Begins a step, which lasts until `Pause` or `End`.
+    /// Begins a step of the bulk job. The step lasts until the next `Pause` or `End`.
     Begin,
-    /// Leaves the rest to a later step.
+    /// Ends the current step of the bulk job, and leaves the remaining items to a later step.
     Pause {
-        /// The id of the last instance that the job has passed.
+        /// The id of the last instance that the bulk job has scanned.
         after: Option<&'a str>,
-        /// The number of the next incident or task.
+        /// The sequence number of the next incident or task that the bulk job visits.
         next: u64,
     },
-    /// Ends the job.
+    /// Ends the bulk job, which has completed or failed.
     End,
 }
 
 /// What a [`Choice::Instance`] does.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum InstanceChoice<'a> {
-    /// Fires the instance's overdue timers, because it is the most overdue in its machine.
+    /// Fires the instance's overdue timers, because it has the earliest deadline in its machine.
     Wake,
     /// Fires the instance's overdue timers before other work on it.
     CatchUp,
-    /// Tries a timer again.
+    /// Retries a timer whose transition has failed.
     RetryTimer {
         /// The path of the timer's state, or empty at the top level.
         state: &'a str,
         /// The name of the timer.
         name: &'a str,
     },
-    /// Tries the `onDone` of its `compensate` state again.
+    /// Retries the failed `onDone` transition of the instance's `compensate` state.
     RetryCompensation,
-    /// Takes its `always` transitions, because it heads a queue whose limit has a free slot.
+    /// Takes the `always` transitions of an instance that is first in the queue for a free slot.
     Dequeue,
-    /// Tries those transitions again.
+    /// Retries the instance's `always` transitions, which have failed earlier.
     RetryAlways,
-    /// Offers it the deferred cancel event of its parent again.
+    /// Retries the deferred event with which the instance's parent has cancelled it.
     RetryCancel,
-    /// Delays the instance's next due step, because its consecutive steps have spent their budget.
+    /// Postpones the instance's next timer or deferred event, as catching up has spent its budget.
     PauseEarly {
-        /// The number of those consecutive steps.
+        /// The number of timers and deferred events that the instance has just handled in a row.
         steps: usize,
     },
 }
 
-/// What a [`Choice::Run`] does. An item is identified by its index.
+/// What a [`Choice::Run`] does to a run of an invocation. A `u32` is the index of an item.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum RunChoice {
-    /// Gives a new run its number.
+    /// Opens a new run of an invocation, and assigns its number.
     Open,
-    /// Begins a job of the run. The next five choices are parts of such a job.
+    /// Begins a background job for the run, whose steps are `CancelItem` to `CancelChild`.
     Advance,
-    /// Cancels an item.
+    /// Cancels the item (a task or a child) with this index.
     CancelItem(u32),
-    /// Evaluates `forEach`.
+    /// Evaluates the invocation's `forEach`, to find the number of items in the run.
     CountItems,
-    /// Starts the next item.
+    /// Starts the next task or child of the run.
     StartItem,
-    /// Leaves out the remaining children of an abandoned run, because its parent has been erased.
+    /// Skips the children that the run has yet to create, because their parent was erased.
     SkipItems,
-    /// Asks a child to stop.
+    /// Asks the child instance with this item index to stop.
     CancelChild(u32),
-    /// Continues the retry of an item that has waited for a limit.
+    /// Resumes an operator's retry of the item with this index, after the retry had to wait.
     RetryItem(u32),
-    /// Applies the oldest report of a child.
+    /// Applies the queued outcome of the child instance with this item index.
     TakeReport(u32),
-    /// Erases the incident of an item, or that of the run itself.
+    /// Erases the incident of the item with this index, or of the run itself if `None`.
     Erase(Option<u32>),
 }
 
@@ -113,15 +113,15 @@ pub struct InstanceName<'a> {
 /// The message, or the deferred event of a caller, that a [`Choice`] is about.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct MessageName<'a> {
-    /// The sender, and the revision with which it has sent the message. `None` for a caller.
+    /// The sending instance and its revision at the time. `None` for a client's deferred event.
     pub sender: Option<(InstanceName<'a>, u64)>,
-    /// The receiver.
+    /// The receiving instance.
     pub receiver: InstanceName<'a>,
     /// The name of the event.
     pub event: &'a str,
-    /// Its payload as JSON.
+    /// The event's payload as JSON.
     pub data: Option<&'a str>,
-    /// When it was sent, or else deferred, in milliseconds since the Unix epoch.
+    /// When the message was sent or the event deferred, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// Whether the message was blocked, as waiting work or as an incident.
     pub is_blocked: bool,

@@ -5,8 +5,8 @@
 
 use quorate_definition::meter::JSON_BYTES_PER_UNIT;
 
-/// The cost at which one macrostep, the search for a transition, or a series of one instance's
-/// timers is aborted.
+/// The budget for one macrostep, for the search for a transition, or for firing consecutive timers
+/// of one instance. Work that exceeds the budget is aborted.
 pub(crate) const MACROSTEP_BUDGET: usize = 100_000;
 /// The cost of looking up an instance or an event.
 pub(crate) const LOOKUP_COST: usize = 8;
@@ -16,15 +16,15 @@ pub(crate) const TRANSITION_COST: usize = 2;
 pub(crate) const VERSION_COST: usize = 2;
 /// The cost of writing an instance, with its history, its index entries and its feed event.
 pub(crate) const WRITE_COST: usize = 40;
-/// The cost of writing or deleting one entry of a declared index.
+/// The cost of writing or deleting one entry of an index that a definition declares.
 pub(crate) const INDEX_ENTRY_COST: usize = 4;
 /// The cost of starting a range scan of the table.
 pub(crate) const SEEK_COST: usize = 40;
-/// How many context values and list items can be decoded for one unit.
+/// How many context values and list items can be decoded for one unit of cost.
 pub(crate) const DECODED_ITEMS_PER_UNIT: usize = 4;
 
-/// The cost of reading or writing a record of pending work. Such a record stays in memory until the
-/// next checkpoint, so its bytes cost as much as those of an event.
+/// Returns the cost of reading or writing a record of pending work, such as a job. Its bytes cost
+/// as much as those of an event, because the record stays in memory until the next checkpoint.
 pub(crate) fn record_cost(bytes: usize) -> usize {
     LOOKUP_COST + bytes / JSON_BYTES_PER_UNIT
 }

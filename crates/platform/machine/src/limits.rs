@@ -1,64 +1,64 @@
 //! Capacity limits of the registry.
 
-/// The maximum number of states in a machine's newest version and its versions that have instances,
-/// all together. It bounds the queries that look at every state, such as counts.
+/// The maximum total number of states in a machine's newest version and in its older versions that
+/// have instances. The limit bounds queries that visit every state, such as counts.
 pub const MAX_STATES_IN_USE: usize = 16_384;
 
 /// The limits of the registry. They must be the same on every node, because they affect the outcome
 /// of commands.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The maximum number of definitions; each version counts. Further definitions are refused. A
-    /// principal may add one only if at least as many as it already holds stay free.
+    /// The maximum number of definitions, counting each version. For fairness, a principal may add
+    /// a definition only while it owns fewer definitions than there are free slots.
     pub max_definitions: usize,
-    /// The maximum memory of all compiled definitions, in bytes, as
-    /// [`Definition::footprint`](crate::Definition::footprint) counts it. Principals share it by
-    /// the same rule as the number of definitions.
+    /// The maximum memory of all compiled definitions, in bytes, as counted by
+    /// [`Definition::footprint`](crate::Definition::footprint). For fairness, a principal's total,
+    /// including a new definition, may not exceed the memory that is still free.
     pub max_definitions_bytes: u64,
     /// The maximum number of principals. Further principals are refused.
     pub max_principals: usize,
     /// The maximum number of rejections in the history of an instance. Older rejections are removed
     /// and counted.
     pub max_rejections_per_instance: u64,
-    /// The maximum size of those rejections, in bytes.
+    /// The maximum total size of the rejections in the history of an instance, in bytes.
     pub max_rejection_bytes_per_instance: u64,
     /// The size at which a block of the event log is full, in bytes. Blocks are the unit of
     /// reading, compression and eviction.
     pub event_block_bytes: usize,
-    /// The largest context that an event stores whole, in logical bytes. A larger one is stored as
-    /// a difference from an earlier one. Small contexts compress well, and need no further lookup.
+    /// The largest context that the event log stores in full, in uncompressed bytes. A larger one
+    /// is stored as a diff against an earlier context, which costs an extra lookup to read.
     pub max_whole_context_bytes: usize,
     /// The maximum number of instances that one log entry adds to a new index. At least 1.
     pub max_instances_per_build_step: usize,
-    /// The work after which no further command of a group is applied in the same log entry, in
-    /// the units of [`quorate_definition::meter`].
+    /// The budget for one group of commands, in the units of [`quorate_definition::meter`]. Once it
+    /// is spent, the log entry applies no further command of the group.
     pub max_units_per_group: usize,
-    /// The maximum number of edges in the statistics of a machine. Transitions along further edges
-    /// are counted as dropped.
+    /// The maximum number of edges (distinct transitions) in the statistics of one machine.
+    /// Transitions along further edges are counted as dropped.
     pub max_edges_per_machine: usize,
-    /// The maximum number of edges in the statistics of all machines. They stay in memory.
+    /// The maximum number of edges (distinct transitions) in the statistics of all machines.
     pub max_edges: usize,
     /// The maximum number of instances of one machine whose timers one log entry fires.
     /// At least 1.
     pub max_instances_per_timer_step: usize,
-    /// The work after which an instance's remaining overdue timers and deferred events are left to
-    /// a later entry, in the units of a [`Meter`](crate::Meter). Nothing overtakes them.
+    /// The budget for catching up one instance in one log entry, in the units of a
+    /// [`Meter`](crate::Meter). Overdue work beyond it runs in a later entry, before newer events.
     pub catch_up_budget: usize,
     /// The maximum number of instances that one step of a bulk job changes. At least 1.
     pub max_instances_per_bulk_step: usize,
-    /// The maximum number of incidents or tasks in one step of a bulk job. It is also the most of
-    /// each kind of background work that one log entry does for a task queue, such as ending
-    /// leases. At least 1.
+    /// The maximum number of incidents or tasks in one step of a bulk job. It also caps each kind
+    /// of background work, such as expiring leases, that one log entry does for a task queue. At
+    /// least 1.
     pub max_tasks_per_step: usize,
-    /// The work that one log entry may spend on ending attempts of tasks, and again on starting
-    /// them, in the units of a [`Meter`](crate::Meter). A small task costs about 150. At least 1.
+    /// The budget of one log entry for ending task attempts, and separately for starting them, in
+    /// the units of a [`Meter`](crate::Meter). A small task costs about 150. At least 1.
     pub task_budget: usize,
-    /// The maximum number of ready tasks that the record of their key lists. More of them save
-    /// seeks, but are copied with every change to a task of the key. At least 1.
+    /// The maximum number of ready tasks that are listed inline in the record of a task key. A
+    /// longer list saves seeks, but is copied whenever a task of that key changes. At least 1.
     pub max_tasks_in_key_record: usize,
-    /// If no entry comes within this many milliseconds after a wake entry is due, the cluster
-    /// counts as frozen, and each lease runs for its full length again. Set it where wake entries
-    /// follow a real clock. With `None`, the default, the caller may skip time.
+    /// How late a wake entry may be, in milliseconds, before the cluster assumes an outage and
+    /// restarts every task lease at its full length. Set this if wake entries follow a real clock.
+    /// `None`, the default, disables the check, so that the caller can skip time.
     pub max_timer_lag_ms: Option<u64>,
     /// The work that one wake entry does for all machines together, in the units of a
     /// [`Meter`](crate::Meter). A timer, a message or a small child costs about 100. At least 1.
@@ -67,20 +67,20 @@ pub struct Limits {
     pub max_items_per_step: usize,
     /// The maximum number of a machine's waiting jobs that one log entry retries. At least 1.
     pub max_retries_per_step: usize,
-    /// The pause before the next retry if none of those jobs made progress, in milliseconds.
+    /// The pause before retrying a machine's waiting jobs after a fruitless retry, in milliseconds.
     pub retry_pause_ms: u64,
     /// The maximum number of events that callers can defer in an instance. More are rejected.
     pub max_deferred_events: usize,
-    /// The number of segments that are evicted from the feed after one command, or in one timer
-    /// entry. A command that has filled blocks of the event log evicts more, in proportion. At
-    /// least 1.
+    /// How many segments are evicted from the feed after one command or in one wake entry. A
+    /// segment is one machine's events in one block of the event log. A command that fills blocks
+    /// evicts proportionally more. At least 1.
     pub max_evictions: usize,
-    /// The work that one wake entry spends on removing garbage from the event log, in the units
-    /// of a [`Meter`](crate::Meter). It spends as much on the expired records of streams, and on
-    /// those of deleted ones. An event or a record costs about 10. At least 1.
+    /// The budget of one wake entry for garbage collection, in the units of a
+    /// [`Meter`](crate::Meter). It applies separately to the event log, to expired stream records
+    /// and to deleted streams. An event or a record costs about 10. At least 1.
     pub sweep_budget: usize,
-    /// The number of revisions between skip pointers, from which a page of a long history can be
-    /// read. At least 1. It must never change for a stored state.
+    /// The number of revisions between skip pointers, which let a query start in the middle of a
+    /// long history. At least 1. It must not change once data has been stored.
     pub skip_pointer_interval: u64,
 }
 

@@ -20,8 +20,8 @@ use crate::transition::{
     write_decided,
 };
 
-/// Runs [`Job::Deliver`], and returns whether the message must wait. The block handle is set if
-/// the job was blocked.
+/// Runs [`Job::Deliver`], and returns whether the message must wait because of a transient error.
+/// `block` is `Some` if the job is a retry of blocked work.
 pub(crate) fn deliver_message(
     apply: &mut Apply<'_>,
     message: Box<Message>,
@@ -62,7 +62,7 @@ fn propose_message(apply: &mut Apply<'_>, message: &Message) -> Result<(), Reaso
             }
             Source::Instance(origin)
         }
-        // The original receiver is gone, and its id may belong to another instance by now.
+        // Reject a client's deferred event if its receiver was deleted: the id may be reused.
         Sender::Caller { receiver, .. } if load_current_at(apply, receiver).is_none() => {
             return Err(not_found(apply, machine, id).reason);
         }
@@ -80,8 +80,8 @@ fn propose_message(apply: &mut Apply<'_>, message: &Message) -> Result<(), Reaso
     propose_or_create(apply, &proposal, source).map(drop).map_err(|rejected| rejected.reason)
 }
 
-/// Runs [`Job::Return`]. Unless the sender handles `send.rejected`, the message becomes an
-/// incident.
+/// Runs [`Job::Return`]: tells the sender that its message was rejected. Unless the sender handles
+/// `send.rejected`, the message becomes an incident.
 pub(crate) fn return_message(
     apply: &mut Apply<'_>,
     message: Box<Message>,
@@ -131,7 +131,7 @@ fn tell_sender(
             write_decided(apply, &mut sender, decided);
             Ok(true)
         }
-        // An `ignore` counts as handling, even for messages that an instance sent as it ended.
+        // No transition matched, but an `ignore` also counts as handling `send.rejected`.
         Err(reason) if is_unhandled(&reason) => {
             // In a final state no guards are evaluated, so only an unconditional `ignore`
             // counts.

@@ -6,15 +6,15 @@
 use quorate_api::storage::{StorageChange, StorageSettings};
 use serde::{Deserialize, Serialize};
 
-/// The minimum time between two steps of a loop above the quota. Timeouts and the outcomes of tasks
-/// cannot be rejected, and one that leads back to its state would otherwise fill the disk.
+/// The minimum delay between the transitions of a looping instance while the storage quota is
+/// exceeded. Timeouts and task outcomes cannot be rejected, so such a loop could fill the disk.
 pub(crate) const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
 
-/// The storage settings, and what counts towards the quota.
+/// The storage settings, and the number of bytes that count towards the storage quota.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Quota {
     settings: StorageSettings,
-    /// The logical size of everything but definitions.
+    /// The uncompressed size of all stored data except definitions.
     data_bytes: u64,
     /// The part of `data_bytes` that queued and blocked jobs use.
     job_bytes: u64,
@@ -41,7 +41,7 @@ impl Quota {
         self.job_bytes
     }
 
-    /// Like [`resize`](Self::resize), for a job.
+    /// Like [`resize`](Self::resize), but for the record of a job: also updates `job_bytes`.
     pub(crate) fn resize_job(&mut self, old_bytes: u64, new_bytes: u64) {
         self.job_bytes = self.job_bytes - old_bytes + new_bytes;
         self.resize(old_bytes, new_bytes);

@@ -22,15 +22,16 @@ pub struct RepairCommand {
     pub machine: String,
     /// What to do with each incident.
     pub action: RepairAction,
-    /// Only these incidents, at most [`api::MAX_REPAIR_IDS`]. If there are none, all that match the
-    /// filter.
+    /// The ids of the incidents to repair, at most [`api::MAX_REPAIR_IDS`]. If the list is empty,
+    /// all incidents that match `filter` are repaired.
     pub ids: Vec<u64>,
-    /// Only the incidents that match this.
+    /// Only incidents that match this filter are repaired.
     #[serde(with = "FilterDef")]
     pub filter: IncidentFilter,
 }
 
-/// The log encoding of a filter. Its JSON form omits unset fields; postcard cannot.
+/// The encoding of `IncidentFilter` in the log. The type's own encoding omits unset fields, which
+/// postcard does not support.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "IncidentFilter")]
 struct FilterDef {
@@ -57,7 +58,7 @@ impl RepairCommand {
         if rerun && action != api::RepairAction::Retry {
             return Err(malformed("rerun")("needs the action `retry`"));
         }
-        // An empty list of ids must not select every incident by accident.
+        // Require either ids or a filter, so that an empty list cannot select every incident.
         if ids.is_empty() == filter.is_none() {
             return Err(CheckError::Malformed {
                 detail: "give either `ids` or `filter`".to_owned(),
@@ -77,7 +78,8 @@ impl RepairCommand {
     }
 
     fn selects(&self, incident: &Blocked) -> bool {
-        // Resolving a failed `onDone` replaces a real output, so a filter must ask for that kind.
+        // `Resolve` on a failed transition overwrites a real output, so it applies only if the
+        // command names the incident's id or kind.
         let replaces_output = matches!(self.action, RepairAction::Resolve(_))
             && incident.subject.kind == WorkKind::Transition;
         let is_explicit = !self.ids.is_empty() || self.filter.kind.is_some();
@@ -102,8 +104,8 @@ impl RepairCommand {
     }
 }
 
-/// Returns the number of the next incident that a command may select. An explicit id beyond
-/// `rest` is returned too, so that it is reported as missing.
+/// Returns the number of the next incident in the range `rest` that `command` may select. An
+/// explicitly listed id beyond the range is returned too, so that it is reported as missing.
 pub(crate) fn next_incident(
     apply: &Apply<'_>,
     command: &RepairCommand,
@@ -149,7 +151,7 @@ pub(crate) fn describe_with_input(apply: &mut Apply<'_>, incident: Blocked) -> a
     api::Incident { input, ..incident.describe_incident() }
 }
 
-/// Reads an incident. Those of a purged instance count as gone, even before a job removes them.
+/// Reads an incident. Returns `None` if its instance was purged, even if the record still exists.
 fn read_incident(apply: &Apply<'_>, machine: &str, number: u64) -> Option<Blocked> {
     Blocked::read(&apply.db.storage, machine, Status::Incident, number, apply.meter)
         .filter(|it| !apply.db.events.was_purged(&apply.db.storage, &it.subject.instance))
@@ -163,7 +165,7 @@ fn repair_incident(
     let owner = &selected.subject.instance;
     let number = selected.block.number;
     (apply.on_step)(Choice::Repair(number));
-    // An overdue timer may cancel the work.
+    // Catch up the instance first, because an overdue timer may cancel the failed work.
     let caught_up = catch_up(apply, &owner.machine, &owner.id)?;
     let Blocked { job, block, .. } =
         read_incident(apply, &owner.machine, number).ok_or(Reason::IncidentNotFound)?;

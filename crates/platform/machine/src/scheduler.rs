@@ -24,22 +24,21 @@ use crate::transition::{
 };
 use crate::worker::catch_up_queues;
 
-/// The most machines that one entry serves, so that each has enough budget for a useful step.
+/// The maximum number of machines served in one wake entry, so that each has a useful budget.
 const MAX_TURNS: usize = 32;
 
-/// The metadata of the scheduler.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Scheduler {
-    /// The machine that had the last turn. The next entry starts with the one after it.
+    /// The machine that was served last. The next wake entry starts with the machine after it.
     last_turn: Arc<str>,
     pub(crate) bulk_jobs: BulkJobs,
 }
 
-/// Work of one machine that is due.
+/// A kind of background work that is due in one machine.
 enum Due {
     Waiting,
-    /// This many jobs were queued when the entry began. Later jobs are left to the next entry, so
-    /// that a loop of messages cannot starve other commands.
+    /// Queued jobs, with their number when the wake entry began. Jobs that are added later run in
+    /// the next entry, so that a loop of messages cannot starve other commands.
     Jobs(u64),
     Timers,
     TaskQueues(Vec<QueueId>),
@@ -48,7 +47,7 @@ enum Due {
 }
 
 impl Scheduler {
-    /// The log time at which some machine has work to do.
+    /// Returns the log time at which background work is next due in any machine.
     pub(crate) fn wake_at_ms(&self, db: &Database) -> Option<u64> {
         let backlogs = db
             .jobs
@@ -58,7 +57,7 @@ impl Scheduler {
             .map(|machine| (machine, db.now_ms()));
         let running =
             backlogs.chain(retries(db)).filter(|(machine, _)| !db.suspensions.contains(machine));
-        // Report a deadline of 0 (released deferred events) as now, not as decades of lag.
+        // Map a deadline of 0, which marks deferred events as due, to now. It would look like lag.
         let deadline_ms =
             db.next_deadline_ms().map(|at_ms| if at_ms == 0 { db.now_ms() } else { at_ms });
         running
@@ -96,7 +95,7 @@ impl Scheduler {
 }
 
 fn retries(db: &Database) -> impl Iterator<Item = (&Arc<str>, u64)> {
-    // Do not pause under a test clock: the pause would last until the test advances it.
+    // Skip the retry pause under a test clock, where it would last until the test moves the clock.
     let pause_ms = if db.test_clock.is_some() { 0 } else { db.limits().retry_pause_ms };
     db.blocked.retries(db.now_ms(), pause_ms)
 }
@@ -160,7 +159,8 @@ fn retry_waiting(apply: &mut Apply<'_>, machine: &Arc<str>) {
             break;
         }
     }
-    // New events count as progress too: a run can create some children, and then block again.
+    // Progress means new events or a changed number of waiting jobs. Events count because a run can
+    // create some children and then block again.
     if apply.db.events.next_id() != next_event
         || apply.db.blocked.len_of(machine, Status::Waiting) != waiting
     {
@@ -170,8 +170,8 @@ fn retry_waiting(apply: &mut Apply<'_>, machine: &Arc<str>) {
     }
 }
 
-/// Runs a job, unless it would overtake a waiting job of its channel. The block handle is set
-/// if the job was blocked.
+/// Runs a job, or holds it back if an earlier job with the same sender and receiver is waiting.
+/// `block` is `Some` if the job is a retry of blocked work.
 pub(crate) fn run_job(
     apply: &mut Apply<'_>,
     machine: &Arc<str>,
@@ -193,7 +193,7 @@ pub(crate) fn run_job(
     }
 }
 
-/// Runs a job, and returns whether it now blocks its channel.
+/// Runs a job. Returns true if it must wait, and so blocks later jobs to the same receiver.
 fn attempt_job(
     apply: &mut Apply<'_>,
     machine: &Arc<str>,

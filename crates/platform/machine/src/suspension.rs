@@ -1,5 +1,5 @@
-//! Suspended machines: those that an operator has suspended because their background work panics
-//! (ADR 92), or all of them while a restored cluster is paused (ADR 107).
+//! Tracks suspended machines. An operator suspends a machine whose background work panics (ADR 92).
+//! All machines count as suspended while a restored cluster is paused (ADR 107).
 //!
 //! All background work skips suspended machines. It also records which machine it is working for,
 //! so that a panic can name the machine to suspend.
@@ -12,19 +12,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Reason;
 
-/// The metadata of suspensions. A clone is cheap.
+/// The set of suspended machines, and the owner of the running background work. Cheap to clone.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Suspensions {
     /// The suspended machines, by name rather than id, because a machine's work can outlive it.
     machines: Arc<BTreeSet<String>>,
-    /// Suspends housekeeping and all machines, including those that are defined meanwhile.
+    /// Whether all background work is suspended, even that of machines defined during the pause.
     pub(crate) is_cluster_paused: bool,
-    /// The owner of the running work. It is `None` between entries, unless a panic has left it set.
+    /// The owner of the running background work. `None` between log entries, except after a panic.
     #[serde(skip)]
     running: Option<Owner>,
 }
 
-/// To whom a piece of background work belongs.
+/// The owner of a piece of background work: a machine, or `Housekeeping` if it belongs to none.
 #[derive(Clone, Debug)]
 pub(crate) enum Owner {
     Machine(Arc<str>),
@@ -36,7 +36,6 @@ impl Suspensions {
         self.is_cluster_paused || self.machines.contains(machine)
     }
 
-    /// Fails if `machine` is suspended or the cluster is paused.
     pub(crate) fn check_running(&self, machine: &str) -> Result<(), Reason> {
         if self.is_cluster_paused {
             Err(Reason::ClusterPaused)
@@ -60,7 +59,8 @@ impl Suspensions {
         Arc::make_mut(&mut self.machines).remove(machine)
     }
 
-    /// Notes that work of `machine` begins. Pass the result to [`end_work`](Self::end_work).
+    /// Marks `machine` as the owner of the running background work, so that a panic can be
+    /// attributed to it. Pass the result to [`end_work`](Self::end_work).
     #[must_use]
     pub(crate) fn begin_work(&mut self, machine: &Arc<str>) -> Option<Owner> {
         self.running.replace(Owner::Machine(Arc::clone(machine)))
@@ -72,14 +72,13 @@ impl Suspensions {
         self.running.replace(Owner::Housekeeping)
     }
 
-    /// Restores the owner that was current before the matching `begin_work` or
-    /// `begin_housekeeping`.
+    /// Ends a piece of background work, and restores `outer` as the owner of the running work.
     pub(crate) fn end_work(&mut self, outer: Option<Owner>) {
         self.running = outer;
     }
 
-    /// The name to suspend after a panic. `None` if no work was running, or it is already
-    /// suspended.
+    /// After a panic, returns the name of the machine (or housekeeping) whose work was running.
+    /// Returns `None` if no background work was running, or if its owner is already suspended.
     pub(crate) fn interrupted_work(&self) -> Option<&str> {
         let name = match self.running.as_ref()? {
             Owner::Machine(name) => name,

@@ -13,14 +13,14 @@ use crate::error::CheckError;
 
 /// Starts or moves the test clock. Times are in milliseconds since the Unix epoch.
 ///
-/// The command then does the work of a wake entry. Its outcome is
-/// [`Unknown`](crate::TableOutcome::Unknown) if the registry is left without a test clock.
+/// After that, the command runs background work like a wake entry. Its outcome is
+/// [`Unknown`](crate::TableOutcome::Unknown) if the registry ends up without a test clock.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ClockCommand {
     /// Installs a test clock permanently, unless the registry has one, or has machines or
     /// instances.
     Start {
-        /// What the clock shows at first.
+        /// The initial time of the test clock.
         time_ms: u64,
     },
     /// Moves the clock to the next time at which background work is due. It never moves back.
@@ -35,7 +35,7 @@ pub enum ClockCommand {
 impl ClockCommand {
     pub(crate) fn check(self) -> Result<(), CheckError> {
         let (ClockCommand::Start { time_ms } | ClockCommand::Step { until_ms: time_ms, .. }) = self;
-        // The time 0 is excluded, because it has a special meaning in the index of deadlines.
+        // Exclude the time 0, which marks deferred events as due in the index of deadlines.
         if (1..=MAX_TIME_MS).contains(&time_ms) {
             return Ok(());
         }
@@ -44,11 +44,10 @@ impl ClockCommand {
     }
 }
 
-/// The metadata of the test clock.
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct TestClock {
     pub(crate) now_ms: u64,
-    /// The real timestamp of the last entry.
+    /// The real timestamp of the last applied log entry.
     pub(crate) log_ms: u64,
 }
 
@@ -65,8 +64,8 @@ pub enum PendingWork {
         task: String,
         /// Whether a worker holds a lease on the task.
         is_leased: bool,
-        /// Whether quota and disk space are available. If not, a handler that appends cannot
-        /// finish.
+        /// Whether the cluster has storage quota and disk space left. If not, a handler that
+        /// appends to a stream cannot finish.
         is_within_quota: bool,
     },
 }

@@ -19,19 +19,19 @@ use crate::cost::WRITE_COST;
 use crate::storage::Storage;
 use crate::storage::key::{Feature, Key};
 
-/// The migrations of all releases. The number of each is its position, counted from 1, so only ever
-/// append to this list. It is empty because no release is published yet.
+/// The table migrations of all releases. A migration's number is its 1-based position, so only ever
+/// append to this list. The list is empty because no release has been published yet.
 pub(crate) const MIGRATIONS: &[StoreMigration] = &[];
 
-/// Rewrites all entries with one kind of key.
+/// A migration of the storage format, which rewrites all table entries with one kind of key.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct StoreMigration {
-    /// The feature level from which the cluster writes the new form.
+    /// The feature level at which the migration runs, and the cluster writes the new format.
     pub(crate) level: u16,
-    /// The first byte of the keys.
+    /// The first byte of the keys to migrate.
     pub(crate) kind: u8,
-    /// Converts one entry, given its key and its value. It also sees entries that have the new form
-    /// already, and must leave them alone.
+    /// Converts one table entry, given its key and value. The function is also called for entries
+    /// that are already in the new format, and must leave them unchanged.
     pub(crate) convert: fn(&mut Storage, &Slice, &Slice),
 }
 
@@ -42,12 +42,12 @@ pub(crate) struct Upgrade {
     complete: usize,
     /// The key at which the next migration resumes, if it has begun.
     resume_from: Option<Vec<u8>>,
-    /// The feature level of the last entry.
+    /// The cluster's feature level as of the last applied log entry.
     level: u16,
 }
 
 impl Upgrade {
-    /// Fails if a migration that is not in `known` has begun.
+    /// Loads the migration progress. Fails if a newer binary has begun a migration not in `known`.
     pub(crate) fn load(storage: &Storage, known: &[StoreMigration]) -> io::Result<Upgrade> {
         let upgrade: Upgrade = storage.load_metadata(&Feature::Upgrade.key())?;
         let begun = upgrade.complete.saturating_add(upgrade.resume_from.is_some().into());
@@ -67,7 +67,7 @@ impl Upgrade {
         known.get(self.complete).filter(|migration| migration.level <= self.level)
     }
 
-    /// Converts one batch of entries, within the budget of a wake entry.
+    /// Runs the pending migration on one batch of table entries, within a wake entry's budget.
     pub(crate) fn step(&mut self, storage: &mut Storage, known: &[StoreMigration]) {
         let Some(migration) = self.pending(known) else { return };
         let from = self.resume_from.take().unwrap_or_default();

@@ -22,24 +22,24 @@ use crate::instance::Database;
 use crate::storage::Storage;
 use crate::storage::audit::Audit;
 
-/// The metadata of access control. A clone is cheap.
+/// The in-memory state of access control: principals and replay protection. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Access {
     pub(crate) principals: Principals,
     used_signatures: UsedSignatures,
 }
 
-/// A signed proposal that may be applied.
+/// A signed proposal that has passed the signature and replay checks.
 pub(crate) struct Authenticated {
-    /// Its proposal has the roles of the signer.
+    /// The parsed content of the signed text, with the signer's roles set in its proposal.
     pub(crate) statement: Statement,
     pub(crate) public_key: [u8; 32],
 }
 
 impl Access {
-    /// Verifies a signed proposal, and checks that it is no replay.
+    /// Verifies the signature of a proposal, and checks that the proposal is not a replay.
     ///
-    /// A rejection here is not recorded in the instance's history, or any caller could flood it.
+    /// These rejections stay out of the instance's history, so that no caller can flood it.
     pub(crate) fn authenticate(
         &self,
         db: &Database,
@@ -69,7 +69,7 @@ impl Access {
         self.used_signatures.insert(db, text, statement);
     }
 
-    /// Forgets some of the signatures that would be refused as expired anyway.
+    /// Deletes a batch of expired signatures, which replay detection no longer needs.
     pub(crate) fn expire_signatures(&mut self, db: &mut Database, meter: &Meter) {
         self.used_signatures.expire(db, meter);
     }

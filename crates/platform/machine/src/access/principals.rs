@@ -1,6 +1,6 @@
 //! Principals: the users and services that may access the cluster, with their roles.
 //!
-//! They are replicated, so every node refuses a revoked token. Only the SHA-256 of a token is
+//! Principals are replicated, so every node refuses a revoked token. Only the SHA-256 of a token is
 //! stored.
 
 use quorate_api::access::{Grant, NameError, Role, check_principal, roles_for};
@@ -60,8 +60,8 @@ pub enum AccessChange {
     },
 }
 
-/// The caller that asks for an [`AccessChange`]. It carries everything that depends on the settings
-/// of a node, so that all nodes reach the same decision.
+/// The caller that asks for an [`AccessChange`]. The command carries these facts, which depend on
+/// the receiving node's settings, so that all nodes reach the same decision.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Requester {
     /// The caller's name, if its role comes from the principals. `None` for nodes and for operators
@@ -69,8 +69,8 @@ pub struct Requester {
     pub name: Option<String>,
     /// The SHA-256 of the caller's token. `None` for a certificate.
     pub token: Option<Hash>,
-    /// Whether the settings name an operator (`access.operators`). If so, the table does not need
-    /// one.
+    /// Whether the node's settings name an operator (`access.operators`). If so, the replicated
+    /// principals need not include an operator.
     pub has_static_operator: bool,
 }
 
@@ -96,7 +96,6 @@ impl Principal {
 pub struct Principals(#[serde(with = "crate::storage::record::map")] SharedMap<String, Principal>);
 
 impl Principals {
-    /// The roles of a principal for a machine.
     pub(super) fn roles(&self, name: &str, machine: &str) -> Vec<String> {
         self.get(name).map_or_else(Vec::new, |principal| roles_for(&principal.grants, machine))
     }
@@ -131,10 +130,10 @@ impl Principals {
         self.iter().any(|(name, principal)| name != except && principal.is_permanent_operator())
     }
 
-    /// Returns why `requester` may not make this change, if so.
+    /// Returns the reason to refuse `change` from `requester`, or `None` if it is allowed.
     ///
-    /// This must run in `apply`: two changes that are harmless alone can together empty the table,
-    /// which makes every client certificate an operator.
+    /// This check must run in `apply`: two concurrent changes that are harmless alone can together
+    /// remove all principals, which makes every client certificate an operator.
     pub(crate) fn authorize(
         &self,
         change: &AccessChange,
@@ -152,8 +151,8 @@ impl Principals {
         match change {
             AccessChange::Key { .. } => None,
             AccessChange::Add { name, principal } if principal.is_permanent_operator() => {
-                // Adding the first principal revokes the rights of all other certificates, so it
-                // must be the caller's own certificate.
+                // Refuse a first principal that is not the caller's own certificate. Adding it
+                // revokes the rights of all other certificates, and would lock the caller out.
                 let is_other = |caller: &String| caller != name || principal.token.is_some();
                 (is_open && requester.name.as_ref().is_some_and(is_other))
                     .then_some(TableOutcome::Lockout)
@@ -165,7 +164,6 @@ impl Principals {
         }
     }
 
-    /// Applies a validated change to the principals.
     pub(crate) fn apply(&mut self, change: AccessChange, max_principals: usize) -> TableOutcome {
         match change {
             AccessChange::Revoke { name } => {
@@ -245,7 +243,7 @@ impl AccessChange {
 /// The maximum number of roles of one principal.
 pub const MAX_GRANTS: usize = 16;
 
-/// Returns the principal in the actor of a command: `alice` for both `alice` and `alice for bob`.
+/// Extracts the principal's name from a command's actor: `alice` from `alice` or `alice for bob`.
 pub fn principal_of(actor: &str) -> &str {
     actor.split_once(" for ").map_or(actor, |(principal, _)| principal)
 }

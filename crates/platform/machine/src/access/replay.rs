@@ -1,10 +1,10 @@
-//! The signed proposals that were applied and have not expired, to detect replays. The cache of
-//! replies cannot do that, because it forgets old requests.
+//! Detects replays of signed proposals, by storing each applied one until its signature expires.
+//! The reply cache is not enough for this, because it evicts old requests.
 //!
-//! A signature is forgotten once it has expired. A restore can set log time back to before that, so
-//! the latest forgotten expiry is kept, and signatures that expire no later are rejected. It is
-//! kept per cluster id in the signed texts: a key that is created after the restore has a new id,
-//! and so is not affected.
+//! A restore from a backup can set log time back, and so make a deleted signature valid again. The
+//! latest expiry among the deleted signatures is therefore kept, and signatures that expire no
+//! later are rejected. That expiry is kept per signed cluster id, so it does not affect keys that
+//! are created after the restore, which have a new cluster id.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,15 +21,15 @@ use crate::storage::Storage;
 use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind, last_number, text_of};
 
-/// The logical size of a remembered signature.
+/// The bytes that one stored signature counts against the storage quota.
 const SIGNATURE_BYTES: u64 = 80;
 const MAX_EXPIRED_PER_COMMAND: usize = 256;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct UsedSignatures {
-    /// No remembered signature expires before this time. `None` if there is none.
+    /// The earliest expiry among the stored signatures, or `None` if none is stored.
     next_expiry_ms: Option<u64>,
-    /// The latest expiry of any signature that was used and then forgotten, by cluster id.
+    /// For each cluster id, the latest expiry among the used signatures that have been deleted.
     forgotten_ms: Arc<BTreeMap<String, u64>>,
 }
 
@@ -61,7 +61,7 @@ impl UsedSignatures {
         Ok(())
     }
 
-    /// Remembers a signed text that has passed [`check`](Self::check).
+    /// Stores the hash of a signed text that has passed [`check`](Self::check), to detect replays.
     pub(super) fn insert(&mut self, db: &mut Database, text: &str, statement: &Statement) {
         let until_ms = statement.until_ms;
         db.storage.insert(signature_key(text, until_ms), statement.cluster.as_str().into());

@@ -1,5 +1,5 @@
 //! Signed proposals. The command consists only of a JSON text and its signature, and the registry
-//! reads the proposal from that text. So no node can change the proposal unnoticed. The history
+//! parses the proposal from that text, so no node can change the proposal unnoticed. The history
 //! keeps the text and the signature as proof.
 //!
 //! Each signature is checked twice: by the node that receives the proposal, and in `apply` on every
@@ -35,8 +35,8 @@ pub struct SignedProposal {
     pub signature: [u8; 64],
 }
 
-/// serde has no encoding for arrays this long, so a signature is stored as its two halves, `R` and
-/// `S` (RFC 8032, section 5.1.6).
+/// Serializes a 64-byte signature as its two halves, `R` and `S` (RFC 8032, section 5.1.6), because
+/// serde does not support arrays of more than 32 elements.
 mod signature {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -71,8 +71,8 @@ pub fn verify_signature(public_key: &[u8; 32], text: &str, signature: &[u8; 64])
     UnparsedPublicKey::new(&ED25519, public_key).verify(text.as_bytes(), signature).is_ok()
 }
 
-/// `SignedText` with its `data` left as text. Going through `serde_json::Value` would make `apply`
-/// depend on serde_json's features.
+/// Mirrors the API's `SignedText`, but keeps the event data as raw JSON. Parsing the data into a
+/// `serde_json::Value` would make `apply` depend on serde_json's Cargo features.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object")]
 struct RawSignedText<'a> {
@@ -139,7 +139,7 @@ impl SignedProposal {
     /// Returns the signer's public key.
     ///
     /// # Errors
-    /// The first check that fails.
+    /// Fails if the key is unknown, the signature or cluster id is wrong, or the role is missing.
     pub fn verify(
         &self,
         statement: &Statement,

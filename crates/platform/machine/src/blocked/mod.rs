@@ -1,8 +1,8 @@
 //! Blocked work: accepted work that cannot run now (`docs/reference/incidents.md`, ADR 99).
 //!
-//! After a transient error, the work is *waiting*, and the scheduler retries it. Otherwise it is an
-//! *incident*, and an operator must repair it. Both have the same record, which holds the job.
-//! [`BlockedWriter::block`] is the one function that decides between them.
+//! After a transient error, the work is *waiting*, and the scheduler retries it. After any other
+//! error it is an *incident*, which an operator must repair. Both kinds are stored with the job
+//! that retries them. Only [`BlockedWriter::block`] decides which kind a failure becomes.
 //!
 //! | file | contents |
 //! |---|---|
@@ -27,18 +27,18 @@ use crate::job::OpenWork;
 use crate::quota::Quota;
 use crate::storage::{SharedMap, Storage};
 
-/// The metadata of blocked work. It grows with the definitions, not with the work. A clone is
-/// cheap.
+/// The in-memory counters of blocked work. Their size grows with the number of definitions, not
+/// with the amount of work. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BlockedWork {
-    /// The machines that have blocked work, by name, because work can outlive its machine.
+    /// Counts the blocked work per machine. The key is the name, as work can outlive its machine.
     #[serde(with = "crate::storage::record::map")]
     machines: SharedMap<Arc<str>, Backlog>,
     last_number: u64,
-    /// The version dependencies of waiting jobs. `failed_work` has those of incidents.
+    /// Counts waiting jobs by the machine version they need. `failed_work` does so for incidents.
     pub(crate) waiting_work: OpenWork,
     pub(crate) failed_work: OpenWork,
-    /// A counter of the changes that may have removed the cause of a wait.
+    /// Counts state changes that may unblock waiting work. Retries back off while it is constant.
     changes: u64,
     /// The incident events that the current command has yet to add to the feed. They are buffered,
     /// because an incident can arise in the middle of a transition, whose own event must come
@@ -47,7 +47,7 @@ pub(crate) struct BlockedWork {
     notices: rpds::VectorSync<Notice>,
 }
 
-/// The blocked work of one machine.
+/// One machine's counts of incidents and waiting work, and the progress of its retries.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 struct Backlog {
     incidents: u64,
@@ -64,7 +64,7 @@ pub(crate) struct Notice {
     pub(crate) code: String,
 }
 
-/// Changes blocked work.
+/// Blocks and unblocks work, and keeps its records, counters and quota usage consistent.
 pub(crate) struct BlockedWriter<'a> {
     work: &'a mut BlockedWork,
     storage: &'a mut Storage,
@@ -84,7 +84,7 @@ impl BlockedWork {
         BlockedWriter { work: self, storage, quota, meter, entry }
     }
 
-    /// The highest number given to blocked work so far.
+    /// The last sequence number assigned to an incident or to waiting work.
     pub(crate) fn last_number(&self) -> u64 {
         self.last_number
     }
@@ -97,7 +97,7 @@ impl BlockedWork {
         self.notices.push_back_mut(notice);
     }
 
-    /// Drains the notices. Returns `None` if there are none, which saves an allocation per command.
+    /// Drains the buffered incident events, or returns `None` (without allocating) if empty.
     pub(crate) fn take_notices(&mut self) -> Option<rpds::VectorSync<Notice>> {
         (!self.notices.is_empty()).then(|| std::mem::take(&mut self.notices))
     }

@@ -16,7 +16,7 @@ use crate::storage::key::{last_number, text_of};
 use crate::storage::record::decode;
 use crate::storage::{Storage, broken_invariant};
 
-/// The most causes that are listed for one machine. Handlers can invent any number of codes.
+/// The maximum number of incident causes listed per machine, since error codes are unbounded.
 const MAX_CAUSES: usize = 1_000;
 
 impl Blocked {
@@ -34,8 +34,8 @@ impl Blocked {
             && matches(&filter.code, self.failure.code())
     }
 
-    /// Iterates over the numbers of a machine's blocked work, or only that of the instances with
-    /// one id, starting with `first`.
+    /// Iterates over the sequence numbers of a machine's blocked work with `status`, from `first`
+    /// upwards. If `id` is given, only the work of instances with that id is included.
     pub(crate) fn numbers(
         storage: &Storage,
         machine: &str,
@@ -50,7 +50,7 @@ impl Blocked {
         storage.scan_from(&prefix, &prefix.clone().number(first)).map(|(key, _)| last_number(&key))
     }
 
-    /// Returns a page of the work that matches a filter, and the first number of the next page.
+    /// Returns a page of the blocked work that matches `filter`, and the next page's `first`.
     pub(crate) fn page(
         storage: &Storage,
         machine: &str,
@@ -116,7 +116,7 @@ impl Blocked {
 }
 
 impl BlockedWork {
-    /// Returns the counts of each machine that has blocked work, sorted by name.
+    /// Returns the numbers of incidents and of waiting jobs per machine, sorted by machine name.
     pub(crate) fn counts(&self) -> impl Iterator<Item = api::BlockedCounts> {
         self.machines.iter().map(|(machine, backlog)| api::BlockedCounts {
             machine: machine.to_string(),
@@ -147,7 +147,7 @@ impl BlockedWork {
         causes
     }
 
-    /// Reads the oldest work of an instance that became blocked at the log index `from_index` or later.
+    /// Reads an instance's work that became blocked at log index `from_index` or later.
     pub(crate) fn of_instance(
         &self,
         storage: &Storage,

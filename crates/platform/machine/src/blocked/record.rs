@@ -1,4 +1,4 @@
-//! What is stored for blocked work. It counts towards the quota.
+//! The records and indexes of blocked work. They count towards the storage quota.
 //!
 //! | key | value |
 //! |---|---|
@@ -30,17 +30,17 @@ const BY_INSTANCE: u8 = kind::BLOCKED + 1;
 const BY_ANCESTOR: u8 = kind::BLOCKED + 2;
 const CAUSE: u8 = kind::BLOCKED + 3;
 
-/// The logical size of the keys of one record.
+/// The bytes that the keys of one blocked-work record count against the storage quota.
 const KEY_BYTES: u64 = 128;
 
-/// A block handle. The owner of blocked work keeps it, to unblock the work when that is done or
-/// cancelled.
+/// Identifies the record of a piece of blocked work. The owner of the work, such as an instance,
+/// keeps the handle, so that it can remove the record once the work is done or cancelled.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct BlockHandle {
     status: Status,
     pub(crate) number: u64,
     pub(super) since_ms: u64,
-    /// How often the work has failed as an incident.
+    /// The number of times that the work has failed as an incident. 0 for waiting work.
     pub(super) failures: u32,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Subject {
     /// The instance that has caused the work.
     pub(crate) instance: Address,
     pub(crate) ancestors: Vec<EventId>,
-    /// The path of the state that the work belongs to, or empty.
+    /// The path of the state that the blocked work belongs to, or empty if it belongs to none.
     pub(crate) state: Arc<str>,
     /// The name of the invocation, the timer or the event.
     pub(crate) name: Arc<str>,
@@ -71,7 +71,7 @@ pub(crate) struct Blocked {
     pub(crate) subject: Subject,
     pub(crate) failure: Failure,
     pub(super) failed_ms: u64,
-    /// The log index of the entry in which the work became blocked under this number.
+    /// The log index at which the work became blocked. Only a change of status resets it.
     pub(crate) since_index: u64,
     /// The job that retries the work.
     pub(crate) job: Job,
@@ -154,9 +154,9 @@ impl Blocked {
 }
 
 impl BlockedWriter<'_> {
-    /// Blocks failed work: as waiting if the failure is transient, and otherwise as an incident.
-    /// `previous` is the block handle from an earlier failure of the same work, whose number is
-    /// kept.
+    /// Records failed work as waiting if the failure is transient, and otherwise as an incident.
+    /// `previous` is the handle from an earlier failure of the same work. If the status is the same
+    /// as then, the work keeps its sequence number.
     pub(crate) fn block(
         &mut self,
         subject: Subject,
@@ -204,7 +204,6 @@ impl BlockedWriter<'_> {
         }
     }
 
-    /// Removes and returns the record, if there is one.
     fn remove(&mut self, machine: &str, block: BlockHandle) -> Option<Blocked> {
         let key = records_of(machine, block.status).number(block.number);
         let record = self.storage.get(&key)?;
@@ -255,7 +254,7 @@ impl BlockedWriter<'_> {
 }
 
 impl BlockedWork {
-    /// Recounts the blocked work, and returns it.
+    /// Checks the counters and indexes of blocked work against its records, which it returns.
     pub(crate) fn audit(&self, storage: &Storage, audit: &mut Audit) -> Vec<Blocked> {
         let mut all = Vec::new();
         let mut causes: BTreeMap<Slice, u64> = BTreeMap::new();

@@ -1,10 +1,10 @@
 //! Schedules the retries of waiting work.
 //!
-//! Waiting work is polled rather than woken, so no wake-up can be missed. Each machine retries its
-//! waiting work in *rounds*, oldest first. It *pauses* briefly after a batch without progress,
-//! which bounds the cost of any backlog. It *rests* after a whole round during which nothing
-//! changed in the cluster. Rests end too, because a guard can read the time, but they back off
-//! exponentially.
+//! Waiting work is polled rather than woken, so no wake-up can be missed. A *round* is one pass
+//! over a machine's waiting work, oldest first. The machine *pauses* briefly after a batch of
+//! retries without progress, which bounds the cost of a backlog. It *rests*, with exponential
+//! backoff, after a whole round during which nothing changed in the cluster. It must still retry
+//! eventually, because a guard can depend on the time.
 
 use std::sync::Arc;
 
@@ -17,27 +17,28 @@ use crate::quota::LOOP_PAUSE_MS_OVER_QUOTA;
 use crate::storage::key::last_number;
 use crate::storage::record::decode;
 
-/// The length of the first rest. It equals the pause of a throttled loop, which can then proceed.
+/// The initial backoff between passes over waiting work. It equals the delay imposed on a looping
+/// instance over the storage quota, so that the instance can proceed at the next retry.
 const FIRST_REST_MS: u64 = LOOP_PAUSE_MS_OVER_QUOTA;
 
 /// A machine's progress in retrying its waiting work.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Round {
-    /// The number from which the round continues, or 0 between rounds.
+    /// The sequence number of the next waiting work to retry, or 0 if no pass is in progress.
     next: u64,
-    /// The last number of the round, fixed at its start, so that new arrivals cannot starve the
-    /// oldest work.
+    /// The highest sequence number that the current pass over the waiting work retries. It is fixed
+    /// when the pass starts, so that new arrivals cannot starve the oldest work.
     last: u64,
-    /// The count of changes when the round began. `None` before the first round.
+    /// The value of `BlockedWork::changes` when the latest pass of retries began, if any has.
     changes: Option<u64>,
-    /// The log time at which the last pause began.
+    /// The log time at which the machine last paused its retries.
     paused_ms: u64,
-    /// The length of the rest that follows if nothing changes.
+    /// The backoff before the next pass of retries, if the state does not change in the meantime.
     rest_ms: u64,
 }
 
 impl BlockedWork {
-    /// Records a change that may have ended a wait.
+    /// Records a state change that may unblock waiting work, which ends the backoff of its retries.
     pub(crate) fn note_change(&mut self) {
         // Count only while work is blocked, so that a rejected command otherwise changes nothing.
         if !self.machines.is_empty() {
@@ -55,7 +56,7 @@ impl BlockedWork {
             move |(name, Backlog { round, .. })| {
                 let is_resting = round.next == 0 && round.changes == Some(self.changes);
                 let delay_ms = if is_resting { round.rest_ms } else { pause_ms };
-                // If a restore has set the time back to before the pause began, retry now.
+                // Retry now if a restore has set log time back to before the retries were paused.
                 let at_ms = if round.paused_ms > now_ms {
                     now_ms
                 } else {
@@ -68,12 +69,12 @@ impl BlockedWork {
 }
 
 impl BlockedWriter<'_> {
-    /// Reads the next waiting work of a machine's round. Returns `None` at the end of the round.
+    /// Reads a machine's next waiting work to retry. Returns `None` after each complete pass.
     pub(crate) fn next_waiting(&mut self, machine: &str) -> Option<Blocked> {
         let round = &mut self.work.machines.get_mut(machine)?.round;
         if round.next == 0 {
             let has_rested = round.changes.replace(self.work.changes) == Some(self.work.changes);
-            // Double the time actually rested, so that a rest cut short by a restore counts less.
+            // Double the backoff that has actually elapsed, which a restore may have shortened.
             let rested_ms =
                 self.entry.timestamp_ms.saturating_sub(round.paused_ms).min(round.rest_ms);
             let doubled_ms = if has_rested { rested_ms.saturating_mul(2) } else { 0 };

@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Failure, Reason};
 use crate::migration::MigratedGroup;
 
-/// The most failures that a job lists.
+/// The maximum number of failures that a bulk job lists. Further failures are only counted.
 const MAX_FAILURES: usize = 10;
-/// The most groups that a migration lists.
+/// The maximum number of result groups (instances with the same outcome) that a migration lists.
 const MAX_GROUPS: usize = 256;
 
 /// A bulk job and its progress. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BulkJob {
-    /// Later jobs have greater ids. A dry run has the id 0.
+    /// The id of the bulk job. Later jobs have greater ids, and a dry run has the id 0.
     pub id: u64,
     /// The machine's name.
     pub machine: Arc<str>,
@@ -26,7 +26,7 @@ pub struct BulkJob {
     pub action: String,
     /// The principal that started the job. Histories record the job's changes under this name.
     pub actor: Option<String>,
-    /// Whether the job forces or purges, so that only an operator may start or cancel it.
+    /// Whether only operators may start or cancel the job: it uses `force`, `skip_undo` or purge.
     pub is_privileged: bool,
     /// Whether the job has ended, and how.
     pub status: BulkStatus,
@@ -47,24 +47,24 @@ pub struct BulkJob {
     pub version: Option<u64>,
     /// For a migration, the instances grouped by result.
     pub groups: Vec<MigratedGroup>,
-    /// Where the next step resumes.
+    /// The cursor from which the next step of the bulk job resumes.
     pub position: BulkPosition,
 }
 
 /// The cursor of a bulk job.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BulkPosition {
-    /// The first event, incident or task that did not exist at the start.
+    /// The first event, incident or task number that is too new for the bulk job to visit.
     pub(super) end: u64,
     /// The id of the last instance that the job has visited.
     pub(super) after: Option<String>,
-    /// The number of the next incident or task.
+    /// The sequence number of the next incident or task that the bulk job visits.
     pub(super) next: u64,
-    /// How many steps in a row have ended at a busy instance.
+    /// The number of consecutive steps that have stopped to wait for an instance to catch up.
     pub(super) retries: u64,
 }
 
-/// The stored form of the counts, which must not change with the HTTP API.
+/// The storage encoding of `BulkCounts`, kept separate so that API changes cannot affect it.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "BulkCounts")]
 struct BulkCountsDef {

@@ -1,8 +1,8 @@
 //! Bulk jobs: operations on many instances, incidents or tasks, which the scheduler runs (ADR 50).
 //!
-//! A job visits what existed at its start, in id order. Its position is replicated state, and is
-//! written in the same entry as its effects. So it visits everything exactly once, whatever happens
-//! to its client or to the leader, and a restore rewinds it together with its effects.
+//! A bulk job visits the items that existed at its start, in id order. Its cursor is replicated,
+//! and is written in the same log entry as its effects. So the job visits each item exactly once,
+//! even if the client or the leader fails, and a restore rewinds the cursor with the effects.
 //!
 //! The entry that starts a job also runs its first step, so a small job ends immediately. A dry run
 //! runs the same steps on copies of the database.
@@ -31,22 +31,22 @@ pub(crate) use self::step::{begin_job, step_job};
 use crate::error::{Applied, Reason, Rejected};
 use crate::instance::Apply;
 
-/// The most running jobs of one kind in one machine. The limit is per machine and kind, so that
-/// other jobs cannot keep an operator from repairing incidents.
+/// The maximum number of running bulk jobs of one kind in one machine. Each machine and kind has
+/// its own limit, so that other bulk jobs cannot keep an operator from repairing incidents.
 const MAX_RUNNING_PER_MACHINE: usize = 8;
-/// The most jobs of one kind that run in all machines. Their requests stay in memory.
+/// The cluster-wide limit on running bulk jobs of one kind, whose requests stay in memory.
 const MAX_RUNNING: usize = 64;
-/// How many jobs are kept after they have ended.
+/// How many bulk jobs are kept after they have ended.
 const MAX_ENDED: usize = 256;
 
 /// All bulk jobs. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BulkJobs {
     last_id: u64,
-    /// The running jobs, sorted by id.
+    /// The running bulk jobs, sorted by id.
     running: Arc<Vec<Running>>,
-    /// The ended jobs, oldest first. Their requests are dropped, because those can hold data that
-    /// must be purged.
+    /// The bulk jobs that have ended, oldest first. Their requests are not kept, because a request
+    /// can hold user data that a purge must erase.
     ended: Arc<VecDeque<Arc<BulkJob>>>,
 }
 
@@ -61,12 +61,12 @@ impl BulkJobs {
         self.running.iter().map(|it| &it.job).chain(self.ended.iter()).map(|job| &**job)
     }
 
-    /// The machine of each running job.
+    /// Iterates over the machine names of the running bulk jobs.
     pub(crate) fn machines(&self) -> impl Iterator<Item = &Arc<str>> {
         self.running.iter().map(|it| &it.job.machine)
     }
 
-    /// Starts a job, and runs its first step.
+    /// Starts a bulk job, and runs its first step.
     pub(crate) fn start(
         &mut self,
         apply: &mut Apply<'_>,
@@ -86,7 +86,7 @@ impl BulkJobs {
         Ok(job)
     }
 
-    /// Runs one step of each running job of a machine. They share the budget of `apply` equally.
+    /// Runs one step of each running bulk job of `machine`, splitting the budget equally.
     pub(crate) fn run(&mut self, apply: &mut Apply<'_>, machine: &str) {
         let own = self.running.iter().filter(|it| *it.job.machine == *machine);
         let own: Vec<Running> = own.cloned().collect();
@@ -101,7 +101,7 @@ impl BulkJobs {
         }
     }
 
-    /// Stops a job if it is running. Returns `None` if the machine has no such job.
+    /// Cancels the bulk job `id` if it is running, and returns it. `None` if it does not exist.
     pub(crate) fn cancel(&mut self, machine: &str, id: u64, now_ms: u64) -> Option<BulkJob> {
         let is_meant = |job: &BulkJob| job.id == id && *job.machine == *machine;
         if let Some(mut running) = self.running.iter().find(|it| is_meant(&it.job)).cloned() {
@@ -111,7 +111,6 @@ impl BulkJobs {
         self.all().find(|job| is_meant(job)).cloned()
     }
 
-    /// Removes the jobs of a deleted machine.
     pub(crate) fn drop_machine(&mut self, machine: &str) {
         Arc::make_mut(&mut self.running).retain(|it| *it.job.machine != *machine);
         Arc::make_mut(&mut self.ended).retain(|job| *job.machine != *machine);

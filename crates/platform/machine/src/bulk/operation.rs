@@ -1,4 +1,4 @@
-//! What a bulk job is asked to do.
+//! The requests that start bulk jobs.
 
 use quorate_api::bulk::BulkKind;
 use quorate_definition::expr::MAX_EXPRESSION_BYTES;
@@ -24,14 +24,14 @@ use crate::repair::RepairCommand;
 pub struct BulkCommand {
     /// The machine's name.
     pub machine: String,
-    /// Only instances whose id starts with this text.
+    /// Selects only instances whose id starts with this text.
     pub prefix: String,
-    /// Only instances in this state.
+    /// Selects only instances in this state.
     pub state: Option<String>,
-    /// Only instances that satisfy this expression. Its `now` is the start of the job.
+    /// Selects only instances that satisfy this expression, in which `now` is the job's start time.
     pub condition: Option<String>,
-    /// Unless this is 0, only instances that had been in their state for this many milliseconds at
-    /// the start of the job.
+    /// Selects only instances that had been in their state for this many milliseconds when the job
+    /// started. 0 disables this filter.
     pub min_age_ms: u64,
     /// What to do with each instance.
     pub action: BulkAction,
@@ -51,21 +51,21 @@ pub enum BulkAction {
     },
     /// Deletes the instance.
     Delete {
-        /// Whether to delete it even if its state is not final.
+        /// Whether to delete an instance even if its state is not final.
         force: bool,
-        /// Whether to discard the entries of its undo log.
+        /// Whether to delete an instance even if its undo log has entries, which are discarded.
         skip_undo: bool,
     },
     /// Deletes the instance, and erases it as [`Command::Purge`](crate::Command::Purge) does.
     Purge {
-        /// Whether to delete it even if its state is not final.
+        /// Whether to delete an instance even if its state is not final.
         force: bool,
-        /// Whether to discard the entries of its undo log.
+        /// Whether to delete an instance even if its undo log has entries, which are discarded.
         skip_undo: bool,
     },
 }
 
-/// The request of a job of any kind.
+/// The request that started a bulk job, with one variant for each kind of job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum BulkOperation {
     Instances(BulkCommand),
@@ -75,7 +75,7 @@ pub(crate) enum BulkOperation {
 }
 
 impl BulkCommand {
-    /// Selects all instances of a machine.
+    /// Creates a command that applies `action` to all instances of `machine`.
     pub fn new(machine: impl Into<String>, action: BulkAction) -> BulkCommand {
         let machine = machine.into();
         BulkCommand {
@@ -118,7 +118,7 @@ impl BulkOperation {
         }
     }
 
-    /// Returns the job's kind and description. They outlive the job, so they contain no user data.
+    /// Returns the bulk job's kind and description. Both outlive the job, so they omit user data.
     pub(super) fn describe(&self) -> (BulkKind, String) {
         match self {
             BulkOperation::Instances(bulk) => match &bulk.action {

@@ -25,12 +25,12 @@ use crate::transition::{
     write_deletion, write_purge,
 };
 
-/// A step ends after adding this many migration groups, because the reply to the first step is
-/// cached and must stay small.
+/// A step of a bulk migration ends after adding this many result groups, because the reply to the
+/// first step is cached and must stay small.
 const MAX_NEW_GROUPS: usize = 32;
-/// How many steps a job waits for a busy instance. Normally it catches up within a few entries.
+/// How many steps a bulk job waits for an instance to catch up, which normally takes a few entries.
 const MAX_BUSY_RETRIES: u64 = 16;
-/// How many instances one scan selects. Batching keeps scans rare: each sorts the unsaved records.
+/// The most instances that one scan selects. Scans are batched, as each sorts all unsaved records.
 const MAX_CANDIDATES: usize = 256;
 
 /// An instance that matched the filter when it was scanned.
@@ -40,19 +40,18 @@ struct Candidate {
     passed: u64,
 }
 
-/// The instances that a job visits.
+/// The filter that selects the instances for a bulk job.
 struct Selection<'a> {
     prefix: &'a str,
     state: Option<&'a str>,
     condition: Condition<'a>,
-    /// The rest of the filter.
+    /// A further predicate that instances must satisfy, such as a minimum age.
     accepts: &'a dyn Fn(&Instance<'_>) -> bool,
 }
 
-/// Whether a job has more to do after a step.
 type HasMore = bool;
 
-/// Checks what does not depend on an instance, and returns a job that has done nothing yet.
+/// Validates `operation` against its machine, and returns a new bulk job that has run no step yet.
 pub(crate) fn begin_job(apply: &Apply<'_>, id: u64, operation: &BulkOperation) -> Applied<BulkJob> {
     let Apply { entry, meter, .. } = *apply;
     let name = operation.machine();
@@ -112,7 +111,7 @@ pub(crate) fn begin_job(apply: &Apply<'_>, id: u64, operation: &BulkOperation) -
     })
 }
 
-/// Advances a job of an existing machine by at least one item, until the budget is spent.
+/// Runs one step of a bulk job: at least one item, then more until the budget is spent.
 pub(crate) fn step_job(apply: &mut Apply<'_>, operation: &BulkOperation, job: &mut BulkJob) {
     let now_ms = apply.entry.timestamp_ms;
     let machine = apply.db.catalog.known(operation.machine()).clone();
@@ -186,7 +185,7 @@ fn migrate_instances(
         prefix: "",
         state: None,
         condition: Condition::unchecked(command.condition.as_deref(), job.started_ms),
-        // With `limit`, skip finished instances: a canary needs some that still have work.
+        // With `limit` (a canary migration), skip finished instances, which would test nothing.
         accepts: &|it| it.record.version < latest && !(command.limit.is_some() && it.is_final()),
     };
     apply.meter.charge(VERSION_COST * machine.versions().len());
@@ -204,7 +203,7 @@ fn migrate_instances(
     })
 }
 
-/// Passes the next selected instances to `visit`.
+/// Calls `visit` on the bulk job's next matching instances, until a limit of the step is reached.
 fn visit_instances(
     apply: &mut Apply<'_>,
     machine: &Machine,
@@ -217,7 +216,7 @@ fn visit_instances(
         let has_more = candidates.is_empty()
             && find_candidates(apply, machine, &mut selection, job, &mut candidates);
         let Some(Candidate { id, passed }) = candidates.pop_front() else { return has_more };
-        // An overdue timer may move or delete the instance.
+        // Load and filter the candidate again, because its overdue timers may move or delete it.
         apply.meter.charge(LOOKUP_COST);
         let instance = load_current(apply, machine.name(), &id);
         let instance = instance.filter(|it| is_selected(apply, it, &mut selection, job));
@@ -241,8 +240,8 @@ fn visit_instances(
     true
 }
 
-/// Moves the job past non-matching instances, and adds the next matching ones to `candidates`.
-/// Returns whether the scan has stopped before the last instance.
+/// Advances the bulk job's cursor past non-matching instances, and adds the next matching ones to
+/// `candidates`. Returns whether the scan has stopped before the last instance.
 fn find_candidates(
     apply: &Apply<'_>,
     machine: &Machine,
@@ -365,7 +364,7 @@ fn retry_tasks(apply: &mut Apply<'_>, task: Option<&str>, job: &mut BulkJob) -> 
     next.is_some()
 }
 
-/// Fails if no version has the state of the filter, or the event or the target state.
+/// Checks that each state and event that `bulk` names exists in some version of `machine`.
 fn check_names(machine: &Machine, bulk: &BulkCommand) -> Result<(), Reason> {
     let exists = |has: &dyn Fn(&Definition) -> bool| {
         machine.versions().rev().any(|version| has(&version.definition))

@@ -11,7 +11,7 @@ use crate::limits::{Limits, MAX_STATES_IN_USE};
 /// The maximum size of the definitions of one command in canonical form, in bytes.
 pub const MAX_DEFINITION_BYTES: usize = 1024 * 1024;
 
-/// The outcome of `Define`.
+/// The outcome of a command that adds definitions.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DefineOutcome {
     /// At least one definition was added. New instances use it.
@@ -51,7 +51,7 @@ pub enum DefineOutcome {
         /// The maximum number of definitions.
         max_definitions: usize,
     },
-    /// The principal has reached its share of the number of definitions, or of their memory.
+    /// The principal has used its fair share of the limit on the number or memory of definitions.
     ShareReached {
         /// The number of definitions that the principal has added.
         held: usize,
@@ -64,11 +64,11 @@ pub enum DefineOutcome {
         /// The limit that was reached, in bytes.
         max_bytes: u64,
     },
-    /// The disks of the cluster are above their watermark.
+    /// The free disk space in the cluster is below the watermark.
     DiskSpaceLow,
-    /// The definitions would break a version in use, or each other.
+    /// The definitions are incompatible with a version in use, or with each other.
     Incompatible,
-    /// Compiling or checking the definitions needs more work than one log entry may take.
+    /// Compiling or checking the definitions exceeds the budget of one log entry.
     TooExpensive,
 }
 
@@ -118,8 +118,8 @@ impl Catalog {
         self.check_limits(definition, author, limits)
     }
 
-    /// Checks the limits on definitions. For fairness, a principal may not hold more than is
-    /// currently free, so about as much as it holds always remains for the others.
+    /// Checks the limits on the number and memory of definitions. For fairness, one principal may
+    /// not use more than is currently free, so about as much remains for other principals.
     fn check_limits(
         &self,
         definition: &Definition,

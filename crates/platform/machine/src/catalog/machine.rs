@@ -14,14 +14,14 @@ pub(crate) type DefinitionId = u32;
 /// defined again receives a new one.
 pub(crate) type MachineId = DefinitionId;
 
-/// A machine. A clone is cheap.
+/// A machine with all its versions. A clone is cheap.
 #[derive(Clone, Debug)]
 pub(crate) struct Machine {
     id: MachineId,
     /// The versions by number. There is at least one.
     versions: Arc<BTreeMap<u64, Version>>,
-    /// For each stream, the newest version that declares it. That declaration applies to all
-    /// instances.
+    /// For each stream name, the newest version that declares the stream. That declaration applies
+    /// to the instances of all versions.
     streams: Arc<BTreeMap<Arc<str>, Arc<Definition>>>,
 }
 
@@ -52,7 +52,7 @@ impl Machine {
         Arc::make_mut(&mut self.versions).insert(version.definition.version(), version);
     }
 
-    /// The newest version that declares a stream.
+    /// Returns the newest version of the machine that declares `stream`.
     pub(crate) fn declaring(&self, stream: &str) -> Option<&Arc<Definition>> {
         self.streams.get(stream)
     }
@@ -78,7 +78,6 @@ impl Machine {
         self.versions.last_key_value().expect("a machine has at least one version").1
     }
 
-    /// The definition of the newest version.
     pub(crate) fn latest(&self) -> &Arc<Definition> {
         &self.latest_version().definition
     }
@@ -97,7 +96,7 @@ impl Machine {
         &self.known_version(number).definition
     }
 
-    /// All versions, oldest first.
+    /// Iterates over the versions of the machine, oldest first.
     pub(crate) fn versions(&self) -> impl DoubleEndedIterator<Item = &Version> + ExactSizeIterator {
         self.versions.values()
     }

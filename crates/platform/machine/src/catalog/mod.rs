@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `DEFINITION` id | a definition in canonical form, with its author |
 //!
-//! Definitions stay in memory in compiled form. `define` decides whether another can be added.
-//! `route` finds the versions through which a migration leads.
+//! Definitions stay in memory in compiled form. The `define` module decides whether a definition
+//! can be added, and `route` finds the versions through which an instance migrates.
 
 mod define;
 mod machine;
@@ -29,7 +29,7 @@ use crate::storage::key::{Feature, Key, kind};
 use crate::storage::record::{to_slice, try_decode};
 use crate::storage::{SharedMap, Storage, broken_invariant, inconsistent};
 
-/// All machines.
+/// The compiled definitions of all machines, and their resource usage.
 #[derive(Clone, Debug)]
 pub(crate) struct Catalog {
     machines: SharedMap<Arc<str>, Machine>,
@@ -43,9 +43,9 @@ pub(crate) struct Catalog {
 #[derive(Copy, Clone, Debug, Default)]
 struct Usage {
     definitions: usize,
-    /// The sum of their footprints.
+    /// The estimated memory of the compiled definitions.
     memory_bytes: u64,
-    /// The size of their canonical forms.
+    /// The total size of the definitions as canonical JSON.
     stored_bytes: u64,
 }
 
@@ -150,7 +150,6 @@ impl Catalog {
         found.map(|version| &version.definition)
     }
 
-    /// All machines, sorted by name.
     pub(crate) fn machines(&self) -> impl Iterator<Item = &Machine> {
         self.machines.values()
     }
@@ -164,11 +163,11 @@ impl Catalog {
         self.machines.range::<str, _>(bounds).map(|(_, machine)| machine)
     }
 
-    /// Returns those of a message's `roles` that the newest version of the sending machine still
-    /// lists. So a new version revokes a role immediately, for all instances and pending messages.
+    /// Filters the `roles` of a message to those that the newest version of `sender` still lists. A
+    /// new version thus revokes a role immediately, for all instances and pending messages.
     ///
-    /// That version must also name the receiving machine, because only then has its author been
-    /// authorized for these roles there.
+    /// Returns no roles unless the newest version also names `receiver`, because only then has its
+    /// author been authorized to use the roles on that machine.
     pub(crate) fn current_send_roles(
         &self,
         sender: &str,
@@ -181,7 +180,7 @@ impl Catalog {
         roles.iter().filter(|role| current.contains(role)).cloned().collect()
     }
 
-    /// The number of definitions. Each version counts.
+    /// The number of definitions: all versions of all machines.
     pub(crate) fn definition_count(&self) -> usize {
         self.total.definitions
     }

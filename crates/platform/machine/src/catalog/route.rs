@@ -1,4 +1,4 @@
-//! The chains of `migrate` tables along which instances reach a newer version.
+//! Finds migration routes: the chains of `migrate` tables that lead to a machine's newest version.
 
 use std::collections::BTreeMap;
 
@@ -7,30 +7,30 @@ use quorate_definition::{Definition, Migration, StateId};
 use super::Machine;
 use crate::error::Reason;
 
-/// One edge of a chain.
+/// One step of a migration route: from the version `old` to `new`, by a single `migrate` table.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Edge<'a> {
     pub(crate) old: &'a Definition,
     pub(crate) new: &'a Definition,
-    /// The table of `new` for the version `old`.
+    /// The `migrate` table in `new` that converts instances of the version `old`.
     pub(crate) rules: &'a Migration,
 }
 
-/// The routes from the older versions of a machine to its newest one.
+/// The migration routes from the older versions of a machine to its newest version.
 pub(crate) struct Routes<'a> {
     latest: u64,
-    /// A version from which an edge starts, but that was never applied.
+    /// A version that a `migrate.from` names, but that was never deployed.
     missing: Option<u64>,
-    /// The first edge of the route from each version that has one.
+    /// For each version that can migrate, the first step of its route to the newest version.
     edges: BTreeMap<u64, Edge<'a>>,
 }
 
-/// The edges from one version to the newest one, in order.
+/// The migration steps that lead from one version of a machine to the newest, in order.
 #[derive(Debug)]
 pub(crate) struct Route<'a>(pub(crate) Vec<Edge<'a>>);
 
 impl<'a> Routes<'a> {
-    /// Computes the routes. If a version has several edges, the one to the newest version wins.
+    /// Computes the migration routes. Where a version has several targets, the newest one wins.
     pub(crate) fn new(machine: &'a Machine) -> Routes<'a> {
         let latest = machine.latest().version();
         let mut edges = BTreeMap::new();
@@ -66,7 +66,7 @@ impl<'a> Routes<'a> {
 }
 
 impl Edge<'_> {
-    /// Returns the new leaf for the instances in an old one.
+    /// Maps a leaf state of the old version to the leaf that its instances have in the new version.
     pub(crate) fn leaf(&self, leaf: StateId) -> Result<StateId, Reason> {
         let Edge { old, new, rules } = self;
         let path = rules.rename(old.state_name(leaf));
@@ -81,17 +81,17 @@ impl Route<'_> {
         self.0.iter().try_fold(leaf, |leaf, edge| edge.leaf(leaf))
     }
 
-    /// Translates the path of a state, which need not exist in the newest version.
+    /// Applies each migration step's renames to a state's path. The result may not name a state.
     pub(crate) fn state(&self, path: &str) -> String {
         self.0.iter().fold(path.to_owned(), |path, edge| edge.rules.rename(&path).into_owned())
     }
 
-    /// Translates the name of an invocation. Returns `None` if its name now belongs to another one.
+    /// Returns an invocation's name after the migration. `None` if another one took over its name.
     pub(crate) fn invocation<'b>(&'b self, name: &'b str) -> Option<&'b str> {
         self.0.iter().try_fold(name, |name, edge| edge.rules.rename_invocation(name))
     }
 
-    /// The cost of translating one name.
+    /// The cost of applying the renames of all migration steps to one name.
     pub(crate) fn cost(&self) -> usize {
         self.0.iter().map(|edge| 1 + edge.rules.invocations.len()).sum()
     }

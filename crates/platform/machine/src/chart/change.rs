@@ -1,4 +1,4 @@
-//! What a transition does to an instance, and why it is taken.
+//! The effect of a transition on an instance, and the cause of the transition.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -19,28 +19,28 @@ pub(crate) const ALWAYS: &str = "(always)";
 /// The new state, context and timers that a transition gives an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StateChange {
-    /// The leaf in which the instance comes to rest.
+    /// The leaf state of the instance at the end of the macrostep.
     pub to: StateId,
     /// The context after the transition; `None` if it is unchanged.
     pub(crate) context: Option<Vec<Data>>,
-    /// The outermost of the instance's states that was exited, even if it was entered again. `None`
-    /// if it has stayed in its leaf.
+    /// The outermost previously active state that the macrostep has exited, even if it then
+    /// reentered that state. `None` if the instance never left its leaf.
     pub(crate) exited: Option<StateId>,
     /// Whether a state with `commit` was entered, even if it was exited again.
     pub(crate) commits: bool,
-    /// The timers of the states that were entered, and the repeating ones that start again.
+    /// The timers of the states that the macrostep enters, and the repeating timers it restarts.
     pub(crate) started: Timers,
     /// The name of the event, if a wildcard has matched it.
     pub(super) event_name: Option<Box<str>>,
-    /// The items that it appends to streams, in order.
+    /// The items that the macrostep appends to streams, in order.
     pub(crate) appends: Vec<Appended>,
-    /// The messages that its transitions send, in order.
+    /// The messages that the macrostep sends, in order.
     pub(crate) messages: Vec<Outgoing>,
-    /// The limits in whose queues the instance waits afterwards.
+    /// The state limits for which the instance waits for a slot after the macrostep.
     pub(crate) awaited: AwaitedLimits,
 }
 
-/// An item of an `append`, with its expression evaluated.
+/// A stream item that an `append` action has produced.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Appended {
     pub(crate) stream: Arc<str>,
@@ -48,21 +48,21 @@ pub(crate) struct Appended {
     pub(crate) item: String,
 }
 
-/// A message of a `send`, with its expressions evaluated.
+/// A message to another instance that a `send` action has produced.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Outgoing {
-    /// The machine and the id of the receiver.
+    /// The machine of the receiving instance.
     pub(crate) machine: Arc<str>,
     pub(crate) id: String,
     pub(crate) event: Arc<str>,
-    /// A JSON object.
+    /// The payload of the event, as a JSON object.
     pub(crate) data: Option<String>,
     /// If set, a missing receiver is created with this context.
     pub(crate) create: Option<String>,
 }
 
 impl StateChange {
-    /// Returns the change that leaves an instance as it is, in `leaf`.
+    /// Returns a change without any effect, for an instance in the state `leaf`.
     pub(crate) fn none(leaf: StateId) -> StateChange {
         StateChange {
             to: leaf,
@@ -85,12 +85,12 @@ impl StateChange {
             || !self.messages.is_empty()
     }
 
-    /// The name of the event with this number, or of the one that it has matched.
+    /// Returns the name of the event with index `event`; for a wildcard, the name that it matched.
     pub(crate) fn event_name<'a>(&'a self, definition: &'a Definition, event: u16) -> &'a str {
         self.event_name.as_deref().unwrap_or_else(|| definition.event_name(event))
     }
 
-    /// Stops the timers of the states that were exited, and adds the new ones.
+    /// Updates an instance's `timers`: stops those of exited states, and adds the started ones.
     pub(crate) fn update_timers(&self, definition: &Definition, timers: &mut Timers) {
         if let Some(exited) = self.exited {
             if definition.is_final(self.to) {
@@ -105,8 +105,8 @@ impl StateChange {
 /// The cause of a transition.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Cause {
-    /// A proposed event, by its number or that of the matching wildcard. This keeps metric labels
-    /// bounded.
+    /// A proposed event, identified by its index in the definition, or by that of the matching
+    /// wildcard. An index, unlike the proposed name, keeps the number of metric labels bounded.
     Event(u16),
     /// This timer has expired.
     Timer(TimerId),
@@ -116,13 +116,13 @@ pub(crate) enum Cause {
     Done(InvocationId),
     /// This invocation has failed.
     Error(InvocationId),
-    /// All undo tasks of one run have completed. The instance stays in its state.
+    /// The undo tasks for one run of an invocation have completed. The instance stays in its state.
     Undone,
     /// A `compensate` state has nothing left to wait for or to undo.
     Compensated,
-    /// A message of the instance has been rejected.
+    /// A message that the instance sent has been rejected.
     SendRejected,
-    /// An `always` transition that has waited for a limit has received a slot.
+    /// An `always` transition that was waiting for a slot in a limited state has received one.
     Always,
 }
 

@@ -1,4 +1,4 @@
-//! The inputs of a decision.
+//! The inputs of the statechart interpreter, and the variables that expressions can read.
 
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::meter::Meter;
@@ -21,13 +21,13 @@ pub enum Trigger {
     Force {
         /// The path of the state.
         state: String,
-        /// Whether to accept [`Reason::UndoUnproven`](crate::Reason::UndoUnproven).
+        /// Whether to skip the check for [`Reason::UndoUnproven`](crate::Reason::UndoUnproven).
         skip_undo: bool,
     },
 }
 
 impl Trigger {
-    /// The name of the proposed event, or of the one with this number that was chosen for a state.
+    /// Returns the proposed event's name or, for a target state, that of the event index `chosen`.
     pub(crate) fn event_name<'a>(&'a self, definition: &'a Definition, chosen: u16) -> &'a str {
         match self {
             Trigger::Event(name) => name,
@@ -52,7 +52,7 @@ pub struct EvalContext<'a> {
     pub(crate) state: StateId,
     pub(crate) revision: u64,
     pub(crate) context: &'a [Data],
-    /// The length of each stream of the definition. Missing ones are 0.
+    /// The length of each stream that the definition declares. A stream beyond the slice is empty.
     pub(crate) streams: &'a [u64],
     pub(crate) actor: Option<&'a str>,
     /// The roles of the caller. `None`: every role.
@@ -64,7 +64,7 @@ pub struct EvalContext<'a> {
     /// The other instances of the machine, needed to check a state's limit on its number of
     /// instances.
     pub(crate) occupancy: Option<&'a dyn Occupancy>,
-    /// The position of the instance in the queues of limits, if it waits in any.
+    /// The instance's position in the wait queues of state limits, if it is waiting for a slot.
     pub(crate) ticket: Option<u64>,
 }
 
@@ -90,7 +90,7 @@ impl<'a> EvalContext<'a> {
     }
 }
 
-/// What an expression can read. `event` has the values of the event's payload.
+/// Builds the variables that an expression can read. `event` holds the payload's values.
 pub(crate) fn scope<'a>(
     definition: &'a Definition,
     eval: &EvalContext<'a>,

@@ -68,8 +68,8 @@ pub(crate) fn predecessor(old: &Definition, field: &Field) -> Option<usize> {
     field.kind.continues(&old.context()[index].kind).then_some(index)
 }
 
-/// Converts the context in `scope` from the version `old` to `new`, following `rules`. The streams
-/// in `scope` must be those of `new`.
+/// Converts the context in `scope` from the version `old` to `new`, by the `migrate` table `rules`.
+/// The stream lengths in `scope` must be those of `new`.
 pub(crate) fn migrated_context(
     old: &Definition,
     new: &Definition,
@@ -85,8 +85,8 @@ pub(crate) fn migrated_context(
         Some(field.inherit(value.filter(|value| **value != Data::Null)?.clone(), meter))
     };
     let (readable, assign) = (&rules.readable, &rules.assign);
-    // Limit the work on these values rather than their size, because they are not stored, and
-    // `assign` may shrink them.
+    // Limit the cost of building the values that `migrate.assign` can read, but not their total
+    // size: they are not stored, and `assign` may shrink them.
     let max_spent = meter.spent().saturating_add(MACROSTEP_BUDGET);
     let read = |field: &Field| {
         if meter.spent() > max_spent {
@@ -94,7 +94,7 @@ pub(crate) fn migrated_context(
         }
         match inherited(field) {
             Some(Ok(value)) => Ok(value),
-            // The value has the right type and is merely too large, so do not use the default.
+            // Fail instead of using the default: the old value is valid, and merely too large.
             Some(Err(error)) if error.kind == FieldErrorKind::ContextTooLarge => {
                 Err(invalid(error))
             }

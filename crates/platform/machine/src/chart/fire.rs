@@ -22,20 +22,20 @@ use crate::error::Reason;
 pub enum Decision {
     /// The instance makes a transition.
     Transition {
-        /// The number of the event, or of the wildcard that matched it if the definition does not
-        /// name it. `None`: an operator forces the instance into the state.
+        /// The event's index in the definition, or that of the matching wildcard if the definition
+        /// does not name the event. `None`: an operator forces the instance into the state.
         event: Option<u16>,
         /// The new state, context and timers of the instance.
         change: StateChange,
     },
     /// The state ignores the event.
     Ignore {
-        /// The number of the event, or of the wildcard that matched it.
+        /// The event's index in the definition, or that of the wildcard that matched the event.
         event: u16,
     },
     /// The state defers the event. Its data is valid, and the caller may propose it in some state.
     Defer {
-        /// The number of the event, or of the wildcard that matched it.
+        /// The event's index in the definition, or that of the wildcard that matched the event.
         event: u16,
     },
     /// The proposal is rejected.
@@ -90,8 +90,8 @@ fn conflict(state: &str, revision: u64, expect: &Expect) -> Option<Reason> {
     })
 }
 
-/// Tries the events that lead to the state `name` or into it, in name order. If all fail, returns
-/// the first failure.
+/// Decides a proposal for the target state `name`, by trying the events that lead to or into that
+/// state, in name order. If all events fail, returns the first failure.
 fn fire_to(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -122,8 +122,8 @@ fn fire_to(
         };
         let rejection = match decided {
             Ok(Decision::Transition { ref change, .. }) if arrives(change) => return decided,
-            // Stop here: the event may be possible, so trying the next one could choose the wrong
-            // event.
+            // Fail if the budget ran out: this event may be the right one, so trying the next event
+            // could choose wrongly.
             Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
             _ if !is_direct => None,
             // The event has several transitions, and the selected one does not lead to the
@@ -144,15 +144,15 @@ fn fire_to(
     }))
 }
 
-/// Sets the state even if no transition leads there. The context is unchanged, and the state's
-/// limit is not checked.
+/// Forces the instance into the state `name`, even if no transition leads there. The context is
+/// unchanged, and the state's limit is not checked.
 fn force(definition: &Definition, eval: &EvalContext<'_>, name: &str) -> Result<Decision, Reason> {
     let to = definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })?;
     Ok(Decision::Transition { event: None, change: force_into(definition, eval, to)? })
 }
 
-/// Takes the first transition for the event `name` that passes `filter`, and that its roles, its
-/// guard and the limits permit. If there is none, returns why the first one failed.
+/// Takes the first transition for the event `name` that passes `filter`, its role check, its guard
+/// and the state limits. If none does, returns why the first one failed.
 fn choose(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -195,19 +195,19 @@ fn choose(
                     };
                     reason
                 }
-                // Stop here: the guard's result is unknown, so the next transition could be wrong.
+                // Fail if the guard cannot be evaluated, as the next transition could be wrong.
                 Err(reason @ Reason::Expression { .. }) => return Err(reason),
                 Err(Reason::GuardFalse { .. }) if handler.ignores_rest() => continue,
                 Err(reason) => reason,
             };
             is_refused |= !matches!(reason, Reason::GuardFalse { .. });
-            // Prefer to report a full limit, because the caller may then succeed later.
+            // Report a full state limit in preference to other failures, as a retry may succeed.
             let is_full = |reason: &Reason| matches!(reason, Reason::StateLimit { .. });
             if failure.as_ref().is_none_or(|first| is_full(&reason) && !is_full(first)) {
                 failure = Some(reason);
             }
         }
-        // Only false guards fall through: an outer handler must not bypass a role or a limit.
+        // Try an outer handler only after false guards, so it cannot bypass a role or a limit.
         if is_refused {
             break;
         }
@@ -218,8 +218,8 @@ fn choose(
     Err(failure.unwrap_or_else(|| unhandled(definition, eval.state, name)))
 }
 
-/// Refuses to defer an event that the caller could not propose in any state. Its roles are checked
-/// again when it is delivered, against the transition that is then tried.
+/// Refuses to defer an event if the caller lacks the roles to propose it in every state. When the
+/// deferred event is delivered, the roles are checked again for the selected transition.
 fn check_deferral(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -250,8 +250,8 @@ fn unhandled(definition: &Definition, state: StateId, event: &str) -> Reason {
     }
 }
 
-/// Selects the payload declaration for validation: the event's own if it has one, and otherwise
-/// that of its handler's key.
+/// Returns the index whose payload declaration validates an event: `event` if it declares a
+/// payload, and otherwise `key`, the wildcard that matched the event.
 fn payload_declaration(definition: &Definition, event: u16, key: u16) -> u16 {
     if event == key || definition.payload(event).is_some() { event } else { key }
 }
@@ -286,7 +286,7 @@ pub(crate) fn permit(
     }
 }
 
-/// Checks the limits of the states in which the instance comes to rest.
+/// Checks that the states in which `change` leaves the instance have a free slot for it.
 pub(crate) fn check_capacity(
     definition: &Definition,
     eval: &EvalContext<'_>,

@@ -1,4 +1,4 @@
-//! The `limit`s of states. An instance counts towards those of its leaf and of all its ancestors.
+//! State limits, which cap the number of instances in a state or in any state nested within it.
 
 use quorate_definition::expr::Data;
 use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
@@ -8,38 +8,37 @@ use super::eval::EvalContext;
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
 
-/// Tells the interpreter which other instances occupy a limit, or wait for it.
+/// Tells the interpreter how many instances are in a limited state, and which wait for a slot.
 pub(crate) trait Occupancy: std::fmt::Debug {
     /// Returns the number of instances, in all versions, that count towards `limit`.
     fn occupants(&self, definition: &Definition, limit: &Limit) -> u64;
 
-    /// Returns the lowest ticket in the queue of `limit`, other than `own`.
+    /// Returns the first position (ticket) in the wait queue of `limit`, ignoring the ticket `own`.
     fn first_ticket(&self, definition: &Definition, limit: &Limit, own: Option<u64>)
     -> Option<u64>;
 }
 
-/// The parts of an instance that determine the limits towards which it counts.
+/// An instance's leaf and context, which determine the state limits that it counts towards.
 #[derive(Copy, Clone, Debug)]
 pub(super) struct Occupant<'a> {
     pub(super) leaf: StateId,
     pub(super) context: &'a [Data],
 }
 
-/// The limit of one state, as it applies to one instance.
+/// The cap on the number of instances in a state, or in one `per` group of that state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Limit {
     pub(crate) state: StateId,
     pub(crate) max: u64,
-    /// The value of the `per` field, if the limit has one.
+    /// The instance's value of the context field in `limit.per`. Each value is limited separately.
     pub(crate) per_value: Option<Data>,
 }
 
-/// The limits for which the `always` transitions of an instance wait.
+/// The state limits in which an instance waits for a slot, to take an `always` transition.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct AwaitedLimits {
-    /// Has no duplicates.
     pub(crate) limits: Vec<Limit>,
-    /// Whether an instance that was waiting already keeps its position in the queues.
+    /// Whether an instance that was already waiting for a slot keeps its position in the queues.
     pub(crate) keeps_ticket: bool,
 }
 
@@ -55,7 +54,7 @@ impl AwaitedLimits {
 }
 
 impl Limit {
-    /// Returns the rejection of a step for which this limit is full.
+    /// Returns the rejection for a transition that finds no free slot in this limit.
     pub(super) fn reached(&self, definition: &Definition) -> Reason {
         let group = self.per_value.as_ref().filter(|value| **value != Data::Null).map(abbreviated);
         let state = definition.state_name(self.state).to_owned();
@@ -63,7 +62,7 @@ impl Limit {
     }
 }
 
-/// Returns the limits towards which an instance counts, innermost first.
+/// Returns the state limits towards which an instance counts, innermost state first.
 fn limits(definition: &Definition, occupant: Occupant<'_>) -> impl Iterator<Item = Limit> {
     definition.limits(occupant.leaf).map(move |(state, max, per)| {
         let per_value = per.map(|field| occupant.context[field].clone());
@@ -76,7 +75,7 @@ fn occupies(definition: &Definition, occupant: Option<Occupant<'_>>, limit: &Lim
     occupant.is_some_and(|occupant| limits(definition, occupant).any(|own| own == *limit))
 }
 
-/// Returns the limits whose count a move increases. `from` is `None` for a new instance.
+/// Returns the state limits that apply to `to` but not to `from` (`None` for a new instance).
 pub(super) fn entered_limits(
     definition: &Definition,
     from: Option<Occupant<'_>>,
@@ -87,8 +86,8 @@ pub(super) fn entered_limits(
     limits(definition, to).filter(move |limit| !occupies(definition, from, limit))
 }
 
-/// Formats the `per` value for a rejection. The value is truncated, because replies are stored and
-/// it can be as large as a context.
+/// Formats the value of a `limit.per` field for a rejection. The value is truncated, because
+/// replies are stored and the value can be as large as a context.
 fn abbreviated(value: &Data) -> String {
     const MAX_CHARS: usize = 256;
     let text = value.to_string();
@@ -104,10 +103,10 @@ pub(crate) fn limit_cost(definition: &Definition, leaf: StateId, context: &[Data
     per_fields.map(|field| LOOKUP_COST + context[field].bytes() / JSON_BYTES_PER_UNIT).sum()
 }
 
-/// Whether `limit` has no slot for the instance of `eval`: all slots are occupied, or another
-/// instance is ahead of `ticket` in its queue. An instance without a ticket comes last.
+/// Whether `limit` has no slot for the instance in `eval`: all slots are occupied, or another
+/// instance is ahead of the position `ticket` in the wait queue. No ticket means last in line.
 ///
-/// `stored` is the instance as the counts have it, so that it does not compete with itself.
+/// `stored` is the instance before the macrostep. A slot that it occupies is counted as free.
 pub(super) fn is_full(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -123,8 +122,8 @@ pub(super) fn is_full(
             .is_some_and(|first| ticket.is_none_or(|ticket| first < ticket))
 }
 
-/// Checks that the limits have a slot for a move of the instance of `eval`. `from` is `None` for a
-/// new instance.
+/// Checks that the instance has a free slot in each state limit that it enters by moving from
+/// `from` to `to`. `from` is `None` for a new instance.
 pub(super) fn admit(
     definition: &Definition,
     eval: &EvalContext<'_>,

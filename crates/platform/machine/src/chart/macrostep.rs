@@ -1,4 +1,4 @@
-//! The statechart interpreter: what follows from taking a transition.
+//! Executes a macrostep: one transition, and all transitions that follow from it.
 //!
 //! This is the algorithm of [SCXML, appendix D], whose names the comments give. Without parallel
 //! regions, the active states are one leaf and its ancestors, so its sets become paths in the tree.
@@ -40,8 +40,8 @@ pub(crate) struct EventData<'a> {
 }
 
 impl EventData<'_> {
-    /// Returns the values for expressions that serve several events, and were therefore parsed with
-    /// other `fields` than this one has. Only `type` can be missing, or of another type.
+    /// Returns the event's values in the order of `fields`, for expressions that several events
+    /// share. A field that the payload lacks or types differently is `type`, the event's name.
     pub(crate) fn project(&self, fields: &[Field]) -> Vec<Data> {
         let value = |field: &Field| match field::position(self.fields, &field.name) {
             Some(index) if self.fields[index].kind == field.kind => self.values[index].clone(),
@@ -51,12 +51,12 @@ impl EventData<'_> {
     }
 }
 
-/// How much of a chart a macrostep runs.
+/// Whether a macrostep runs actions and follow-up transitions.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Mode {
-    /// Everything.
+    /// Runs all actions, and takes `always` and `onDone` transitions.
     Full,
-    /// Only the states and their timers change.
+    /// Changes only states and timers, for an instance that is forced or imported into a state.
     Forced,
 }
 
@@ -66,30 +66,30 @@ pub(crate) struct Macrostep<'a> {
     definition: &'a Definition,
     /// The instance before the macrostep.
     eval: &'a EvalContext<'a>,
-    /// That instance as the limits count it. `None` if it is being created.
+    /// The leaf and context before the macrostep, for state limits. `None` for a new instance.
     stored: Option<Occupant<'a>>,
     mode: Mode,
     /// The number of `always` and `onDone` transitions that were taken.
     steps: usize,
-    /// The result so far. `change.to` is the current leaf.
+    /// The effect of the macrostep so far. `change.to` is the current leaf.
     change: StateChange,
-    /// The compound states whose done events are pending (`internalQueue`).
+    /// The states whose done events have yet to be handled (`internalQueue` in SCXML).
     done: VecDeque<StateId>,
-    /// The number of tables of assignments that were applied.
+    /// The number of `assign` tables applied so far, which shows whether the context has changed.
     tables: usize,
-    /// The lengths of the streams, once something was appended.
+    /// The current length of each stream. `None` until the macrostep appends an item.
     streams: Option<Vec<u64>>,
-    /// The timers whose expressions have failed. That matters only if their states stay active.
+    /// Timers whose expression failed. Each fails the macrostep, unless its state is exited again.
     failed_timers: Vec<(TimerId, Reason)>,
-    /// The meter reading at which the macrostep is aborted.
+    /// The total cost on the meter above which the macrostep is aborted.
     max_spent: usize,
 }
 
-/// The result of trying a transition that has no event.
+/// The result of trying an `always` or `onDone` transition.
 enum Attempt {
     Taken,
     GuardFalse,
-    /// The transition would enter this limit, which has no slot for the instance.
+    /// The transition would enter a state whose limit has no free slot for the instance.
     Full(Limit),
 }
 
@@ -112,13 +112,13 @@ impl<'a> Macrostep<'a> {
         }
     }
 
-    /// Raises the done event of the current leaf, because all its invocations have ended. It is
-    /// handled after the first transition.
+    /// Queues the done event of the current leaf, whose invocations have all ended. The macrostep
+    /// handles the event after its first transition.
     pub(crate) fn raise_done(&mut self) {
         self.done.push_back(self.change.to);
     }
 
-    /// Takes a transition for an event. Its assignments read `values` as `event`.
+    /// Runs the macrostep for an event's `transition`. Its actions see `values` as `event`.
     pub(crate) fn propose(
         mut self,
         transition: &Transition,
@@ -130,7 +130,7 @@ impl<'a> Macrostep<'a> {
         self.finish()
     }
 
-    /// Takes the transition of a timer. Its actions read `values` as `event`.
+    /// Runs the macrostep for a timer's `transition`. Its actions see `values` as `event`.
     pub(crate) fn expire(
         mut self,
         transition: &Transition,
@@ -140,14 +140,14 @@ impl<'a> Macrostep<'a> {
         self.finish()
     }
 
-    /// Takes the transitions that a migration or a free slot has enabled. `done` is a state that
-    /// the migration has finished.
+    /// Takes the `always` and `onDone` transitions that a migration or a freed slot has enabled.
+    /// `done` is a state that the migration has completed, whose `onDone` is now due.
     pub(crate) fn resume(mut self, done: Option<StateId>) -> Result<StateChange, Reason> {
         self.done.extend(done);
         self.finish()
     }
 
-    /// Takes `always` and `onDone` transitions until none is enabled (`mainEventLoop`).
+    /// Takes `always` and `onDone` transitions until none is enabled (`mainEventLoop` in SCXML).
     fn finish(mut self) -> Result<StateChange, Reason> {
         let mut has_changed = true;
         while self.mode != Mode::Forced && !self.definition.is_final(self.change.to) {
@@ -176,13 +176,13 @@ impl<'a> Macrostep<'a> {
         Ok(self.change)
     }
 
-    /// A value that changes whenever anything changes that the guard of an `always` can read.
+    /// Returns a fingerprint that changes whenever the inputs of an `always` guard change.
     fn progress(&self) -> (StateId, usize, usize) {
         (self.change.to, self.tables, self.change.appends.len())
     }
 
     /// Starts the repeating timers whose state was entered, or whose schedule has changed. This
-    /// comes last, because they follow the context with which the instance comes to rest.
+    /// runs at the end of the macrostep, because schedules are computed from the final context.
     fn schedule_repeating_timers(&mut self) -> Result<(), Reason> {
         let definition = self.definition;
         for id in definition.timers(self.change.to) {
@@ -198,8 +198,8 @@ impl<'a> Macrostep<'a> {
         Ok(())
     }
 
-    /// Takes the innermost `always` transition that is enabled (`selectEventlessTransitions`), and
-    /// returns whether there was one. The instance waits for those that only a limit has disabled.
+    /// Takes the innermost enabled `always` transition (`selectEventlessTransitions` in SCXML), and
+    /// returns whether there was one. Queues the instance for each full limit that blocks one.
     fn take_always(&mut self) -> Result<bool, Reason> {
         self.change.awaited = AwaitedLimits::default();
         let definition = self.definition;
@@ -213,8 +213,8 @@ impl<'a> Macrostep<'a> {
         Ok(false)
     }
 
-    /// Queues a forced or imported instance for the limited targets of its `always` transitions.
-    /// Their guards and actions run when it receives a slot, so they cannot make the forcing fail.
+    /// Queues a forced or imported instance for a slot in each limited state that its `always`
+    /// transitions target. Guards and actions run only later, so they cannot fail the command.
     fn await_limited_targets(&mut self) {
         let definition = self.definition;
         let from = self.occupant();
@@ -228,9 +228,9 @@ impl<'a> Macrostep<'a> {
         self.change.awaited = awaited;
     }
 
-    /// Handles the done event of `parent`, and returns whether that has taken a transition. The
-    /// event is dropped if an `always` has left its state meanwhile. Fails if no transition of
-    /// `onDone` is enabled, because the event never comes again.
+    /// Handles the done event of `parent`, and returns whether a transition was taken. The event is
+    /// dropped if an `always` transition has exited `parent` meanwhile. Fails if no `onDone`
+    /// transition is enabled, because the event is never raised again.
     fn take_done(&mut self, parent: StateId) -> Result<bool, Reason> {
         let definition = self.definition;
         let on_done = &definition.node(parent).on_done;
@@ -251,7 +251,7 @@ impl<'a> Macrostep<'a> {
         })
     }
 
-    /// Takes a transition that has no event, unless its guard or a limit disables it.
+    /// Takes an `always` or `onDone` transition, unless its guard or a state limit disables it.
     ///
     /// A guard that cannot be evaluated fails the macrostep. SCXML (section 5.9.1) treats it as
     /// false, which could select the wrong transition.
@@ -276,12 +276,12 @@ impl<'a> Macrostep<'a> {
         Ok(Attempt::Taken)
     }
 
-    /// Takes a transition, or returns the full limit that it would enter. The limits depend on the
-    /// context that its actions leave, so the transition is taken first, and then rolled back.
+    /// Takes `transition`, or returns the full state limit that it would enter. Limits depend on
+    /// the context after the actions, so the transition is taken first, and then rolled back.
     fn microstep_unless_full(&mut self, transition: &Transition) -> Result<Option<Limit>, Reason> {
         let Macrostep { definition, eval, stored, .. } = *self;
         let ticket = eval.ticket.filter(|_| self.stays_in(transition));
-        // The output of earlier microsteps can be large, so it is left out of the copy.
+        // Keep earlier messages and stream items out of the rollback copy, as they can be large.
         let messages = std::mem::take(&mut self.change.messages);
         let appends = std::mem::take(&mut self.change.appends);
         self.charge(eval.context.len() / ITEMS_PER_UNIT + self.change.awaited.limits.len())?;
@@ -307,7 +307,7 @@ impl<'a> Macrostep<'a> {
         Occupant { leaf: self.change.to, context: self.current().context }
     }
 
-    /// Takes one transition, as if `source` declared it (`microstep`).
+    /// Takes one transition, as if the state `source` declared it (`microstep` in SCXML).
     fn microstep(
         &mut self,
         source: Option<StateId>,
@@ -325,7 +325,7 @@ impl<'a> Macrostep<'a> {
         self.enter_down_to(self.change.to, domain, event)
     }
 
-    /// Runs the actions of a transition, an `entry` or an `exit` (`executeContent`).
+    /// Runs the actions of a transition, an `entry` or an `exit` (`executeContent` in SCXML).
     fn act(&mut self, actions: &Actions, event: &[Data]) -> Result<(), Reason> {
         if self.mode == Mode::Forced || actions.is_empty() {
             return Ok(());
@@ -335,7 +335,7 @@ impl<'a> Macrostep<'a> {
         self.send(&actions.send, event)
     }
 
-    /// Evaluates the items of one `append`. All of them read the lengths as they were before it.
+    /// Evaluates the items of one `append` action, all with the stream lengths from before it.
     fn append(&mut self, items: &[(usize, Arc<Expression>)], event: &[Data]) -> Result<(), Reason> {
         let streams = self.definition.streams();
         for (index, expression) in items {
@@ -377,7 +377,7 @@ impl<'a> Macrostep<'a> {
         Ok(())
     }
 
-    /// Exits the active states below `domain`, innermost first (`exitStates`).
+    /// Exits the active states below `domain`, innermost first (`exitStates` in SCXML).
     fn exit_up_to(&mut self, domain: Option<StateId>) -> Result<(), Reason> {
         let definition = self.definition;
         let mut outermost = None;
@@ -388,7 +388,7 @@ impl<'a> Macrostep<'a> {
         let Some(outermost) = outermost else { return Ok(()) };
         self.change.started.stop_within(definition, outermost);
         self.failed_timers.retain(|(id, _)| self.change.started.find(*id).is_some());
-        // Keep the outermost exited state: only states active at the start have stored timers.
+        // Track the macrostep's outermost exited state, which decides the stored timers to stop.
         let exited = &mut self.change.exited;
         if exited.is_none_or(|earlier| definition.is_within(earlier, outermost)) {
             *exited = Some(outermost);
@@ -396,7 +396,7 @@ impl<'a> Macrostep<'a> {
         Ok(())
     }
 
-    /// Enters the states between `domain` and `state`, outermost first (`enterStates`).
+    /// Enters the states below `domain` down to `state`, outermost first (`enterStates` in SCXML).
     fn enter_down_to(
         &mut self,
         state: StateId,
@@ -418,7 +418,7 @@ impl<'a> Macrostep<'a> {
         match node.parent {
             _ if !node.is_final => {}
             Some(parent) => self.done.push_back(parent),
-            // The instance ends (`exitInterpreter`).
+            // A top-level final state ends the instance (`exitInterpreter` in SCXML).
             None => {
                 self.act(&node.exit, &[])?;
                 self.act(&definition.root().exit, &[])?;
@@ -442,13 +442,13 @@ impl<'a> Macrostep<'a> {
         }
     }
 
-    /// Applies tables of assignments in turn. Each reads the context that the one before has left.
+    /// Applies `assign` tables to the context in order. Each sees the result of the previous one.
     fn assign(&mut self, tables: &[Assignments], event: &[Data]) -> Result<(), Reason> {
         for table in tables {
             let eval = self.current();
             let scope = scope(self.definition, &eval, event);
             let mut context = eval.context.to_vec();
-            // The size of the whole context is checked once, at the end.
+            // Charge only once for the size check of the context, which ends the macrostep.
             let size_cost = if self.tables == 0 { field::size_cost(&context) } else { 0 };
             self.charge(context.len() / ITEMS_PER_UNIT + size_cost)?;
             let mut assigned = RunningSize::default();
@@ -466,7 +466,7 @@ impl<'a> Macrostep<'a> {
         Ok(())
     }
 
-    /// The instance as it is now.
+    /// Returns the instance with the changes that the macrostep has made so far.
     fn current(&self) -> EvalContext<'_> {
         let context = self.change.context.as_deref().unwrap_or(self.eval.context);
         let streams = self.streams.as_deref().unwrap_or(self.eval.streams);
@@ -478,8 +478,8 @@ impl<'a> Macrostep<'a> {
         if self.eval.meter.spent() > self.max_spent { Err(Reason::OverBudget) } else { Ok(()) }
     }
 
-    /// Enters the root and the states down to `target` (`interpret`). An import ignores their limits,
-    /// because its instance already had a slot where it comes from.
+    /// Starts a new instance by entering the root and the states down to `target` (`interpret` in
+    /// SCXML). An import ignores state limits, because the instance had a slot at its origin.
     fn start(mut self, target: StateId) -> Result<StateChange, Reason> {
         let definition = self.definition;
         let eval = self.eval;
@@ -498,8 +498,8 @@ impl<'a> Macrostep<'a> {
     }
 }
 
-/// Starts a new instance with the context of `eval`. Given a `state`, it starts in the initial leaf
-/// of that one, without any action or further transition.
+/// Starts a new instance with the context in `eval`. If `state` is given, the instance starts in
+/// that state's initial leaf, and runs no actions and no further transitions.
 pub(crate) fn start_instance(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -509,8 +509,8 @@ pub(crate) fn start_instance(
     Macrostep::new(definition, eval, mode).start(state.unwrap_or(definition.initial()))
 }
 
-/// Moves an instance to the initial leaf of `target`, as a transition from its leaf with `reenter`
-/// would, but without any action or further transition. Fails if a timer cannot be computed.
+/// Forces an instance into the initial leaf of `target`, like a transition with `reenter`, but
+/// without actions or further transitions. Fails if a timer's deadline cannot be computed.
 pub(super) fn force_into(
     definition: &Definition,
     eval: &EvalContext<'_>,

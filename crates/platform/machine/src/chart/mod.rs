@@ -1,5 +1,5 @@
-//! The statechart interpreter: from a definition, an instance and an event to the [`StateChange`]
-//! that follows. It is pure: it reads no storage and changes nothing.
+//! The statechart interpreter: computes the [`StateChange`] for a definition, an instance and an
+//! event. The interpreter is pure: it reads no storage and changes nothing.
 //!
 //! | file | contents |
 //! |---|---|

@@ -20,7 +20,7 @@ pub struct Payload<'a> {
     /// The versions of the receiving machine. Set only if an instance has sent the data.
     versions: Option<&'a dyn Versions>,
     object: OnceCell<Result<Object, Reason>>,
-    /// The validated values, by version and event.
+    /// Caches the validated field values, by definition version and event index.
     values: RefCell<BTreeMap<(u64, u16), Values>>,
 }
 
@@ -33,14 +33,14 @@ impl<'a> Payload<'a> {
         Payload { text, versions: None, object: OnceCell::new(), values: RefCell::default() }
     }
 
-    /// If `is_message`, leaves out the unknown fields that are optional in newer `versions`. A
-    /// caller can correct a rejected payload, but a sending instance cannot.
+    /// If `is_message`, makes validation drop unknown fields that are optional in newer `versions`
+    /// of the receiver. A client can correct a rejected payload, but a sending instance cannot.
     pub(crate) fn sent_if(self, is_message: bool, versions: &'a dyn Versions) -> Payload<'a> {
         Payload { versions: is_message.then_some(versions), ..self }
     }
 
-    /// The values of the fields that `event` declares, or `None` if it declares no payload. `name`
-    /// is the proposed event, which differs if `event` is a wildcard.
+    /// Validates the data against the fields that `event` declares, and returns their values, or
+    /// `None` if it declares no payload. `name` is the proposed name, as `event` may be a wildcard.
     pub(crate) fn values(
         &self,
         definition: &Definition,

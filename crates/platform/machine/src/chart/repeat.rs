@@ -1,8 +1,8 @@
 //! Decides when a repeating timer fires, without changing anything.
 //!
 //! An instance stores only the start and the deadline of a timer's current period. The schedule is
-//! evaluated again whenever it is needed. If a transition or a migration gives it another value,
-//! the timer starts again from that moment.
+//! evaluated again whenever it is needed. If a transition or a migration changes the value of the
+//! schedule, the timer restarts from that moment.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{Data, EvalError, EvalErrorKind};
@@ -20,7 +20,7 @@ use crate::time_zone::Zone;
 /// The schedule of a repeating timer, evaluated for one instance.
 #[derive(PartialEq, Eq)]
 pub(crate) enum Recurrence<'a> {
-    /// The schedule is an optional field that is not set.
+    /// The timer is disabled, because its schedule is an optional field that is not set.
     Never,
     Every {
         period_ms: u64,
@@ -60,7 +60,7 @@ impl<'a> Recurrence<'a> {
                 }
             }
             Repeat::Cron { cron, zone } => {
-                // Check the zone first, so that a bad one is rejected even while the timer is off.
+                // Check the time zone first, to reject an unknown one even if the schedule is null.
                 let zone = if let Some(zone) = zone
                     && let Data::String(name) = value(zone)?
                 {
@@ -94,7 +94,7 @@ impl<'a> Recurrence<'a> {
         RunningTimer::new(id, started_ms, at_ms.unwrap_or(RunningTimer::NEVER))
     }
 
-    /// Returns the timer that follows one that fires at `now_ms`. Missed periods are skipped.
+    /// Restarts a repeating timer that fires at `now_ms`. Missed periods are skipped.
     pub(crate) fn restart(&self, fired: RunningTimer, now_ms: u64, meter: &Meter) -> RunningTimer {
         // Count from the scheduled time. Timers fire a little late, so `now_ms` would cause drift.
         let late_ms = match self {
@@ -105,9 +105,9 @@ impl<'a> Recurrence<'a> {
     }
 }
 
-/// Whether a repeating timer's schedule is unchanged. One that was already invalid counts as
-/// unchanged, so that it does not block unrelated events. One that is too expensive counts as
-/// changed.
+/// Whether a repeating timer's schedule is unchanged. A schedule that fails with the same error as
+/// before counts as unchanged, so that it does not block unrelated events. A schedule whose
+/// evaluation exceeds the budget counts as changed.
 pub(crate) fn is_unchanged(
     old: &Result<Recurrence<'_>, Reason>,
     new: &Result<Recurrence<'_>, Reason>,
@@ -115,8 +115,8 @@ pub(crate) fn is_unchanged(
     old == new && !new.as_ref().is_err_and(|reason| reason.code() == RejectionCode::CostExceeded)
 }
 
-/// Truncates a value for a cached rejection. It keeps one extra character, so an overlong schedule
-/// stays invalid.
+/// Truncates a cron schedule or a zone name for a rejection, because replies are cached. Keeps one
+/// character more than a schedule may have, so that an overlong schedule stays invalid.
 fn shortened(value: &str) -> String {
     value.chars().take(MAX_CRON_BYTES + 1).collect()
 }

@@ -1,4 +1,4 @@
-//! The running timers of an instance. Only the earliest one is in the deadline index.
+//! The running timers of an instance. Only the earliest is indexed for the scheduler.
 
 use std::fmt;
 use std::ops::Deref;
@@ -8,21 +8,21 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
 
-/// A timer that has neither fired nor been stopped. Timers fire in the order of its `Ord`.
+/// A timer that has neither fired nor been stopped. The derived `Ord` is the firing order.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct RunningTimer {
-    /// When it expires, in milliseconds since the Unix epoch.
+    /// When the timer expires, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
     pub(crate) id: TimerId,
-    /// The log time from which it counts.
+    /// The log time at which the timer started.
     pub(crate) started_ms: u64,
     /// By how much `at_ms` was postponed from the scheduled time.
     pub(crate) postponed_ms: u64,
 }
 
 impl RunningTimer {
-    /// The `at_ms` of a timer whose expression was null, or whose schedule is invalid. It is stored
-    /// so that a migration can distinguish it from one that has fired.
+    /// The deadline of a disabled timer: its expression was null, or its schedule is invalid.
+    /// Disabled timers are stored so that a migration can distinguish them from fired ones.
     pub(crate) const NEVER: u64 = u64::MAX;
 
     pub(crate) fn new(id: TimerId, started_ms: u64, at_ms: u64) -> RunningTimer {
@@ -56,12 +56,12 @@ impl RunningTimer {
     }
 }
 
-/// Timers in ascending order. A single one needs no allocation.
+/// An instance's running timers, sorted by deadline. A single timer needs no allocation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Timers(SmallVec<[RunningTimer; 1]>);
 
 impl Timers {
-    /// The timers that will expire, in ascending order.
+    /// Iterates over the timers that have a deadline, earliest first.
     pub(crate) fn scheduled(&self) -> impl Iterator<Item = &RunningTimer> {
         self.0.iter().take_while(|timer| timer.at_ms != RunningTimer::NEVER)
     }
@@ -76,11 +76,11 @@ impl Timers {
 
     /// Stops the timers of an active state and of its descendants.
     pub(crate) fn stop_within(&mut self, definition: &Definition, state: StateId) {
-        // All timers belong to active states, of which the inner ones have the higher ids.
+        // Compare state ids: all timers belong to active states, and inner states have higher ids.
         self.0.retain(|timer| definition.timer(timer.id).state < Some(state));
     }
 
-    /// Moves the timers that expire by `due_ms` to `at_ms`.
+    /// Postpones each timer that expires by `due_ms` until `at_ms`.
     pub(crate) fn postpone(&mut self, due_ms: u64, at_ms: u64) {
         self.0
             .iter_mut()
@@ -98,7 +98,7 @@ impl Deref for Timers {
     }
 }
 
-/// Each new timer replaces the one with the same id, if there is one.
+/// Adds timers in deadline order. A new timer replaces a running timer with the same id.
 impl Extend<RunningTimer> for Timers {
     fn extend<I: IntoIterator<Item = RunningTimer>>(&mut self, timers: I) {
         for timer in timers {

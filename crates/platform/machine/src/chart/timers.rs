@@ -37,7 +37,7 @@ pub(crate) fn start(
         return running(RunningTimer::NEVER);
     }
     if matches!(schedule, Schedule::At(_)) {
-        // A time in the past is kept, because it orders the timers that are overdue.
+        // Keep a deadline in the past unchanged, so that overdue timers fire in deadline order.
         let at_ms = u64::try_from(value.as_instant_ms()).unwrap_or(0);
         return running(at_ms.min(now_ms.saturating_add(MAX_TIMEOUT_MS)));
     }
@@ -45,9 +45,9 @@ pub(crate) fn start(
     running(now_ms.saturating_add(value_ms.clamp(u64::from(!is_after), MAX_TIMEOUT_MS)))
 }
 
-/// What an expired timer does.
+/// The effect of firing an expired timer.
 pub(crate) struct Expiry {
-    /// Its transition, or `None` if all guards are false.
+    /// The change that the timer's transition makes, or `None` if all its guards are false.
     pub(crate) result: Result<Option<StateChange>, Reason>,
     /// The next occurrence of a repeating timer, unless the transition stops or restarts it.
     pub(crate) next: Option<RunningTimer>,
@@ -76,8 +76,8 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: Runni
     Expiry { result: take_transition(definition, eval, due), next }
 }
 
-/// Decides the effect of retrying a blocked timer. It fires even if its repeating schedule has
-/// changed since, and its next occurrence in `running` is kept.
+/// Decides the effect of retrying a timer whose transition failed. A repeating timer fires even if
+/// its schedule has changed since, and keeps the next occurrence that it has in `running`.
 pub(crate) fn retry(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -85,7 +85,7 @@ pub(crate) fn retry(
     running: &Timers,
 ) -> Expiry {
     let timer = definition.timer(due.id);
-    // If the schedule itself is invalid, the timer may never have been due, so start over.
+    // If the schedule is invalid, the timer may never have been due, so do not fire it unchecked.
     if let Schedule::Repeat(repeat) = &timer.schedule
         && Recurrence::of(definition, eval, repeat).is_err()
     {
@@ -123,19 +123,19 @@ fn take_transition(
     full_state.map_or(Ok(None), Err)
 }
 
-/// An instance before it migrates.
+/// The state, context and timers of an instance before a migration.
 pub(crate) struct Migrating<'a> {
     pub(crate) definition: &'a Definition,
     pub(crate) state: StateId,
     pub(crate) context: &'a [Data],
     pub(crate) timers: &'a Timers,
-    /// When its retention period began, if it has ended.
+    /// When the instance's `retain` period began. Only meaningful if its state is final.
     pub(crate) ended_ms: u64,
 }
 
 impl<'a> Migrating<'a> {
-    /// Finds the old timer that the timer `id` continues in `leaf` of `new`: the one with the same
-    /// name in the corresponding state. `rename` translates the path of an old state.
+    /// Finds the old version's timer that corresponds to the timer `id` of `new`: it has the same
+    /// name, in the matching state. `leaf` is the new leaf; `rename` maps old state paths to new.
     pub(crate) fn predecessor(
         &self,
         new: &Definition,
@@ -154,7 +154,8 @@ impl<'a> Migrating<'a> {
                     (from, to) => from == to,
                 }
         };
-        // The leaves correspond whatever their paths, unless the old timer has moved to a parent.
+        // As a fallback, match same-named timers of the old and the new leaf, whatever their paths,
+        // unless the old timer already matches one in another state.
         let moves_with_leaf = |before: &Timer, after: &Timer| {
             before.name == after.name
                 && (before.state, after.state) == (Some(self.state), Some(leaf))
@@ -172,18 +173,18 @@ impl<'a> Migrating<'a> {
 #[derive(Default)]
 pub(crate) struct MigratedTimers {
     pub(crate) timers: Timers,
-    /// How many of them are new, or have another deadline.
+    /// The number of timers that the migration has added, or whose deadline it has changed.
     pub(crate) changed: u64,
-    /// The timers that would fire immediately or repeat one that has fired.
+    /// Reasons to refuse the migration: timers that would fire immediately, or a second time.
     pub(crate) hazards: Vec<Hazard>,
 }
 
-/// Returns the timers of an instance that migrates to `eval.state` of `new`. Fails if one of them
-/// cannot be computed.
+/// Returns the timers of an instance that migrates to the state `eval.state` of the version `new`.
+/// Fails if a deadline cannot be computed.
 ///
 /// A timer that has a [`predecessor`](Migrating::predecessor) keeps its deadline, or stays fired.
-/// If its expression has changed, the new one counts from the old start. Other timers start now,
-/// and so does a repeating one whose schedule has changed.
+/// If its expression has changed, the deadline is recomputed from the old start time. New timers
+/// start now, and so does a repeating timer whose schedule has changed.
 pub(crate) fn migrate(
     old: &Migrating<'_>,
     new: &Definition,
@@ -222,7 +223,7 @@ pub(crate) fn migrate(
 }
 
 /// Returns the timers of an instance that is imported into `eval.state`. Top-level timers count
-/// from its creation, and the others from `entered_ms`. A repeating timer starts now.
+/// from the instance's creation, state timers from `entered_ms`, and repeating timers from now.
 pub(crate) fn import(
     definition: &Definition,
     eval: &EvalContext<'_>,
@@ -250,7 +251,7 @@ fn repeats(timer: &Timer) -> bool {
     matches!(timer.schedule, Schedule::Repeat(_))
 }
 
-/// Computes the timer `id` of `new`, which continues the old timer `running` if there is one.
+/// Computes the timer `id` of version `new` in a migration. `running` is its old counterpart.
 fn carry_over(
     old: &Migrating<'_>,
     running: Option<RunningTimer>,

@@ -1,7 +1,7 @@
 //! Compares the versions that can interact, and rates their incompatibilities.
 //!
-//! An incompatibility is *known* if it also exists with the currently latest versions in place of
-//! the new ones. An earlier deployment has accepted it, so its severity is lower.
+//! An incompatibility is *known* if it also exists between the latest versions before the
+//! deployment. An earlier deployment has accepted it, so its severity is lower.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::stream::admits_stored_items;
 /// The severity of an incompatibility.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum FindingSeverity {
-    /// The deployment is refused unless it is forced.
+    /// A breaking incompatibility: the deployment is refused unless it is forced.
     Break,
-    /// Some work may fail.
+    /// The deployment is accepted, but some work may fail because of the incompatibility.
     Warning,
-    /// No work fails because of this deployment.
+    /// For information only: no work fails because of this deployment.
     Note,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Finding {
     pub(super) severity: FindingSeverity,
     pub(super) is_known: bool,
     pub(super) incompatibility: Incompatibility,
-    /// The parent or the sender, or the old version of a task.
+    /// The version that invokes or sends to `to`. Within one machine, the older version.
     pub(super) from: Party,
     pub(super) to: Party,
 }
@@ -63,7 +63,7 @@ struct Checker<'a> {
 }
 
 /// Checks the `deployed` definitions against the machines that they call, and that call them.
-/// `after` is the catalog with them added. The result is incomplete if `meter` is exhausted.
+/// `after` is the catalog after the deployment. The result is incomplete if `meter` is exhausted.
 pub(super) fn findings(
     db: &Database,
     after: &Catalog,
@@ -150,8 +150,8 @@ impl<'a> Occurrences<'a> {
             .map(|path| (incompatibility.effect, &incompatibility.cause, path))
     }
 
-    /// Whether an incompatibility existed `before`: its count has not grown, in total or at its
-    /// path. So renaming a state keeps it known, but a further occurrence is new.
+    /// Whether `incompatibility` existed `before`: its cause occurs no more often now, in total or
+    /// at its path. So renaming a state does not make it new, but a further occurrence does.
     fn is_known(&self, incompatibility: &Incompatibility, before: &Occurrences<'_>) -> bool {
         Occurrences::keys(incompatibility).iter().any(|key| self.0.get(key) <= before.0.get(key))
     }
@@ -164,8 +164,8 @@ impl<'a> Checker<'a> {
             .is_none_or(|it| it.version(definition.version()).is_none())
     }
 
-    /// The version that `definition` replaces as the latest, or `definition` itself if it is not
-    /// new.
+    /// Returns the latest version of `definition`'s machine before the deployment, or `definition`
+    /// itself if it was already deployed.
     fn predecessor(&self, definition: &Definition) -> Option<&'a Arc<Definition>> {
         let machine = self.before.get(definition.name())?;
         Some(machine.version(definition.version()).map_or(machine.latest(), |it| &it.definition))
@@ -200,8 +200,8 @@ impl<'a> Checker<'a> {
         for mut incompatibility in BTreeSet::from_iter(&found).into_iter().cloned() {
             let is_known = match &known {
                 Some(known) => occurrences.is_known(&incompatibility, known),
-                // The other machine is new. Until now every call to it failed, so failures are
-                // known.
+                // One machine is new. If it is the target, all calls to it have failed until now,
+                // so a certain failure counts as already known.
                 None => !is_from_new && incompatibility.effect != Effect::MayFail,
             };
             // Detect a renamed field: an old receiver would see the value under neither name.
@@ -256,8 +256,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Checks that the unfinished instances of `old` can reach `new`, given the routes before and
-    /// after the deployment.
+    /// Checks that the unfinished instances of version `old` can migrate to `new`. `routes` holds
+    /// the migration routes before and after the deployment.
     fn check_routes(
         &mut self,
         db: &Database,
@@ -294,8 +294,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    /// Checks that the new type of each stream admits the items of the old one. Stored items are
-    /// never converted, and older handlers continue to append.
+    /// Checks that each stream's new item type accepts all values of its old type, because stored
+    /// items are never converted, and older handlers continue to append.
     fn check_streams(&mut self, new: InUse<'_>) {
         let name = new.definition.name();
         let (before, after) = (self.before.known(name), self.after.known(name));
@@ -381,9 +381,9 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// Finds in-flight messages to the machine of `old` that are compatible with `old` but not with
-/// `new`. Returns their sender's machine and version, and their event. Incidents are ignored.
-/// Messages that are too expensive to check count as incompatible.
+/// Finds an in-flight message that its receiver accepts in version `old` but not in `new`, and
+/// returns the sender's machine and version, and the event. Messages that are incidents are
+/// ignored. Messages that are too expensive to check count as incompatible.
 pub(crate) fn incompatible_messages(
     db: &Database,
     old: &Definition,

@@ -7,20 +7,20 @@ use serde::{Deserialize, Serialize};
 use crate::catalog::{DefineOutcome, MAX_DEFINITION_BYTES};
 use crate::error::{CheckError, at_most, malformed};
 
-/// Adds versions of machines: all of them, or none.
+/// The command that adds versions of machines atomically: all of them, or none.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DefineCommand {
     /// 1 to [`MAX_DEFINITIONS`] definitions in any order, of at most [`MAX_DEFINITION_BYTES`]
     /// together.
     pub definitions: Vec<CanonicalDefinition>,
-    /// Whether to add them even if they are incompatible with the versions in use.
+    /// Whether to add the definitions even if they are incompatible with the versions in use.
     pub force: bool,
 }
 
-/// A definition as the log holds it.
+/// A definition in the form in which the Raft log stores it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CanonicalDefinition {
-    /// See [`Definition::canonical_json`].
+    /// The text of the definition, as [`Definition::canonical_json`] returns it.
     pub canonical_json: String,
     /// The hash of the definition. The registry verifies it.
     pub hash: Hash,
@@ -32,14 +32,14 @@ pub struct CanonicalDefinition {
 pub struct Defined {
     /// Whether the definitions were added, or why not.
     pub outcome: DefineOutcome,
-    /// The machine of the definition that was refused, or else of the first. Empty if a definition
-    /// could not be read.
+    /// The machine name of the definition that was refused, or else of the command's first
+    /// definition. Empty if a definition could not be parsed.
     pub machine: String,
-    /// The version of that definition, or 0.
+    /// The version of the definition that `machine` refers to, or 0 if `machine` is empty.
     pub version: u64,
     /// Whether each definition was added, in the order of the command. Empty after a refusal.
     pub created: Vec<bool>,
-    /// The number of incompatibilities that need `force`.
+    /// The number of breaking incompatibilities, which refuse the deployment unless it is forced.
     pub breaks: u64,
     /// The number of warnings.
     pub warnings: u64,
@@ -69,7 +69,7 @@ impl DefineCommand {
 }
 
 impl Defined {
-    /// Builds a reply that has added nothing, and has no position in the log yet.
+    /// Builds a reply that reports no added definitions. The caller sets its log index and term.
     pub(crate) fn new(outcome: DefineOutcome, about: Option<&Definition>) -> Defined {
         Defined {
             outcome,

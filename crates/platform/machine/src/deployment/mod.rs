@@ -1,8 +1,8 @@
 //! Adds definitions and deletes machines without breaking the versions in use
 //! (`docs/reference/deployments.md`, ADR 100).
 //!
-//! `decide_deployment` changes nothing. The command applies its decision, and a dry run describes
-//! it.
+//! `decide_deployment` computes the effect of a deployment without changing anything. The command
+//! then applies that effect, whereas a dry run only describes it.
 //!
 //! | file | contents |
 //! |---|---|
@@ -33,7 +33,7 @@ pub(crate) use self::usage::{check_unneeded, dependents};
 use crate::catalog::{Catalog, DefineOutcome, verify_and_parse};
 use crate::instance::Database;
 
-/// The work that a deployment may spend on compiling its definitions, and again on checking them.
+/// The budget for compiling a deployment's definitions. Their compatibility checks have as much.
 const BUDGET: usize = 2_000_000;
 
 /// The computed effect of a [`DefineCommand`] whose definitions are each valid and within limits.
@@ -44,11 +44,11 @@ struct Decision {
     /// The new definitions, in the order in which they are added.
     added: Vec<Arc<Definition>>,
     findings: Vec<Finding>,
-    /// Whether the budget has sufficed for all checks.
+    /// Whether all compatibility checks finished within the budget.
     is_complete: bool,
 }
 
-/// Applies a valid command on behalf of `author`.
+/// Adds the definitions of a validated `command` on behalf of the principal `author`: all or none.
 pub(crate) fn deploy(
     db: &mut Database,
     entry: &Context,
@@ -161,14 +161,14 @@ pub(crate) fn check_definitions(
     found
 }
 
-/// A finding about one of several definitions.
+/// An incompatibility found in one of several definitions that are checked together.
 #[derive(Debug)]
 pub struct FileFinding {
-    /// The hash of that definition.
+    /// The hash of the definition that has the incompatibility.
     pub hash: Hash,
-    /// How serious it is.
+    /// How serious the incompatibility is.
     pub severity: FindingSeverity,
-    /// The definition key, the problem and a hint for fixing it.
+    /// The location in the definition, the problem, and a hint for fixing it.
     pub incompatibility: Incompatibility,
 }
 

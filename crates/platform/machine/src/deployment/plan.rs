@@ -162,7 +162,7 @@ impl Finding {
         if self.is_known && *effect != Effect::LeftOut {
             return format!("this was so before; {hint}");
         }
-        // Suggest a staged rollout only if a version has old instances or open work. Otherwise,
+        // Suggest a staged rollout only if a version has instances or pending work. Otherwise,
         // correcting a definition is enough.
         let is_running = |party: &Party| !party.is_latest || party.unfinished > 0;
         let needs_steps = match effect {
@@ -177,8 +177,8 @@ impl Finding {
         }
     }
 
-    /// Describes a staged rollout for a breaking change. One change causes incompatibilities in
-    /// both directions, so the text must not depend on the field, or on which side is old.
+    /// Describes a staged rollout for a breaking change. The text names neither the field nor the
+    /// older side, so that the findings for both directions of one change give the same advice.
     fn steps(&self) -> Option<String> {
         const BOTH_FIELDS: &str =
             "both the old and the new field as optional (a new type needs a new name)";

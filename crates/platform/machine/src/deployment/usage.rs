@@ -1,4 +1,4 @@
-//! Which versions are in use, and what they can still do.
+//! Finds the versions of machines that are in use, and which of them can still interact.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use crate::job::{Dependency, DependencyKind};
 /// Finds the versions in use. It reads only metadata, so its work does not grow with the instances.
 pub(super) struct Usage<'a> {
     db: &'a Database,
-    /// The open work of each machine and version.
+    /// The pending work (such as messages and incidents) of each machine name and version.
     work: BTreeMap<(&'a str, u64), Work<'a>>,
     meter: &'a Meter,
 }
 
-/// The amount of open work, by peer machine and kind of dependency.
+/// Counts a version's pending work, by the other machine involved and the kind of work.
 type Work<'a> = BTreeMap<(&'a str, &'a DependencyKind), u64>;
 
-/// A version that is the latest, or has unfinished instances or open work.
+/// A version in use: the latest of its machine, or one with unfinished instances or pending work.
 #[derive(Copy, Clone)]
 pub(super) struct InUse<'a> {
     pub(super) definition: &'a Arc<Definition>,
@@ -57,8 +57,8 @@ impl<'a> Usage<'a> {
         Usage { db, work, meter }
     }
 
-    /// Returns the versions in use that are `wanted`, oldest first. `machine` may have versions
-    /// that the database does not have yet.
+    /// Returns the versions in use of `machine` that pass `is_wanted`, oldest first. `machine` may
+    /// include versions that are still being deployed, and are not in the database.
     pub(super) fn versions(
         &'a self,
         machine: &'a Machine,
@@ -114,7 +114,7 @@ impl InUse<'_> {
         self.can_move() || next.is_some_and(|((peer, _), _)| *peer == machine)
     }
 
-    /// Whether this version of a parent or a sender can have a `contact` with `other`.
+    /// Whether this version, as parent or sender, can still interact with `other` via `contact`.
     pub(super) fn meets(&self, other: &InUse<'_>, contact: &Contact) -> bool {
         let creates = || self.can_do(&DependencyKind::Children { creates: true }, other);
         let invokes =
@@ -124,7 +124,7 @@ impl InUse<'_> {
             // A new instance always has the latest version.
             Contact::Input => other.is_latest && creates(),
             Contact::Create(event) => other.is_latest && sends(event),
-            // A migration can give a new parent the running children of an old one.
+            // Any parent version may receive outputs: a migrated parent keeps its running children.
             Contact::Output => other.can_do(&DependencyKind::Report, self) && invokes(),
             Contact::Cancel(_) => other.can_move() && invokes(),
             Contact::Message(event) => other.can_move() && sends(event),
@@ -147,9 +147,9 @@ pub(crate) fn dependents(db: &Database, machine: &str) -> Vec<Arc<Definition>> {
     reaching.filter(|it| it.name() != machine).cloned().collect()
 }
 
-/// Checks that nothing still needs a machine that is to be deleted: other machines, its
-/// in-flight messages and outcomes (later deployments are checked against its definitions), or
-/// abandoned children that it has yet to create.
+/// Checks that `machine` can be deleted. Fails if another machine still calls it, if it has yet to
+/// create children that it abandoned, or if its messages or outcomes are in flight (later
+/// deployments need its definitions to check these).
 pub(crate) fn check_unneeded(db: &Database, machine: &str) -> Result<(), Reason> {
     let versions = dependents(db, machine).len() as u64;
     let on_their_way = [&db.jobs.open_work, &db.jobs.deferred_work, &db.blocked.waiting_work];

@@ -1,4 +1,4 @@
-//! Checks of commands that need no state.
+//! Stateless validation of commands.
 
 use quorate_definition::object::check_object;
 use quorate_definition::{check_id, check_name};
@@ -15,11 +15,11 @@ pub enum CheckError {
     /// The command is too large (HTTP 413).
     #[error("{what} is too large: {bytes} bytes (limit {max_bytes}){}", size_advice(what))]
     TooLarge {
-        /// The part that is too large, such as `data`.
+        /// The part of the command that is too large, such as `data`.
         what: &'static str,
-        /// Its size, in bytes.
+        /// The size of the oversized part of the command, in bytes.
         bytes: usize,
-        /// Its maximum size, in bytes.
+        /// The size limit that was exceeded, in bytes.
         max_bytes: usize,
     },
 }

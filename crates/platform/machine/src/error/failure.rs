@@ -1,4 +1,4 @@
-//! Why a piece of work has failed. Histories and incidents keep these.
+//! The reasons why background work fails, as stored in histories and incidents.
 
 use quorate_api::task::{self as api, error_code};
 use quorate_definition::invocation::MAX_DEPTH;
@@ -13,43 +13,43 @@ pub struct HandlerError {
     /// The error code, which the guards of `onError` can test. At most
     /// [`MAX_CODE_BYTES`](crate::task::MAX_CODE_BYTES).
     pub code: String,
-    /// At most [`MAX_MESSAGE_BYTES`](crate::task::MAX_MESSAGE_BYTES).
+    /// The error message, of at most [`MAX_MESSAGE_BYTES`](crate::task::MAX_MESSAGE_BYTES).
     pub message: String,
-    /// At most [`MAX_STACK_BYTES`](crate::task::MAX_STACK_BYTES).
+    /// The stack trace, of at most [`MAX_STACK_BYTES`](crate::task::MAX_STACK_BYTES).
     pub stack: Option<String>,
 }
 
 /// Why an attempt or another piece of work has failed, or why an incident could not be repaired.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Failure {
-    /// The handler raised an error, or the child has ended in a state that has one.
+    /// A task's handler raised an error, or a child ended in a state that declares an error.
     Handler(HandlerError),
     /// The worker neither renewed its lease nor reported in time.
     LeaseExpired,
     /// The attempt reached the task's `timeout`.
     Timeout,
-    /// The input, the key or the priority could not be evaluated.
+    /// The input, the key or the priority of a task or a child could not be evaluated.
     Input(Box<Reason>),
-    /// The key has this many bytes, which is too long.
+    /// The task's key is too long. The value is its length in bytes.
     KeyTooLong(usize),
-    /// The output does not match its declaration.
+    /// The output of a task or a child does not match its declared type.
     Output(Box<Reason>),
     /// A transition could not be taken.
     Transition(Box<Reason>),
     /// A message, the creation of a child or an operator's repair action was rejected.
     Rejected(Box<Reason>),
-    /// The child would have too many ancestors.
+    /// Creating the child instance would exceed the maximum nesting depth of children.
     TooDeep,
     /// The child was deleted before it ended.
     Deleted,
     /// The child was abandoned, and keeps running without its parent.
     Abandoned,
-    /// The item was cancelled.
+    /// The task or the child was cancelled.
     Cancelled,
 }
 
 impl Failure {
-    /// The code that clients and the guards of `onError` see.
+    /// Returns the error code that clients and the guards of `onError` see.
     pub fn code(&self) -> &str {
         match self {
             Failure::Handler(error) => &error.code,
@@ -66,7 +66,7 @@ impl Failure {
         }
     }
 
-    /// The message for users.
+    /// Returns the error message for users.
     pub fn message(&self) -> String {
         match self {
             Failure::Handler(error) => error.message.clone(),
@@ -87,9 +87,9 @@ impl Failure {
         }
     }
 
-    /// The value of `event.error.message`. A transition can copy it into a context, so its wording
-    /// must be the same on all nodes. It therefore omits the text of a [`Reason`], which may
-    /// change.
+    /// Returns the value of `event.error.message` for `onError`. It omits the text of a [`Reason`],
+    /// which may differ between releases: a transition can copy the message into a context, so it
+    /// must be the same on all nodes.
     pub(crate) fn event_message(&self) -> String {
         self.reason()
             .map_or_else(|| self.message(), |_| format!("the item has failed with {}", self.code()))
@@ -111,8 +111,8 @@ impl Failure {
         self.reason().is_some_and(Reason::is_transient)
     }
 
-    /// Whether the work itself has failed, so that `onError` and `failFast` apply. A bad input or
-    /// output is a bug in a definition or a handler instead, and the work may have been done.
+    /// Whether the task or child itself has failed, so that `onError` and `failFast` apply. False
+    /// for an invalid input or output, which is a bug in a definition or a handler.
     pub(crate) fn is_failure_of_work(&self) -> bool {
         !matches!(self, Failure::Input(_) | Failure::KeyTooLong(_))
             && self.code() != error_code::OUTPUT_INVALID
@@ -129,8 +129,8 @@ impl Failure {
         Failure::Handler(HandlerError { code, message: "it has failed again".into(), stack: None })
     }
 
-    /// Removes possible instance data from a failure in a reply. Such a failure is never a
-    /// handler's error.
+    /// Removes values that may be instance data from a failure in a reply. A handler's error is
+    /// left unchanged, because it never occurs in a reply.
     pub(crate) fn redact(&mut self) {
         if let Failure::Input(reason)
         | Failure::Output(reason)
@@ -141,13 +141,13 @@ impl Failure {
         }
     }
 
-    /// Whether the attempt was cut short, so that its effect is unknown.
+    /// Whether the attempt's lease expired or timed out, so that its effect is unknown.
     pub(crate) fn is_lost_lease(&self) -> bool {
         matches!(self, Failure::LeaseExpired | Failure::Timeout)
     }
 }
 
-/// Formats a reason for a task. Its default message assumes a proposal with `data` and a `context`.
+/// Formats `reason` for a failed task. `Display` would refer to a proposal's `data` or `context`.
 fn explain(reason: &Reason) -> String {
     if *reason == Reason::Malformed {
         return "the output is not a JSON object that can be stored".into();

@@ -7,33 +7,33 @@ use serde::{Deserialize, Serialize};
 /// A reason why migrating an instance is unsafe. The message says how to proceed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum Hazard {
-    /// The runs do not correspond to the invocations of the new states.
+    /// The instance's running invocations do not match those of its states in the new version.
     #[error(
         "the invocation {invocation:?} {cause}; migrate once the instance has moved on, or restart it"
     )]
     Mismatch {
         /// The name of the invocation.
         invocation: String,
-        /// How the run and the invocation differ.
+        /// How the invocation differs between the old and the new version.
         cause: Mismatch,
     },
-    /// The migration would cancel a run with an item that is running, or may have been completed.
+    /// The migration would cancel an invocation whose work is running, or may have completed.
     #[error(
         "it would cancel {invocation:?}, whose work is running or done; migrate once the instance has moved on, or force it"
     )]
     Started {
-        /// Its name in the old version.
+        /// The name of the invocation in the old version.
         invocation: String,
     },
-    /// An invocation comes before the state in one version, and after it in the other.
+    /// An invocation precedes the instance's state in one version, and follows it in the other.
     #[error(
         "the order has changed, so the instance would repeat or skip {invocation:?}; migrate once it has moved on, or force it"
     )]
     Reordered {
-        /// Its name in the new version.
+        /// The name of the invocation in the new version.
         invocation: String,
     },
-    /// In the new version, some path neither commits nor undoes the entries of the undo log.
+    /// In the new version, the instance could end without committing or undoing its undo log.
     #[error(
         "the new version could repeat {invocation:?}, or neither keep nor undo its effects; migrate once they are committed or undone, or force it"
     )]
@@ -41,7 +41,7 @@ pub enum Hazard {
         /// The name of the invocation in the old version.
         invocation: String,
     },
-    /// The instance is past a step with `undo` that has not logged its effects.
+    /// In the new version, the instance is past an invocation with `undo` that its undo log lacks.
     #[error(
         "the instance is past {invocation:?}, whose effects are not in its undo log; let it end on its version, or force it"
     )]
@@ -49,20 +49,20 @@ pub enum Hazard {
         /// The name of the invocation in the new version.
         invocation: String,
     },
-    /// A timer that starts or moves would be due already.
+    /// A timer that the migration adds or reschedules would be due immediately.
     #[error("the timer {timer:?} would fire immediately; change its expression, or force it")]
     TimerOverdue {
         /// The name of the timer.
         timer: String,
     },
-    /// A new timer may be one that has fired, under another name.
+    /// A timer of the new version may be a renamed timer that has fired, and would fire again.
     #[error(
         "the timer {old:?} has fired, and the new timer {new:?} may repeat it; keep the name of the timer, or force it"
     )]
     TimerRepeated {
-        /// The timer that the new version lacks.
+        /// The name of the fired timer, which the new version lacks.
         old: String,
-        /// The timer that it adds.
+        /// The name of the timer that the new version adds.
         new: String,
     },
     /// The new state neither handles nor defers an event that the instance has deferred.
@@ -91,7 +91,7 @@ pub enum Hazard {
     Messages {
         /// The sending machine.
         sender: String,
-        /// Its version.
+        /// The version of the sending machine.
         version: u64,
         /// The name of the event.
         event: String,
@@ -106,22 +106,22 @@ pub enum Hazard {
     },
 }
 
-/// Why a run and an invocation do not correspond. The message follows the name of the invocation.
+/// How a migration would break an invocation. Error messages put this after the invocation's name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Mismatch {
-    /// The instance has a run with this name, and the new states have no such invocation.
+    /// The instance is running an invocation that its states lack in the new version.
     #[error("is missing in the new state (`migrate.invocations` can rename it)")]
     Removed,
-    /// The new states have an invocation with this name, and the instance has no such run.
+    /// The instance's states in the new version have an invocation that it has never started.
     #[error("is new in this state")]
     Added,
-    /// The new `onDone` expects another kind of event, or only one of the versions logs the items.
+    /// The invocation has gained or lost its `forEach` or `undo`, or changed its `failFast`.
     #[error("has gained or lost its `forEach` or its `undo`, or changed its `failFast`")]
     Shape,
-    /// The new `onDone` cannot read the part of the items or the outputs with this path.
+    /// The new `onDone` reads the item or output field at this path, which is missing or mistyped.
     #[error("now reads {0:?}, which its run does not have in that form")]
     Field(String),
-    /// The run has finished, so the instance would wait for its new transition forever.
+    /// The invocation has already finished, so its new `onDone` or `onError` would never be taken.
     #[error("has finished too early for its new target")]
     Finished,
 }

@@ -9,7 +9,7 @@ use quorate_replica::state_machine::StorageFailure;
 /// their number would allow huge pages.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
 
-/// The most names that a suggestion considers, because a query may delay `apply`.
+/// The most names compared for a "did you mean" hint. Bounded, because a query may delay `apply`.
 pub(crate) const MAX_SUGGESTION_CANDIDATES: usize = 100;
 
 /// The error of a query.
@@ -18,8 +18,8 @@ pub enum QueryError {
     /// The feed no longer keeps the events after the requested position.
     #[error("the events after this position are no longer retained")]
     Gone,
-    /// The position is unknown: it belongs to another cluster, a restore has undone it, or this
-    /// view has not reached it.
+    /// The feed position is unknown: it belongs to another cluster, a restore has undone it, or
+    /// this view has not reached it.
     #[error("this position is not in the history of this cluster")]
     UnknownPosition,
     /// The store cannot read data that the query needs. Other queries and other nodes may succeed.
@@ -81,17 +81,17 @@ pub enum QueryError {
     TaskNotFound {
         /// The name of the machine.
         machine: String,
-        /// The requested name or id.
+        /// The requested task name or task id.
         task: String,
-        /// An existing name that is similar to the requested one, for a "did you mean" hint.
+        /// An existing task name that is similar to the requested one, for a "did you mean" hint.
         suggestion: Option<String>,
     },
     /// The instance has no stream with this name.
     #[error("the instance has no stream {stream:?}{}", hint(.suggestion.as_ref()))]
     StreamNotFound {
-        /// The requested name.
+        /// The requested stream name.
         stream: String,
-        /// A declared name that is similar to the requested one, for a "did you mean" hint.
+        /// A declared stream name that is similar to the requested one, for a "did you mean" hint.
         suggestion: Option<String>,
     },
     /// The stream's retention has removed the record at this offset.
@@ -99,7 +99,7 @@ pub enum QueryError {
     OffsetExpired {
         /// The requested offset.
         offset: u64,
-        /// The least offset that can be read.
+        /// The lowest offset that the stream still retains.
         first_offset: u64,
     },
     /// The stream has not reached this offset.
@@ -110,16 +110,16 @@ pub enum QueryError {
         /// The greatest offset at which a read can start.
         next_offset: u64,
     },
-    /// An import has reserved this offset, and has not filled it yet.
+    /// An import has reserved this stream offset, and has not written its record yet.
     #[error("the record at offset {offset} has not been imported yet")]
     StreamImporting {
         /// The requested offset.
         offset: u64,
     },
-    /// The cursor belongs to a different stream.
+    /// The pagination cursor belongs to a different stream.
     #[error("the cursor is of another stream, or its instance was deleted and the id used again")]
     ForeignCursor,
-    /// The cursor is not one that a page of this list has returned.
+    /// The pagination cursor was not returned by a previous page of this list.
     #[error("invalid cursor; pass that of the previous page, unchanged")]
     InvalidCursor,
     /// The `where` expression of a list query is invalid.
@@ -144,8 +144,8 @@ fn hint(suggestion: Option<&String>) -> String {
     suggestion.map(|name| format!("; did you mean {name:?}?")).unwrap_or_default()
 }
 
-/// Runs a query that reads the table. The read functions are shared with `apply`, so they unwind if
-/// the store fails; this turns that into an error.
+/// Runs a query, and converts a storage failure into an error. Queries share their read functions
+/// with `apply`, and those functions unwind if the store fails.
 pub(crate) fn reading<T>(query: impl FnOnce() -> Result<T, QueryError>) -> Result<T, QueryError> {
     catch_unwind(AssertUnwindSafe(query)).unwrap_or_else(|payload| {
         let failure = payload.downcast().unwrap_or_else(|other| resume_unwind(other));

@@ -18,11 +18,11 @@ use serde::{Deserialize, Serialize};
 
 use super::check::{CheckError, MAX_DATA_BYTES};
 
-/// The most `always` and `onDone` transitions in one macrostep.
+/// The maximum number of `always` and `onDone` transitions in one macrostep.
 pub const MAX_MICROSTEPS: usize = 100;
 
-/// The maximum size of an output as JSON, in bytes. It exceeds the 256 KiB limit of a context, to
-/// allow for escapes and undeclared fields.
+/// The maximum size of a task's output as JSON, in bytes. It exceeds the 256 KiB limit of a
+/// context, to allow for escapes and undeclared fields.
 pub const MAX_OUTPUT_BYTES: usize = 512 << 10;
 
 /// Why a command was rejected. Its `Display` is the message for users.
@@ -74,7 +74,7 @@ pub enum Reason {
         /// The current state of the instance.
         state: String,
     },
-    /// The state or the revision is not the expected one.
+    /// The instance's state or revision differs from the one that the caller expected.
     Conflict {
         /// The state that the caller expected. Set only if the instance is in a different state.
         expected_state: Option<String>,
@@ -154,16 +154,16 @@ pub enum Reason {
         /// The number of instances.
         instances: u64,
     },
-    /// The machine or the cluster already runs as many bulk jobs as it can.
+    /// The machine or the cluster has reached its limit of running bulk jobs.
     TooManyJobs,
     /// The machine has no bulk job with this id.
     JobNotFound,
-    /// The command needs more work than one log entry may take.
+    /// The command exceeds the budget of one log entry.
     OverBudget,
     /// A chain of `always` and `onDone` transitions is longer than
     /// [`MAX_MICROSTEPS`](crate::MAX_MICROSTEPS).
     Unsettled {
-        /// The state in which the chain was aborted.
+        /// The state that the instance had reached when the macrostep was aborted.
         state: String,
     },
     /// The lease of a task has ended, or the task no longer exists.
@@ -182,21 +182,21 @@ pub enum Reason {
     },
     /// The output of a task exceeds [`MAX_OUTPUT_BYTES`].
     OutputTooLarge {
-        /// Its size as JSON, in bytes.
+        /// The size of the output as JSON, in bytes.
         bytes: u64,
     },
     /// The `cron` of a timer has evaluated to an invalid schedule.
     InvalidSchedule {
         /// The source text of the expression.
         expression: String,
-        /// Its value. A text that is too long for a schedule is truncated.
+        /// The invalid cron schedule, truncated if it is too long.
         schedule: String,
     },
     /// The `zone` of a timer has evaluated to a name that the cluster does not know.
     UnknownTimeZone {
         /// The source text of the expression.
         expression: String,
-        /// Its value. A very long one is truncated.
+        /// The unknown time zone name, truncated if it is very long.
         zone: String,
     },
     /// The `id` of a message or a child has evaluated to an invalid id.
@@ -213,35 +213,35 @@ pub enum Reason {
     ItemCount {
         /// The number of items.
         count: i64,
-        /// The most that the fan-out may have.
+        /// The maximum number of items that the fan-out may have.
         max: u32,
     },
     /// The instance has reached its limit of deferred events.
     DeferredFull {
-        /// The number of events that it keeps.
+        /// The number of deferred events that the instance already holds.
         events: u64,
     },
     /// Only a child can be abandoned, and this instance is not one.
     NoParent,
-    /// A migration would repeat or drop work.
+    /// Migrating the instance is unsafe, because it would repeat or drop work.
     Hazard(Box<super::Hazard>),
     /// A step of a migration would drop or reset a value of the context.
     DataLoss {
-        /// The version that has the value.
+        /// The older version, whose context has the field.
         from: u64,
-        /// The version that would lose it.
+        /// The newer version, in which the field's value would be lost.
         to: u64,
         /// The path of the field, as in `lines[].sku`.
         field: String,
     },
-    /// A migration has no state for the instance.
+    /// A migration cannot map the instance's state to a state of the newer version.
     StateNotMapped {
         /// The version that lacks the state.
         version: u64,
         /// The path of the state.
         state: String,
     },
-    /// The disks of the cluster are above their watermark.
+    /// The free disk space in the cluster is below the watermark.
     DiskSpaceLow,
     /// An operator has suspended the machine.
     MachineSuspended,
@@ -249,41 +249,41 @@ pub enum Reason {
     WouldDefer,
     /// The instance has more overdue timers and deferred events than one entry can handle.
     CatchingUp,
-    /// The work must not overtake the items of an invocation.
+    /// The work must wait for the tasks or children of an invocation, which it must not overtake.
     AwaitsInvocation {
         /// The name of the invocation.
         invocation: String,
     },
     /// The instance cannot be deleted, because its undo log has entries.
     UndoLogNotEmpty,
-    /// From the state into which an instance is forced, some path neither commits nor undoes the
-    /// entries of its undo log.
+    /// The instance cannot be forced into the state, because from there it could end without
+    /// committing or undoing the entries of its undo log.
     UndoUnproven {
-        /// The name of the invocation that has logged them.
+        /// The name of the invocation whose effects are in the undo log.
         invocation: String,
     },
-    /// The imported state follows a step with `undo`, whose effects are not in the undo log.
+    /// An imported instance would be past an invocation with `undo` that its undo log lacks.
     Unlogged {
-        /// The name of that invocation.
+        /// The name of the invocation whose effects could not be undone.
         invocation: String,
     },
-    /// A list of outcomes is too large for one event.
+    /// The outcomes of an invocation's items are too large to collect into one `onDone` event.
     TooManyOutcomes,
     /// The machine has no incident with this id.
     IncidentNotFound,
-    /// The work of the incident has no output, so it cannot be resolved with one.
+    /// The incident cannot be resolved with an output, because it is not about a task or a child.
     NeedsNoOutput,
-    /// A retry would repeat work that may have been done.
+    /// Retrying the incident requires `rerun`, because the work may already have been done.
     NeedsRerun,
     /// The incident cannot be discarded, because its instance would then wait forever.
     CannotDiscard,
-    /// A child has ended, but some items that it has cancelled have not.
+    /// A child has ended, but some of the tasks or children that it cancelled are still running.
     ChildStopping,
-    /// The machine cannot be deleted without force.
+    /// The machine cannot be deleted without force: other machines or pending work depend on it.
     Needed {
-        /// The number of versions in use of other machines that name it.
+        /// The number of versions in use of other machines that invoke or message this machine.
         versions: u64,
-        /// The number of its in-flight messages, outcomes and runs of abandoned children.
+        /// The number of the machine's in-flight messages, outcomes and runs of abandoned children.
         messages: u64,
     },
     /// No chain of `migrate` tables leads from the version of the instance to the newest one.
@@ -292,12 +292,12 @@ pub enum Reason {
         from: u64,
         /// The newest version.
         to: u64,
-        /// A version in between from which the tables start, but that was never applied.
+        /// An intermediate version that a `migrate.from` names, but that was never deployed.
         missing: Option<u64>,
     },
-    /// The input of an item could not be computed, and a retry has not supplied one.
+    /// The input of a task or a child could not be computed, and the retry does not supply one.
     NeedsInput,
-    /// A retry has supplied an input for an incident that has none.
+    /// A retry supplies an input, but the incident is not about a task or an uncreated child.
     HasNoInput,
     /// The cluster was restored, and no operator has resumed it yet.
     ClusterPaused,
@@ -320,12 +320,12 @@ pub enum Reason {
     },
     /// An item of an append violates the type of its stream.
     ItemInvalid {
-        /// Its position in the append, from 0.
+        /// The index of the invalid item in the append command, from 0.
         position: u64,
         /// The violated constraint. Its path starts with the name of the stream.
         error: FieldError,
     },
-    /// The items of an append, with their defaults, are too much work for one log entry.
+    /// Validating the items of an append and filling in their defaults exceeds the budget.
     AppendOverBudget,
     /// The lease of an append is for a task of another instance.
     LeaseOfOtherInstance,
@@ -341,9 +341,9 @@ pub enum Reason {
     },
     /// The `timeout` of a state has expired, but its transition is an incident.
     TimedOut,
-    /// Imported records come from another session than the one that has created their instance.
+    /// The imported stream records come from a different session than the import of their instance.
     ReservedByOtherImport,
-    /// Imported records are not the next of those that the import of their instance has reserved.
+    /// The imported stream records do not start at the next offset that the import has reserved.
     OffsetsNotReserved {
         /// The offsets that are still to be imported.
         missing: Range<u64>,
@@ -398,7 +398,7 @@ impl Reason {
         Reason::Expression { text: expression.text().to_owned(), error }
     }
 
-    /// Converts an output error. `event` is the name of the done event that would carry the output.
+    /// Converts a task's invalid output into a reason. `event` names the invocation's done event.
     pub(crate) fn invalid_output(event: &str, error: OutputError) -> Reason {
         match error {
             OutputError::Json(_) => Reason::Malformed,
@@ -447,8 +447,8 @@ impl Reason {
         }
     }
 
-    /// Removes the rejecting instance's data from a reason that another instance will store. That
-    /// instance may have different readers, and outlives a purge of the first.
+    /// Removes the rejecting instance's data from a reason that is stored elsewhere, such as in the
+    /// sender of a message. That copy may have other readers, and would survive a purge.
     #[expect(clippy::wildcard_enum_match_arm, reason = "other reasons quote only what was sent")]
     pub(crate) fn without_context(mut self) -> Reason {
         match &mut self {

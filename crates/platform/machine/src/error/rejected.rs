@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::reason::Reason;
 
-/// The result of a command that the state may reject.
+/// The result of a command that the state machine may reject.
 pub(crate) type Applied<T> = Result<T, Box<Rejected>>;
 
 /// The reply to a rejected command. Convert it with `Rejection::from` or
@@ -14,7 +14,7 @@ pub(crate) type Applied<T> = Result<T, Box<Rejected>>;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Rejected {
     /// The machine that the command addressed. Empty if the command was rejected before it was
-    /// read.
+    /// parsed.
     pub machine: String,
     /// The reason for the rejection.
     pub reason: Reason,
@@ -35,8 +35,8 @@ pub struct InstanceState {
     pub revision: u64,
     /// The version of the definition.
     pub version: u64,
-    /// The events that have a transition from `state`, sorted by name. `None` if their names exceed
-    /// 4 KiB, and for a failed migration.
+    /// The events that have a transition from the instance's state, sorted by name. `None` if their
+    /// names exceed 4 KiB, and for a failed migration.
     pub allowed: Option<Vec<String>>,
 }
 

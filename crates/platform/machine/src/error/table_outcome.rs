@@ -14,7 +14,7 @@ pub enum TableOutcome {
     Unknown,
     /// The maximum number of principals is reached.
     LimitReached {
-        /// The maximum number.
+        /// The maximum number of principals.
         max_len: usize,
     },
     /// The command fails [`Command::check`](crate::Command::check).
@@ -23,7 +23,7 @@ pub enum TableOutcome {
     Forbidden,
     /// The change would leave the cluster without an operator.
     NoOperator,
-    /// The first principal is not the requester's certificate, so the requester would lose its
-    /// rights.
+    /// The change would lock the requester out: the first principal to be added must be the
+    /// requester's own certificate, because all other certificates then lose their rights.
     Lockout,
 }

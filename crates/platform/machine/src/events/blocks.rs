@@ -38,19 +38,19 @@ impl EventId {
     }
 }
 
-/// The range of blocks in the event log, and the open block.
+/// The range of block numbers in the event log, and the open block, which receives new events.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Blocks {
-    /// No block below this one exists.
+    /// A lower bound for the numbers of all existing blocks.
     pub(super) first_block: u64,
     pub(super) open_block: u64,
     next_ordinal: u16,
     open: Arc<Vec<u8>>,
-    /// The size of the open block, with the base contexts that its events have stored.
+    /// The size of the open block in bytes, plus the context snapshots that its events stored.
     open_bytes: u64,
     /// The time of the first event in the open block.
     pub(super) opened_ms: Option<u64>,
-    /// The size of all full blocks and their base contexts before compression, in bytes.
+    /// The uncompressed size of all full blocks and their context snapshots, in bytes.
     pub(super) stored_bytes: u64,
 }
 
@@ -59,7 +59,6 @@ pub(super) fn block_key(number: u64) -> Key {
 }
 
 impl Blocks {
-    /// The id that the next event will have.
     pub(super) fn next_id(&self) -> EventId {
         EventId::new(self.open_block, self.next_ordinal)
     }
@@ -97,12 +96,12 @@ impl Blocks {
         std::mem::take(&mut self.open_bytes)
     }
 
-    /// Caps `opened_ms` at `max_ms`, after log time has been set back.
+    /// Caps the open block's start time at `max_ms`, after a restore has set log time back.
     pub(super) fn cap_time(&mut self, max_ms: u64) {
         self.opened_ms = self.opened_ms.map(|opened_ms| opened_ms.min(max_ms));
     }
 
-    /// Reads a block, unless all its events were removed.
+    /// Reads the block `number`. Returns `None` if retention has removed all its events.
     pub(super) fn get(&self, storage: &Storage, number: u64) -> Option<Block> {
         let bytes = if number == self.open_block {
             Slice::new(&self.open)
@@ -126,8 +125,8 @@ impl Blocks {
         self.get(storage, from).or_else(next_full).or_else(|| self.get(storage, self.open_block))
     }
 
-    /// Returns the last block whose first event satisfies `is_before`. That must hold for all
-    /// events up to some point in the log, and for none after it.
+    /// Binary-searches for the last block whose first event satisfies `is_before`. The predicate
+    /// must be true for a prefix of the event log, and false for all later events.
     pub(super) fn last_where(
         &self,
         storage: &Storage,
@@ -160,16 +159,15 @@ pub(super) fn probe(candidates: &Range<u64>, step: &mut u64) -> u64 {
     next
 }
 
-/// One block of the event log.
 pub(super) struct Block {
     pub(super) number: u64,
     pub(super) bytes: Slice,
 }
 
-/// An event that is not decoded yet.
+/// One encoded event within a block of the event log.
 pub(super) struct Frame<'a> {
     pub(super) id: EventId,
-    /// The event with its ordinal and its length.
+    /// The encoded event, preceded by a header with its ordinal and its length.
     pub(super) bytes: &'a [u8],
 }
 

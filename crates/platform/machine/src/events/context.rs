@@ -1,16 +1,16 @@
 //! How an event stores the context of its instance.
 //!
-//! A small context is stored whole. Repeating a large one in every event would fill the disk, so it
-//! is stored once under a key of its own, as a *base*, and events hold the fields that differ from
-//! it. Each event refers to the base directly, so reading one takes a single further lookup.
+//! A small context is stored whole. Repeating a large one in every event would fill the disk, so a
+//! snapshot of it, the *base*, is stored under its own key, and events hold only the fields that
+//! differ. Each event refers to its base directly, so a read needs only one more lookup.
 //!
-//! A list, a string or a map that only grows would be repeated in every difference. So its new part
-//! is appended to the base instead, as one more JSON object. An event records how long the base was
-//! at its time, and ignores the rest (ADR 116).
+//! A list, string or map that only grows would be repeated in every difference, so its new part is
+//! appended to the base instead, as one more JSON object (an *addition*). An event records the
+//! base's length at that time, and ignores later additions (ADR 116).
 //!
-//! The differences grow as more fields change. Once those since a base add up to its size, the next
-//! event has a new base. That event also *releases* the old base: when retention removes the
-//! event, no earlier one of the instance is needed any more, so the old base is deleted with it.
+//! Once the differences stored against a base add up to its size, the next event stores a new base
+//! and *releases* the old one. Retention deletes the old base together with that event, because by
+//! then no earlier event of the instance is needed.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,8 +32,9 @@ use crate::storage::{Storage, broken_invariant};
 
 /// The initial buffer size: enough for the JSON of most contexts, to avoid reallocation.
 const TYPICAL_JSON_BYTES: usize = 512;
-/// A base stops growing at this multiple of the context's size, because each reader must parse it.
-/// Many tiny additions, or fields that were cleared later, can make it that large.
+/// A stored context snapshot accepts no more appended data at this multiple of the current
+/// context's size, because each read parses all of it. Tiny appends or cleared fields can inflate
+/// it.
 const MAX_BASE_RATIO: u64 = 4;
 
 /// The context after a change, as an event stores it.
@@ -41,44 +42,43 @@ const MAX_BASE_RATIO: u64 = 4;
 pub(crate) enum StoredContext<'a> {
     /// The definition has no fields, or the event is not about the state of an instance.
     None,
-    /// A JSON object.
+    /// The complete context, as a JSON object.
     Whole(&'a str),
     Difference {
         base: Base,
-        /// A JSON object with the fields that have changed and are set.
+        /// A JSON object with the non-null fields that differ from the context snapshot.
         set: &'a str,
-        /// The names of the fields that have changed and are now unset.
+        /// The names of the fields that have become null since the context snapshot.
         unset: Vec<&'a str>,
     },
 }
 
-/// A reference to a base: a complete context that is stored under its own table key.
+/// A reference to a context snapshot, which has its own table key. Events store deltas against it.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Base {
-    /// The event that stored the base.
+    /// The event that stored the context snapshot.
     pub(super) event: EventId,
-    /// The base's size as JSON, including the additions up to the event that holds this reference.
+    /// The size of the snapshot's JSON when this reference was made. Later events may append to it.
     pub(super) bytes: u64,
 }
 
-/// The current base of an instance's history, and how far the context has diverged from it.
+/// An instance's current context snapshot, and how far its context has diverged from the snapshot.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Baseline {
     pub(super) base: Base,
-    /// One bit for each field that differs from the base, other than by additions.
+    /// One bit for each context field that differs from the snapshot other than by appended data.
     changed: u64,
-    /// The total size of the differences that have been stored against this base.
+    /// The total size of the deltas that events have stored against the context snapshot.
     difference_bytes: u64,
 }
 
 const _: () = assert!(field::MAX_FIELDS <= u64::BITS as usize, "each field has a bit");
 
-/// The context of an instance after a change.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct NewContext<'a> {
     pub(crate) fields: &'a [Field],
     pub(crate) values: &'a [Data],
-    /// The values before the change. `None` if the instance is new, or had other fields.
+    /// The context before the change. `None` if the instance is new, or has changed its version.
     pub(crate) previous: Option<&'a [Data]>,
 }
 
@@ -87,7 +87,7 @@ impl Base {
         Key::new(kind::BASE_CONTEXT).number(self.event.0)
     }
 
-    /// Reads the base as it was when this reference was made, unless retention has removed it.
+    /// Reads the context snapshot without later appends. `None` if retention has removed it.
     pub(super) fn read(self, storage: &Storage) -> Option<Slice> {
         let stored = storage.get(&self.key())?;
         Some(match usize::try_from(self.bytes) {
@@ -115,8 +115,8 @@ impl Base {
 }
 
 impl Baseline {
-    /// Returns what each field adds to the base, or `Null`. The other fields that differ from
-    /// `previous` are marked as changed.
+    /// Returns for each field the data to append to the context snapshot, or `Null`. A field whose
+    /// change from `previous` is not stored as an append is marked in `self.changed`.
     fn record_changes(&mut self, previous: &[Data], new: NewContext<'_>) -> Vec<Data> {
         let is_within_quota = self.base.bytes < MAX_BASE_RATIO * field::bytes(new.values) as u64;
         let mut additions = vec![Data::Null; new.values.len()];
@@ -152,7 +152,7 @@ impl StoredContext<'_> {
         }
     }
 
-    /// Returns the whole context. `base` is the JSON of its base, if it has one.
+    /// Reconstructs the whole context. `base` is the snapshot that a delta refers to, if any.
     pub(super) fn to_json(&self, base: Option<&[u8]>) -> Option<Map<String, Value>> {
         let parse = |json: &[u8]| -> Map<String, Value> {
             serde_json::from_slice(json)
@@ -174,7 +174,7 @@ impl StoredContext<'_> {
 }
 
 impl EventLog {
-    /// Encodes the context for the next event, and updates `baseline`. The result borrows `json`.
+    /// Encodes a context into `json` for the next event: whole, or as a delta against `baseline`.
     pub(super) fn store_context<'a>(
         &self,
         storage: &mut Storage,
@@ -239,8 +239,8 @@ fn addition(old: &Data, new: &Data) -> Option<Data> {
     }
 }
 
-/// The members of a JSON object. A base can have thousands of additions with one short member each,
-/// and a map would allocate hundreds of bytes for each of them.
+/// The members of a JSON object, as a list. A context snapshot can have thousands of appended
+/// objects with one short member each, and a map would allocate hundreds of bytes for each object.
 struct Members(Vec<(String, Value)>);
 
 impl<'de> Deserialize<'de> for Members {
@@ -264,7 +264,7 @@ impl<'de> Visitor<'de> for Members {
     }
 }
 
-/// Parses a base, and applies its additions.
+/// Parses a context snapshot: one JSON object, followed by objects that extend its fields.
 fn parse_base(json: &[u8]) -> Map<String, Value> {
     let mut objects = serde_json::Deserializer::from_slice(json)
         .into_iter::<Members>()
@@ -282,7 +282,7 @@ fn parse_base(json: &[u8]) -> Map<String, Value> {
     context
 }
 
-/// Writes the `changed` fields that are set to `json`, and returns the names of the others.
+/// Writes the non-null fields in the bit set `changed` to `json`. Returns the null fields' names.
 fn write_difference<'a>(changed: u64, new: NewContext<'a>, json: &mut Vec<u8>) -> Vec<&'a str> {
     let mut set = vec![Data::Null; new.values.len()];
     let mut unset = Vec::new();

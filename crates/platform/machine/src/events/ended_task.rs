@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Failure;
 
-/// How many attempts of a task are kept.
+/// The number of most recent attempts that are kept for each task.
 const MAX_RECENT_ATTEMPTS: usize = 5;
 
 /// The record of a task, in the event that ended or cancelled it.
@@ -20,7 +20,7 @@ pub(crate) struct EndedTask {
     pub(crate) attempts: Vec<Attempt>,
 }
 
-/// An attempt that has ended. It goes into the history, so its times are log times.
+/// A finished attempt of a task, as the history stores it. Its timestamps are in log time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Attempt {
     pub(crate) attempt: u32,
@@ -32,7 +32,7 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// Appends the attempt to `recent`, dropping the oldest. Only the newest error keeps its stack.
+    /// Adds the attempt to the bounded list `recent`. Only the newest error keeps its stack trace.
     pub(crate) fn append_to(self, recent: &mut Vec<Attempt>) {
         if self.error.is_some() {
             for earlier in recent.iter_mut() {

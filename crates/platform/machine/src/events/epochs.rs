@@ -1,5 +1,5 @@
-//! The epochs of the applied log. They distinguish valid feed positions from positions that a
-//! restore has undone. See [`Context::epoch`].
+//! Tracks epochs: the random ids that leaders draw when elected (see [`Context::epoch`]). Log
+//! indexes repeat after a restore, so a feed position is valid only if its epoch matches too.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,17 +7,16 @@ use std::sync::Arc;
 use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
-/// How many epochs are remembered. Each leader that applies a command adds one.
+/// The maximum number of past epochs (random ids of leader terms) that are remembered.
 const MAX_EPOCHS: usize = 65_536;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Epochs {
-    /// The earlier epochs, oldest first.
     past: Arc<VecDeque<Epoch>>,
     current: Option<Epoch>,
 }
 
-/// An epoch, and the first and the last log index at which the registry has seen it.
+/// The random id of one leader's term, with the first and the last log index applied in that term.
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 struct Epoch {
     id: u64,
@@ -40,16 +39,16 @@ impl Epochs {
         }
     }
 
-    /// Returns the epoch of an entry that was applied. The oldest epoch that is remembered stands
-    /// in for those before it.
+    /// Returns the epoch (the random id of the leader's term) of the applied entry at `index`. An
+    /// entry that is older than all remembered epochs maps to the oldest of them.
     pub(super) fn of(&self, index: u64) -> u64 {
         self.find(index).map_or(0, |epoch| epoch.id)
     }
 
-    /// Whether [`of`](Self::of) can have returned `epoch` for `index`.
+    /// Whether `epoch` is the id of the leader term in which the entry at `index` was applied.
     pub(super) fn contains(&self, epoch: u64, index: u64) -> bool {
-        // Reject an index between two epochs: it was no command here, but may have been one before
-        // a restore.
+        // Reject an index in the gap between two leaders' commands. This log has no command there,
+        // so the index may come from a log that a restore has discarded.
         let is_oldest = self.past.front().or(self.current.as_ref()).map(|it| it.id) == Some(epoch);
         self.find(index).is_some_and(|found| {
             found.id == epoch && index <= found.last && (index >= found.first || is_oldest)
@@ -61,7 +60,6 @@ impl Epochs {
         self.past.get(at).or(self.current.as_ref())
     }
 
-    /// The epoch and the index of the last entry.
     pub(super) fn last(&self) -> (u64, u64) {
         self.current.as_ref().map_or((0, 0), |epoch| (epoch.id, epoch.last))
     }

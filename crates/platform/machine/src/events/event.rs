@@ -20,12 +20,12 @@ use super::ended_task::EndedTask;
 use super::origin::Origin;
 use crate::storage::{Storage, broken_invariant};
 
-/// One event, as it is stored. It spells out all names, because it can outlive its machine; they
-/// repeat within a block, so they compress well.
+/// One stored record of the event log. It holds names instead of numeric ids, because it can
+/// outlive its machine. The names repeat within a block, so they compress well.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Event<'a> {
     pub(crate) index: u64,
-    /// Orders the events of one log entry.
+    /// The sequence number of this event among the events of the same log entry.
     pub(super) sub: u32,
     term: u64,
     pub(super) time_ms: u64,
@@ -40,22 +40,22 @@ pub(crate) struct Event<'a> {
     pub(crate) revision: u64,
     /// The event with the previous revision of the instance.
     pub(super) previous: EventId,
-    /// If a skip pointer leads to this event, the event that created the instance.
+    /// If the history's seek index points to this event: the instance's creation event (its key).
     pub(super) skip_pointer: Option<EventId>,
     #[serde(borrow)]
     kind: EventKind<'a>,
     #[serde(borrow)]
     pub(super) context: StoredContext<'a>,
-    /// How many bytes of the base of its context this event has stored.
+    /// The number of bytes that this event has written to the instance's context snapshot.
     pub(super) added_base_bytes: u64,
-    /// The base of the instance's earlier events, if this event stops using it.
+    /// The context snapshot that only earlier events use. Retention deletes it with this event.
     pub(super) released_base: Option<Base>,
     /// This field is last, so that `Details` can gain fields without breaking the encoding.
     #[serde(borrow)]
     details: Details<'a>,
 }
 
-/// What happened. Variants are stored by number, so add new ones at the end.
+/// The kind of change that an event records. Variants are stored by number, so add new ones last.
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum EventKind<'a> {
     Created {
@@ -90,7 +90,7 @@ pub(crate) enum EventKind<'a> {
         state: &'a str,
         code: u8,
     },
-    /// Hides all earlier events with the same machine and id.
+    /// A purge, which hides all earlier events with the same machine and instance id.
     Purged {
         from: &'a str,
     },
@@ -113,18 +113,18 @@ pub(crate) struct Details<'a> {
     pub(crate) request_id: Option<Cow<'a, str>>,
     pub(crate) data: Option<&'a str>,
     pub(crate) created_ms: Option<u64>,
-    /// The signature of a signed proposal. The fields above are then unset: its text contains them.
+    /// Set for a signed proposal. Its text replaces the separate actor, request id and data fields.
     #[serde(borrow)]
     pub(crate) signed: Option<Signature<'a>>,
     /// The tasks that the change has ended or cancelled.
     pub(crate) tasks: Vec<EndedTask>,
-    /// The other instance that has caused the change.
+    /// The instance that caused the change, by sending a message or invoking a child.
     pub(crate) origin: Option<Box<Origin>>,
     /// If the event was deferred, the time of its arrival and its sequence number.
     pub(crate) deferred: Option<(u64, u64)>,
 }
 
-/// A signed proposal, with the key that its principal had at that time.
+/// The text and signature of a signed proposal, with the public key that its principal had then.
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Signature<'a> {
     pub(crate) text: &'a str,
@@ -151,7 +151,6 @@ impl<'a> EventKind<'a> {
 }
 
 impl<'a> Details<'a> {
-    /// Creates the details, with the actor and the request id of the log entry.
     pub(crate) fn of(entry: &'a Context, data: Option<&'a str>) -> Details<'a> {
         let request_id = entry.request_id.as_ref().map(format_request_id);
         Details { actor: entry.actor.as_deref(), request_id, data, ..Details::default() }
@@ -164,7 +163,7 @@ impl<'a> Details<'a> {
 }
 
 impl<'a> Event<'a> {
-    /// Creates an event about a machine. Appending it to the log assigns its numbers.
+    /// Creates an event without an instance id. Its sequence numbers are assigned on append.
     pub(crate) fn new(
         entry: &Context,
         definition: &'a Definition,
@@ -219,12 +218,12 @@ impl<'a> Event<'a> {
         self.context.bytes() + self.details.data_bytes() + tasks
     }
 
-    /// Reads the base of the event's context, if it has one that retention has not removed.
+    /// Reads the snapshot that the event's context is a delta against, if any is still stored.
     pub(crate) fn read_base(&self, storage: &Storage) -> Option<Slice> {
         self.context.base()?.read(storage)
     }
 
-    /// Converts the event for a client. `base` is the result of [`read_base`](Self::read_base).
+    /// Converts the event to its API type. `base` is the snapshot that its context refers to.
     pub(crate) fn to_record(&self, base: Option<&[u8]>) -> HistoryRecord<String> {
         let Event { index, term, time_ms, version, revision, .. } = *self;
         let Details { actor, request_id, data, created_ms, signed, tasks, origin, deferred } =
@@ -256,7 +255,7 @@ impl<'a> Event<'a> {
     }
 }
 
-/// Whether a filter selects an event that leads into the state `to`.
+/// Whether `filter` selects an event of the instance `id` whose target state is `to`.
 pub(super) fn matches_filter(filter: &EventFilter, machine: &str, id: &str, to: &str) -> bool {
     let matches =
         |expected: &Option<String>, found| expected.as_deref().is_none_or(|it| it == found);
@@ -307,7 +306,7 @@ impl From<EventKind<'_>> for HistoryKind {
 fn format_request_id(request: &RequestId) -> Cow<'_, str> {
     match request {
         RequestId::Session { session, sequence, .. } => {
-            // This runs for every command, and `{:032x}` on a `u128` is slow.
+            // Encode the session with `hex`: this runs for every command, and `{:032x}` is slow.
             let mut digits = [0; 32];
             hex::encode_to_slice(session.to_be_bytes(), &mut digits)
                 .expect("16 bytes are 32 digits");
@@ -320,7 +319,6 @@ fn format_request_id(request: &RequestId) -> Cow<'_, str> {
     }
 }
 
-/// The maximum number of decimal digits in a sequence number (`u64`).
 const MAX_SEQUENCE_DIGITS: usize = 20;
 
 #[cfg(test)]

@@ -23,69 +23,69 @@ use crate::storage::{SharedMap, SharedSet, Storage, broken_invariant, record};
 pub(super) struct Feed {
     /// The position of the newest event, or where the feed began.
     pub(super) end: LogPosition,
-    /// The start for machines that are not in `machines`.
+    /// The position at which the feed starts for a machine that has no entry in `machines`.
     pub(super) start: FeedStart,
-    /// The number of events so far.
+    /// The number of events ever appended to the feed, including evicted ones.
     pub(super) len: u64,
     /// The size of the events that are not evicted, in bytes.
     pub(super) bytes: u64,
-    /// Keyed by name, because events outlive their machine. A deleted machine stays until all its
-    /// events are evicted.
+    /// The feed metadata of each machine. The key is the name, because events outlive their
+    /// machine. A deleted machine keeps its entry until all its events are evicted.
     #[serde(with = "record::map")]
     machines: SharedMap<Arc<str>, MachineFeed>,
-    /// The machines that have events in the open block.
+    /// The machines that have events in the open (newest, not yet full) block of the event log.
     open: Arc<Vec<Arc<str>>>,
     #[serde(skip)]
     order: EvictionOrder,
 }
 
-/// The newest event that was evicted. All later ones can be read.
+/// The start of a feed, given by its newest evicted event. All later events can be read.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub(super) struct FeedStart {
     pub(super) position: LogPosition,
-    /// `None` if nothing was evicted, and `position` is where the feed began.
+    /// The time of the newest evicted event. `None` if nothing has been evicted.
     pub(super) time_ms: Option<u64>,
 }
 
-/// The events of one machine in the feed.
+/// The bounds and sizes of one machine's events in the feed.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MachineFeed {
     pub(super) start: FeedStart,
-    /// The position of the newest event.
+    /// The position of the machine's newest event.
     pub(super) end: LogPosition,
-    /// The number of events so far.
+    /// The number of events that the machine has ever had, including evicted ones.
     pub(super) len: u64,
-    /// The machine's segment in the open block.
+    /// A summary of the machine's events in the newest block, which is not yet full.
     open: Option<Segment>,
-    /// The size of its segments in full blocks.
+    /// The size of the machine's unevicted events in full blocks, in bytes.
     closed_bytes: u64,
-    /// The end time of its oldest segment in a full block, if it has one.
+    /// The time of the machine's last event in its oldest unevicted full block, if it has one.
     oldest_ms: Option<u64>,
-    /// No segment is in a block below this one.
+    /// The number of the first block that may hold unevicted events of the machine.
     pub(super) first_block: u64,
-    /// Whether there is no machine of this name now.
+    /// Whether the machine was deleted, and has not been defined again.
     is_deleted: bool,
-    /// Whether a machine of this name was ever deleted. Its events may name unknown states.
+    /// Whether a machine of this name was ever deleted, so that old events may name unknown states.
     pub(super) was_deleted: bool,
 }
 
-/// The events of one machine in one block.
+/// A summary of one machine's events in one block of the event log. It is the unit of eviction.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Segment {
     end: LogPosition,
     end_ms: u64,
     pub(super) bytes: u64,
-    /// The bytes of the event log that become garbage once this segment is evicted.
+    /// The bytes of the event log that become garbage once the feed evicts these events.
     pub(super) garbage_bytes: u64,
 }
 
-/// What an event adds to its [`Segment`].
+/// The amounts that one event adds to the byte counters of its [`Segment`].
 pub(super) struct EventSize {
     pub(super) bytes: u64,
     pub(super) garbage_bytes: u64,
 }
 
-/// The machines that have a segment in a full block, indexed by age and size for eviction.
+/// The machines that have evictable events, sorted by age and by size to choose the next victim.
 #[derive(Clone, Debug, Default)]
 struct EvictionOrder {
     by_age: SharedSet<(u64, Arc<str>)>,
@@ -126,7 +126,7 @@ impl Feed {
         if self.end.index == 0 {
             self.start.position = LogPosition { index: entry.entry.index.0, sub: 0 };
             self.end = self.start.position;
-            // All other machines are added by the event that defines them.
+            // Register the built-in machine, which unlike other machines has no `Defined` event.
             let built_in = MachineFeed { start: self.start, ..MachineFeed::default() };
             self.machines.insert_mut(BUILT_IN.into(), built_in);
         }
@@ -180,7 +180,7 @@ impl Feed {
         segment.garbage_bytes += size.garbage_bytes;
     }
 
-    /// Moves the segments of the open block, numbered `block`, to the table.
+    /// Writes the summary of each machine's events in `block`, which is being closed, to the table.
     pub(super) fn close_segments(&mut self, storage: &mut Storage, block: u64) {
         for name in std::mem::take(&mut self.open).iter() {
             self.update(name, |machine| {
@@ -199,8 +199,8 @@ impl Feed {
         });
     }
 
-    /// Caps the times used for eviction and lookup at `max_ms`, after log time has been set back.
-    /// The times of segments in the table are capped when they are read.
+    /// Caps the in-memory timestamps of the feed at `max_ms`, after a restore has set log time
+    /// back. Timestamps in the table are capped when they are read.
     pub(super) fn cap_times(&mut self, max_ms: u64) {
         let cap = |time_ms: &mut Option<u64>| *time_ms = time_ms.map(|ms| ms.min(max_ms));
         cap(&mut self.start.time_ms);
@@ -215,8 +215,8 @@ impl Feed {
         }
     }
 
-    /// Returns the machine whose oldest segment must be evicted next, if any. Segments that end
-    /// before `min_time_ms` have expired.
+    /// Returns the machine whose oldest events must be evicted next, if the feed exceeds a limit on
+    /// age, size or number of machines. Events before `min_time_ms` have expired.
     pub(super) fn next_victim(
         &self,
         min_time_ms: u64,
@@ -241,7 +241,7 @@ impl Feed {
         if self.machines.size() > max_machines { oldest_deleted() } else { None }
     }
 
-    /// Evicts the oldest segment of a machine, and returns it with the number of its block.
+    /// Evicts a machine's events in its oldest block. Returns the block number and their summary.
     pub(super) fn evict(
         &mut self,
         storage: &mut Storage,
@@ -270,7 +270,7 @@ impl Feed {
         (block, segment)
     }
 
-    /// Iterates over the segments of a machine in full blocks, starting at the block `from`.
+    /// Iterates over the full blocks with a machine's unevicted events, from the block `from` on.
     pub(super) fn segments<'a>(
         &self,
         storage: &'a Storage,

@@ -1,7 +1,7 @@
 //! The history of an instance: a chain of events in the log, and its newest rejections.
 //!
-//! Each event links to the one before it. So that a page of a long history does not have to be
-//! reached from its end, the table has a *skip pointer* to every few revisions.
+//! Each event links to its predecessor. The table also has a *skip pointer* to the event of every
+//! nth revision, so that reading a page does not have to walk the chain from its end.
 
 use quorate_api::feed::LogPosition;
 use quorate_api::history::HistoryPage;
@@ -26,11 +26,11 @@ use crate::storage::{Storage, broken_invariant};
 pub(crate) struct History {
     /// The event that created the instance.
     created: EventId,
-    /// The event with the current revision.
+    /// The event that produced the instance's current revision.
     last: EventId,
     /// The oldest revision that the `history` limit of the definition keeps.
     oldest_revision: u64,
-    /// The size of the events that are kept, in bytes.
+    /// The size of the events that the history retains, in bytes.
     event_bytes: u64,
     /// The number of the oldest retained rejection, which equals the count of evicted ones.
     first_rejection: u64,
@@ -42,7 +42,7 @@ pub(crate) struct History {
 /// Selects a page of a history.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct HistoryRange {
-    /// The first revision. `None` starts with the oldest record, which may be a rejection.
+    /// The first revision of the page. `None` starts at the oldest record, even a rejection.
     pub(crate) from: Option<u64>,
     /// The current revision of the instance.
     pub(crate) last: u64,
@@ -64,7 +64,6 @@ impl History {
         }
     }
 
-    /// The event that created the instance.
     pub(crate) fn created(&self) -> EventId {
         self.created
     }
@@ -75,17 +74,17 @@ impl History {
 
     /// The bytes that the history counts against the storage quota.
     pub(crate) fn bytes(&self) -> u64 {
-        // The current base stays even if the `history` limit drops the events that have stored it.
+        // Count at least the context snapshot, which outlives events that the history drops.
         let base_bytes = self.baseline.map_or(0, |baseline| baseline.base.bytes);
         self.event_bytes.max(base_bytes) + self.rejection_bytes
     }
 
-    /// Whether this history contains the event `id`. The event must have the instance's id.
+    /// Whether `event`, stored at `id`, is in this history. The caller checks the instance id.
     pub(super) fn contains(&self, id: EventId, event: &Event<'_>) -> bool {
         event.is_revision() && id >= self.created && event.revision >= self.oldest_revision
     }
 
-    /// Adds a rejected proposal, and evicts the oldest ones above the limits.
+    /// Stores a rejected proposal, and evicts the oldest rejections above the per-instance limits.
     pub(crate) fn add_rejection(
         &mut self,
         storage: &mut Storage,
@@ -129,7 +128,7 @@ impl History {
         let excess = limit.map_or(0, |limit| (kept + 1).saturating_sub(limit));
         let mut freed = 0;
         if excess > 0 {
-            // Estimate with the average event size, because reading the old events would be slow.
+            // Estimate the freed bytes from the average event size, to avoid reading old events.
             let share = u128::from(self.event_bytes) * u128::from(excess) / u128::from(kept.max(1));
             freed = u64::try_from(share).unwrap_or(u64::MAX);
         }
@@ -167,7 +166,7 @@ impl EventLog {
         meter: &Meter,
     ) {
         let mut json = Vec::new();
-        // The new binding can have a shorter lifetime, which lets it borrow `json`.
+        // Rebind `event` with a shorter lifetime, so that it can borrow the local `json`.
         let mut event = event;
         let old_base = history.baseline.map(|baseline| baseline.base);
         event.context =
@@ -207,7 +206,7 @@ impl EventLog {
         let mut history_bytes = history.event_bytes;
         self.history_bytes -= history_bytes;
         if self.is_last_of_instance(&event) {
-            // Nothing needs the history now, so free its space before this event is evicted.
+            // The feed has evicted the instance's earlier events, so free its history immediately.
             if let Some(base) = event.released_base.take() {
                 storage.delete(base.key());
                 self.on_removed(base.bytes);
@@ -222,8 +221,8 @@ impl EventLog {
         }
     }
 
-    /// Fills a page with the records of a history, and returns the size of their data. The range
-    /// must not start before the oldest revision.
+    /// Fills `page` with the records of a history, and returns their payload size in bytes. `range`
+    /// must not start before the oldest retained revision.
     pub(crate) fn read_history(
         &self,
         storage: &Storage,
@@ -264,8 +263,8 @@ impl EventLog {
         bytes
     }
 
-    /// Reads the encoded events from the next skip pointer back to the revision `from`, newest
-    /// first.
+    /// Reads a history's encoded events, newest first, down to the revision `from`. It starts at
+    /// the nearest revision that has a skip pointer (a seek index entry), or at `last`.
     fn read_run(&self, storage: &Storage, history: &History, from: u64, last: u64) -> Vec<Slice> {
         let through = from.next_multiple_of(storage.limits.skip_pointer_interval).min(last);
         let mut id = history.last;
@@ -276,8 +275,8 @@ impl EventLog {
         (from..=through).zip(self.chain(storage, history, id)).map(|(_, stored)| stored).collect()
     }
 
-    /// Returns the events of a history that come after `after`, oldest first. Returns `None` if the
-    /// history does not reach back that far, or if they exceed a page of `limit` events.
+    /// Returns the events of a history after the position `after`, oldest first. Returns `None` if
+    /// the history does not reach back that far, or if the events exceed one page.
     pub(crate) fn revisions_after(
         &self,
         storage: &Storage,

@@ -1,13 +1,13 @@
 //! The event log: a record of every change, in the order of the log entries that caused them.
 //!
-//! One log serves two kinds of readers. The *history* of an instance is a chain of events that link
-//! to each other. The *feed* is the recent part of the log, which watches follow. An
-//! event is removed once neither needs it.
+//! One log serves two kinds of readers. The *history* of an instance is a linked list of its
+//! events. The *feed* is the recent part of the log, which watches follow. An event is removed once
+//! it is in neither a history nor the feed.
 //!
 //! | file | contents | keys |
 //! |---|---|---|
 //! | `event`, `ended_task`, `origin` | what an event holds | |
-//! | `context` | stores a large context as a delta against a base | `BASE_CONTEXT` event |
+//! | `context` | stores a large context as a delta against a snapshot | `BASE_CONTEXT` event |
 //! | `blocks` | packs events into blocks | `BLOCK` number |
 //! | `history` | the chain of an instance, and its rejections | `SKIP_POINTER` instance, revision; `REJECTION` instance, number |
 //! | `feed`, `read` | each machine's retained events, and queries | `SEGMENT` machine, block |
@@ -62,7 +62,6 @@ use crate::storage::record::to_slice;
 /// The metadata of the event log. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct EventLog {
-    /// The timestamp of the last entry.
     now_ms: u64,
     epochs: Epochs,
     time_resets: TimeResets,
@@ -85,7 +84,7 @@ impl EventLog {
         storage.put(Feature::Events.key(), to_slice(self));
     }
 
-    /// Updates the time and the epochs for the log entry that is about to be applied.
+    /// Records the timestamp and the leader's term id (epoch) of the entry about to be applied.
     pub(crate) fn begin(&mut self, entry: &Context) {
         if entry.timestamp_ms < self.now_ms {
             self.time_resets.record(entry);
@@ -103,43 +102,41 @@ impl EventLog {
         self.now_ms
     }
 
-    /// The id that the next event will have.
     pub(crate) fn next_id(&self) -> EventId {
         self.blocks.next_id()
     }
 
-    /// The position of the newest event, or where the feed began. Its index is 0 until the first
-    /// entry is applied.
+    /// The position of the newest event, or of the feed's start if there is none. Its index is 0
+    /// until the first entry is applied.
     pub(crate) fn end(&self) -> LogPosition {
         self.feed.end
     }
 
-    /// The epoch and the index of the last entry.
+    /// The epoch (the random id of the leader's term) and the index of the last applied entry.
     pub(crate) fn last_entry(&self) -> (u64, u64) {
         self.epochs.last()
     }
 
-    /// Adds the epoch to a position that the log has reached.
+    /// Converts an applied log position to a feed position, by adding the id of its leader's term.
     pub(crate) fn position(&self, log: LogPosition) -> Position {
         Position { epoch: self.epochs.of(log.index), log }
     }
 
-    /// Whether the entry at `index` was applied in `epoch`, and no restore has undone it.
+    /// Whether the entry at `index` was applied in the leader term `epoch`, and survived restores.
     pub(crate) fn has_entry(&self, epoch: u64, index: u64) -> bool {
         self.epochs.contains(epoch, index)
     }
 
-    /// The size of the events in the feed, in bytes.
     pub(crate) fn feed_bytes(&self) -> u64 {
         self.feed.bytes
     }
 
-    /// The size of the log without its open block, in bytes.
+    /// The uncompressed size of the event log in the table, without the block still being filled.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.blocks.stored_bytes
     }
 
-    /// Appends an event about a machine itself: its definition or its deletion.
+    /// Appends an event that records the definition or the deletion of a machine.
     pub(crate) fn append_machine_event(
         &mut self,
         storage: &mut Storage,
@@ -152,13 +149,13 @@ impl EventLog {
         self.feed.set_deleted(definition.name(), matches!(kind, EventKind::Deleted { .. }));
     }
 
-    /// Appends an event that no history refers to.
+    /// Appends an event that belongs only to the feed, and not to an instance's history.
     pub(crate) fn append_to_feed(&mut self, storage: &mut Storage, mut event: Event<'_>) {
         self.append(storage, &mut event, |bytes| bytes);
     }
 
-    /// Appends an event to the log and the feed. `garbage` receives the size of the event, and
-    /// returns how many bytes of the log only the feed needs from now on.
+    /// Appends an event to the event log and the feed. `garbage` receives the event's size, and
+    /// returns how many bytes become garbage once the feed evicts the event.
     fn append(
         &mut self,
         storage: &mut Storage,
@@ -175,15 +172,15 @@ impl EventLog {
         }
     }
 
-    /// Moves the open block and its segments to the table.
+    /// Writes the block that is being filled to the table, and starts a new block.
     fn close_block(&mut self, storage: &mut Storage) {
         self.feed.close_segments(storage, self.blocks.open_block);
         self.sweep.written_bytes += self.blocks.close(storage);
     }
 
     pub(crate) fn audit(&self, storage: &Storage, audit: &mut Audit) {
-        // Accept any key of these kinds, because garbage stays until a sweep. A leak is therefore
-        // detected only once everything has been deleted.
+        // Accept every key of these kinds, because unreferenced records remain until garbage
+        // collection. The audit therefore detects a leak only once everything has been deleted.
         for kind in [kind::BLOCK, kind::SKIP_POINTER, kind::BASE_CONTEXT] {
             audit.records(storage, &Key::new(kind));
         }

@@ -1,4 +1,4 @@
-//! What an event records about the other instance that has caused it.
+//! The origin of an event: the instance that caused it, by sending a message or invoking a child.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(crate) struct Address {
     pub(crate) machine: Arc<str>,
     #[serde(deserialize_with = "shared_text")]
     pub(crate) id: Arc<str>,
-    /// The event that created it.
+    /// The event that created the instance. It distinguishes instances that had the same id.
     pub(crate) created: EventId,
 }
 
@@ -26,7 +26,7 @@ pub(crate) struct Origin {
     pub(crate) kind: EventCauseKind,
     pub(crate) instance: Address,
     pub(crate) revision: u64,
-    /// The version that the instance had in that revision.
+    /// The definition version that the originating instance had at `revision`.
     pub(crate) version: u64,
 }
 

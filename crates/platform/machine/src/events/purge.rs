@@ -7,9 +7,9 @@
 //! | `PURGE` number | a [`Purge`] |
 //!
 //! Nothing links to the events of an instance that was deleted earlier, or that its `history` limit
-//! has dropped. So a compaction *sweeps* the whole event log. It then has every node rewrite its
-//! files, through `StateMachine::compaction_index`. That is expensive, so it waits a day for more
-//! purges, unless an operator asks for it.
+//! has dropped, so a compaction *sweeps* (scans) the whole event log. Every node then rewrites its
+//! files, triggered by `StateMachine::compaction_index`. This is expensive, so a compaction waits a
+//! day to batch more purges, unless an operator requests it.
 
 use quorate_api::feed::LogPosition;
 use quorate_api::storage::StorageSettings;
@@ -29,10 +29,10 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 /// How long after a purge a compaction starts automatically, in milliseconds.
 pub const COMPACTION_DELAY_MS: u64 = DAY_MS;
 
-/// How long a [`Purge`] stays listed, so that a backup can copy it even after an outage.
+/// How long the record of a [`Purge`] is kept, so that a backup can copy it even after an outage.
 const LISTED_MS: u64 = 7 * DAY_MS;
 
-/// The record of a purge, from which a restore to an earlier time can repeat it.
+/// The record of a purge. A point-in-time restore uses it to purge the instance again.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Purge {
     /// The number of earlier purges.
@@ -41,13 +41,13 @@ pub struct Purge {
     pub machine: String,
     /// The id of the instance.
     pub id: String,
-    /// The log index of the command.
+    /// The log index of the purge command.
     pub index: u64,
-    /// Its time, in milliseconds since the Unix epoch.
+    /// The time of the purge, in milliseconds since the Unix epoch.
     pub time_ms: u64,
 }
 
-/// Where in the event log an id was last purged.
+/// A tombstone for an instance id: the number, the event and the position of its last purge.
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 struct Mark {
     number: u64,
@@ -55,27 +55,26 @@ struct Mark {
     position: LogPosition,
 }
 
-/// The progress of purges. They are numbered, and `listed_from <= swept <= count`.
+/// The progress of purges and their compaction. Invariant: `listed_from <= swept <= count`.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Purges {
-    /// The number of purges so far.
     pub(crate) count: u64,
-    /// The purges below this number have no events left in the log.
+    /// Compaction has removed the events of all purges whose number is below this value.
     swept: u64,
-    /// The records of the purges below this number have been removed.
+    /// The number of the oldest purge whose record is still stored.
     listed_from: u64,
-    /// When the record of the oldest listed purge can be removed, if that purge has been swept.
+    /// When the oldest purge record expires. `None` until compaction has removed its events.
     forget_at_ms: Option<u64>,
-    /// When a restored cluster was last resumed. The listing period restarts then, because the
-    /// background cleanup of a purged instance needs its mark and does not run during the pause.
+    /// When a restored cluster was last resumed. The retention of purge records restarts then,
+    /// because the cleanup of a purged instance needs them and does not run during the pause.
     resumed_ms: u64,
     /// The position of the newest purge.
     pub(crate) last: LogPosition,
     /// When the next compaction starts.
     due_ms: Option<u64>,
-    /// While a compaction sweeps, the number of purges at its start.
+    /// Set while a compaction scans the event log: the number of purges when the scan started.
     sweeping: Option<u64>,
-    /// The log index at which the last compaction sweep ended.
+    /// The log index at which the last compaction finished its scan of the event log.
     pub(crate) compaction_index: u64,
 }
 
@@ -97,12 +96,11 @@ impl Purges {
         [self.sweeping.map(|_| now_ms), self.due_ms, self.forget_at_ms].into_iter().flatten().min()
     }
 
-    /// Makes a compaction start at `time_ms` at the latest.
     fn compact_by(&mut self, time_ms: u64) {
         self.due_ms = Some(self.due_ms.map_or(time_ms, |due_ms| due_ms.min(time_ms)));
     }
 
-    /// Caps the deadlines at their normal delays from `now_ms`, after log time has been set back.
+    /// Caps the purge deadlines at their normal delays from `now_ms`, after log time was set back.
     pub(super) fn cap_times(&mut self, now_ms: u64) {
         self.resumed_ms = self.resumed_ms.min(now_ms);
         self.due_ms = self.due_ms.map(|ms| ms.min(now_ms.saturating_add(COMPACTION_DELAY_MS)));
@@ -122,7 +120,7 @@ fn read_mark(storage: &Storage, machine: &str, id: &str) -> Option<Mark> {
     storage.get(&mark_key(machine, id)).map(|bytes| decode(&bytes))
 }
 
-/// Whether an id has a purge that is still listed, and that comes after `position`.
+/// Whether the instance `id` was purged after `position`. Expired purge records are not considered.
 pub(crate) fn is_purged_after(
     storage: &Storage,
     machine: &str,
@@ -166,12 +164,12 @@ impl EventLog {
         self.compact_after(COMPACTION_DELAY_MS);
     }
 
-    /// Makes a compaction start within `delay_ms`.
+    /// Schedules a compaction, which erases purged data, to start within `delay_ms`.
     pub(crate) fn compact_after(&mut self, delay_ms: u64) {
         self.purges.compact_by(self.now_ms.saturating_add(delay_ms));
     }
 
-    /// Whether a later purge hides an event of the log.
+    /// Whether `event` is hidden because its instance was purged later.
     pub(crate) fn is_purged(&self, storage: &Storage, event: &Event<'_>) -> bool {
         let position = event.position();
         self.purges.pending() > 0
@@ -179,14 +177,14 @@ impl EventLog {
             && is_purged_after(storage, event.machine, event.id, position)
     }
 
-    /// Whether an instance has a purge that is still listed.
+    /// Whether `instance` was purged. Returns false once the record of the purge has expired.
     pub(crate) fn was_purged(&self, storage: &Storage, instance: &Address) -> bool {
         self.purges.listed_from < self.purges.count
             && read_mark(storage, &instance.machine, &instance.id)
                 .is_some_and(|mark| instance.created < mark.event)
     }
 
-    /// Iterates over the purges that are still listed, from this number on.
+    /// Iterates over the stored purge records, starting at the purge `number`.
     pub(crate) fn purges_from<'a>(
         &self,
         storage: &'a Storage,
@@ -196,7 +194,7 @@ impl EventLog {
         storage.range(&from, &purge_key(self.purges.count)).map(|(_, bytes)| decode(&bytes))
     }
 
-    /// Starts or ends the sweep of a compaction, in the wake entry at `index`.
+    /// Starts a due compaction, or ends one whose scan is done. `index` is that of the wake entry.
     pub(super) fn advance_compaction(
         &mut self,
         storage: &mut Storage,
@@ -212,7 +210,7 @@ impl EventLog {
             }
             return;
         }
-        // Eviction comes first, so that the sweep also removes what it has turned into garbage.
+        // Start a compaction only after pending evictions, so that it also removes those events.
         if self.purges.is_compacting(self.now_ms) && !self.must_evict(settings, &storage.limits) {
             self.purges.due_ms = None;
             self.purges.sweeping = Some(self.purges.count);
@@ -220,7 +218,7 @@ impl EventLog {
         }
     }
 
-    /// Removes a batch of purge records whose listing period has ended.
+    /// Removes a batch of purge records whose retention period has ended.
     pub(super) fn forget_purges(&mut self, storage: &mut Storage) {
         for _ in 0..storage.limits.max_instances_per_timer_step {
             if self.purges.forget_at_ms.is_none_or(|time_ms| time_ms > self.now_ms) {
@@ -236,7 +234,7 @@ impl EventLog {
         }
     }
 
-    /// Restarts the listing period of all listed purges, when the cluster is resumed.
+    /// Restarts the retention period of all purge records. Called when a paused cluster resumes.
     pub(crate) fn prolong_purges(&mut self, storage: &Storage) {
         self.purges.resumed_ms = self.now_ms;
         self.plan_forgetting(storage);

@@ -13,10 +13,10 @@ use crate::catalog::Catalog;
 use crate::error::{PAGE_BYTES, QueryError, reading};
 use crate::storage::Storage;
 
-/// The most bytes of the event log that one query looks at.
+/// The maximum number of bytes of the event log that one query scans.
 const MAX_FEED_SCAN_BYTES: usize = 8 << 20;
-/// The most blocks that a query for the newest events looks at. Retention can leave them almost
-/// empty.
+/// The maximum number of blocks that a query for the newest events scans. A limit on bytes is not
+/// enough, because retention can leave blocks almost empty.
 const MAX_TAIL_BLOCKS: usize = 1_024;
 /// The approximate memory of an event without its id, data and context, in bytes.
 const EVENT_BYTES: usize = 400;
@@ -44,7 +44,7 @@ pub struct FeedPage {
 }
 
 impl FeedEvent {
-    /// Converts a stored event. `base` is the base of its context, if it has one.
+    /// Converts a stored event. `base` is the snapshot that its context is a delta against, if any.
     pub(crate) fn new(position: Position, event: &Event<'_>, base: Option<&[u8]>) -> FeedEvent {
         FeedEvent {
             position,
@@ -130,8 +130,8 @@ impl<'a> FeedReader<'a> {
         });
         let through = match through {
             Ok(through) => self.log.position(through),
-            // Return the events before the read error. The reader can then continue on another
-            // node, whose own damage may lie elsewhere.
+            // After a read error, return the events read so far, if any. The client can then
+            // continue on another node, whose files may be intact at this position.
             Err(error) => events.last().ok_or(error)?.position,
         };
         Ok(FeedPage { events, through })
@@ -225,7 +225,7 @@ impl<'a> FeedReader<'a> {
         FeedEvent::new(self.log.position(event.position()), event, base.as_deref())
     }
 
-    /// The newest evicted event that may match the filter.
+    /// Returns the newest evicted event that may match `filter`. A reader can start only after it.
     fn last_evicted(self, filter: &EventFilter) -> FeedStart {
         let feed = &self.log.feed;
         if let Some(machine) = &filter.machine {
@@ -242,8 +242,8 @@ impl<'a> FeedReader<'a> {
         evicted.filter(may_match).map(|(_, events)| events.start).max().unwrap_or(feed.start)
     }
 
-    /// Iterates over `first` and the blocks after it, or over all blocks. With `machine`, skips
-    /// full blocks in which the feed has no event of that machine.
+    /// Iterates over the event blocks from `first` on, or over all blocks if it is `None`. With
+    /// `machine`, skips full blocks in which the feed has no event of that machine.
     fn blocks_forward(
         self,
         first: Option<Block>,
@@ -257,14 +257,14 @@ impl<'a> FeedReader<'a> {
             if let Some(machine) = machine.filter(|_| next < open) {
                 let segments =
                     segments.get_or_insert_with(|| log.feed.segments(storage, machine, next));
-                // A compaction can remove a whole block that still has segments.
+                // Find the machine's next block. A compaction may have removed that block since.
                 next = segments.map(|(number, _)| number).find(|it| *it >= next).unwrap_or(open);
             }
             log.blocks.first_from(storage, next).inspect(|block| next = block.number + 1)
         }))
     }
 
-    /// Like `blocks_forward`, from the newest block to the oldest.
+    /// Iterates over the event blocks, newest first, skipping full ones without `machine`'s events.
     fn blocks_backward(self, machine: Option<&'a str>) -> impl Iterator<Item = Block> + 'a {
         let FeedReader { log, storage, .. } = self;
         let first_from = move |from: u64| match machine {
@@ -273,7 +273,7 @@ impl<'a> FeedReader<'a> {
             }
             None => log.blocks.first_from(storage, from).map(|block| block.number),
         };
-        // The store only iterates forward, so the previous block has to be searched for.
+        // Find the previous block by binary search, because the store only iterates forward.
         let previous = move |&end: &u64| {
             let mut candidates = 0..end;
             let mut found = None;

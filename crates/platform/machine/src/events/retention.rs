@@ -4,10 +4,10 @@
 //! only moves the start of a machine's feed. Removing events means rewriting blocks, so a *sweep*
 //! over the old blocks starts only when a quarter of the log is garbage.
 //!
-//! Events that leave a history count as garbage once the event that has deleted or displaced them
-//! is evicted, because by then they are evicted too. That event may be small, and stay for days
-//! longer. So a sweep also starts when a quarter of the log is *excess*: more than the feed and all
-//! histories together can need.
+//! Events that leave a history count as garbage once the feed evicts the event that deleted or
+//! displaced them, because they are older and so are evicted too. That event may be small, and stay
+//! for days longer. A sweep therefore also starts when a quarter of the log is *excess*: bytes
+//! beyond the combined size of the feed and all histories.
 //!
 //! Wake entries do this work when the cluster is idle. They could not keep up with busy writers,
 //! so each command that fills a block also does cleanup in proportion to the block's size.
@@ -28,22 +28,22 @@ use crate::cost::{LOOKUP_COST, SEEK_COST};
 use crate::limits::Limits;
 use crate::storage::Storage;
 
-/// A sweep starts when garbage exceeds `1 / GARBAGE_FRACTION` of the log. It then reads this many
-/// bytes per byte written, so the log grows by at most that fraction until the sweep ends.
+/// Garbage collection starts when garbage exceeds `1 / GARBAGE_FRACTION` of the event log. It scans
+/// this many bytes per byte written, so the log grows by at most that fraction until it ends.
 const GARBAGE_FRACTION: u64 = 4;
 
-/// The progress of garbage collection.
+/// The progress of garbage collection in the event log. A *sweep* is one pass over its blocks.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sweep {
-    /// An estimate of the garbage that has accrued since the last sweep started, in bytes.
+    /// The estimated bytes of garbage that have accrued since garbage collection last started.
     pub(super) garbage_bytes: u64,
-    /// The excess at the last full sweep, minus what was removed since. It is discounted so that
-    /// data which no sweep can remove, such as the bases of events in the feed, does not trigger
-    /// endless sweeps.
+    /// The log's size beyond the feed and all histories at the last full garbage collection, minus
+    /// what was removed since. These bytes do not count toward the next collection, or data that
+    /// cannot be removed, such as context snapshots in use by the feed, would trigger it forever.
     swept_excess_bytes: u64,
     /// An exclusive upper bound for the numbers of the blocks that have evicted events.
     evicted_below: u64,
-    /// The next block of the current sweep, which stops before the block `end`.
+    /// The next block to garbage-collect. The current pass stops before the block `end`.
     next: u64,
     end: u64,
     /// The size of the blocks that the current command has filled.
@@ -60,7 +60,7 @@ impl Sweep {
 pub(crate) type FindHistory<'a> = dyn Fn(&Storage, &Event<'_>, &Meter) -> Option<History> + 'a;
 
 impl EventLog {
-    /// Whether retention has pending work for wake entries: a sweep or an eviction.
+    /// Whether wake entries have retention work to do: garbage collection or eviction.
     pub(crate) fn has_backlog(&self, settings: &StorageSettings, limits: &Limits) -> bool {
         self.sweep.is_running()
             || self.has_much_garbage()
@@ -72,8 +72,8 @@ impl EventLog {
         self.next_victim(settings, limits).is_some()
     }
 
-    /// Runs after each command: evicts some segments that exceed the retention settings, and sweeps
-    /// in proportion to the size of the blocks that the command has filled.
+    /// Runs after each command: evicts some events that exceed the retention settings, and collects
+    /// garbage in proportion to the size of the blocks that the command has filled.
     pub(crate) fn clean_up(
         &mut self,
         storage: &mut Storage,
@@ -81,8 +81,8 @@ impl EventLog {
         histories: &FindHistory<'_>,
         meter: &Meter,
     ) {
-        // Close an expired open block, because in a quiet cluster it may not fill up for a long
-        // time.
+        // Close the newest block once its first event expires, since only closed blocks are
+        // evicted.
         if self.blocks.opened_ms.is_some_and(|opened_ms| opened_ms < self.min_time_ms(settings)) {
             self.close_block(storage);
         }
@@ -96,14 +96,14 @@ impl EventLog {
         }
     }
 
-    /// Discards the sweep work that [`clean_up`](Self::clean_up) owes, and leaves it to timer
-    /// entries. Otherwise it would accumulate, and the next call would do all of it in one entry.
+    /// Leaves the pending garbage collection of [`clean_up`](Self::clean_up) to wake entries.
+    /// Otherwise skipped work would accumulate, and the next call would do all of it in one entry.
     pub(crate) fn postpone_clean_up(&mut self) {
         self.sweep.written_bytes = 0;
     }
 
-    /// Runs one step of sweeping and compaction, in a wake entry. A compaction ends only once
-    /// `is_rest_removed` says that the deleted data outside the event log is gone too.
+    /// Runs one step of garbage collection and compaction, in a wake entry. A compaction ends only
+    /// once `is_rest_removed` says that the deleted data outside the event log is gone too.
     pub(crate) fn maintain(
         &mut self,
         storage: &mut Storage,
@@ -121,7 +121,7 @@ impl EventLog {
         self.forget_purges(storage);
     }
 
-    /// Starts a sweep over all events so far, replacing any running sweep.
+    /// Starts garbage collection over the whole event log, replacing any pass in progress.
     pub(super) fn start_full_sweep(&mut self, storage: &mut Storage) {
         if self.blocks.opened_ms.is_some() {
             self.close_block(storage);
@@ -136,7 +136,7 @@ impl EventLog {
         self.sweep.end = end;
     }
 
-    /// Events before this time are too old for the feed.
+    /// The retention cutoff: events before this time are too old for the feed.
     fn min_time_ms(&self, settings: &StorageSettings) -> u64 {
         self.now_ms.saturating_sub(settings.feed_max_age_ms)
     }
@@ -146,7 +146,7 @@ impl EventLog {
         self.feed.next_victim(self.min_time_ms(settings), settings.feed_max_bytes, max_machines)
     }
 
-    /// Evicts a few segments, or as many as it takes to free `min_bytes`.
+    /// Evicts a bounded batch of events that exceed retention, or more to reach `min_bytes`.
     fn evict(
         &mut self,
         storage: &mut Storage,
@@ -182,13 +182,13 @@ impl EventLog {
         self.blocks.stored_bytes.saturating_sub(self.feed.bytes + self.history_bytes)
     }
 
-    /// Updates the sizes after events or a base context were removed from the table.
+    /// Updates the byte counters after events or a context snapshot were removed from the table.
     pub(super) fn on_removed(&mut self, bytes: u64) {
         self.blocks.stored_bytes -= bytes;
         self.sweep.swept_excess_bytes = self.sweep.swept_excess_bytes.saturating_sub(bytes);
     }
 
-    /// Sweeps one block, and returns the size that it had. `None` if there is nothing to sweep.
+    /// Garbage-collects the next block, and returns its former size. `None` if there is no work.
     fn sweep_next_block(
         &mut self,
         storage: &mut Storage,
@@ -196,15 +196,15 @@ impl EventLog {
         meter: &Meter,
     ) -> Option<u64> {
         if !self.sweep.is_running() {
-            // A compaction must see its sweep end before another one starts.
+            // Start no new pass until the running compaction has noticed that its own pass ended.
             if self.purges.is_sweeping() {
                 return None;
             }
             if self.has_much_garbage() {
                 self.start_sweep(self.sweep.evicted_below);
             } else if self.has_much_excess() {
-                // The sweep must cover the whole log, because the deletion events that release base
-                // contexts are still in the feed.
+                // Scan the whole log, not only evicted blocks: the deletion events that free
+                // context snapshots are still in the feed.
                 self.start_full_sweep(storage);
             } else {
                 return None;
@@ -224,14 +224,14 @@ impl EventLog {
         Some(block.bytes.len() as u64)
     }
 
-    /// Whether `event` deletes an instance whose other events have all been evicted. Such an event
-    /// is small and can stay in the feed much longer, so it must not keep their large base alive.
+    /// Whether `event` deletes an instance whose other events have all been evicted. The instance's
+    /// context snapshot can then be freed, although `event` may stay in the feed much longer.
     pub(super) fn is_last_of_instance(&self, event: &Event<'_>) -> bool {
         let machine = self.feed.machine(event.machine).filter(|_| event.is_deletion());
         machine.is_some_and(|machine| event.previous.block() < machine.first_block)
     }
 
-    /// Rewrites a block without its garbage. Returns true if nothing is left of it.
+    /// Rewrites a block without its unneeded events. Returns true if the block was deleted.
     fn remove_garbage(
         &mut self,
         storage: &mut Storage,
@@ -261,7 +261,7 @@ impl EventLog {
                 && (!is_kept || self.is_last_of_instance(&event))
             {
                 meter.charge(LOOKUP_COST);
-                // An earlier sweep may have released it already.
+                // A retained deletion event is visited repeatedly, so its snapshot may be gone.
                 if !event.is_deletion() || storage.get(&base.key()).is_some() {
                     storage.delete(base.key());
                     self.on_removed(base.bytes);

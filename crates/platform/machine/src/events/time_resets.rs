@@ -9,15 +9,15 @@ use std::sync::Arc;
 use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
-/// All resets, oldest first. Each requires a restore, so there are few.
+/// The points at which a restore has set log time back, oldest first. The list stays short.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct TimeResets(Arc<Vec<Reset>>);
 
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 struct Reset {
-    /// The index of the first command after the reset.
+    /// The log index of the first command after log time was set back.
     index: u64,
-    /// The timestamp of that command.
+    /// The timestamp of the command at `index`.
     time_ms: u64,
 }
 
@@ -28,7 +28,7 @@ impl TimeResets {
         Arc::make_mut(&mut self.0).push(reset);
     }
 
-    /// The effective time of `time_ms`, recorded by the entry at `index`: capped by later resets.
+    /// Caps `time_ms`, a timestamp of the entry at `index`, by each later reset of log time.
     pub(super) fn of_entry(&self, index: u64, time_ms: u64) -> u64 {
         let later = self.0.iter().filter(|reset| reset.index > index);
         later.map(|reset| reset.time_ms).fold(time_ms, u64::min)

@@ -13,18 +13,17 @@ use crate::events::{Address, COMPACTION_DELAY_MS};
 use crate::job::JobWriter;
 use crate::task::{TaskReader, TaskWriter};
 
-/// The context of one command, or of the work of one wake entry.
+/// The mutable state and the inputs for applying one command or one wake entry.
 ///
-/// It has no logic of its own. Each feature has functions that take it as their first parameter.
+/// It has no feature logic. Each feature has functions that take it as their first parameter.
 pub(crate) struct Apply<'a> {
     pub(crate) db: &'a mut Database,
-    /// The log entry, with its timestamp and its actor.
     pub(crate) entry: &'a Context,
-    /// Counts the work that is done.
+    /// Counts the cost of the work against the current budget.
     pub(crate) meter: &'a Meter,
     /// A callback for each scheduling decision of the entry. See [`Choice`].
     pub(crate) on_step: &'a dyn Fn(Choice<'_>),
-    /// Whether this is inside a call of [`atomically`](Self::atomically).
+    /// Whether a transaction of [`atomically`](Self::atomically) is in progress.
     has_savepoint: bool,
 }
 
@@ -70,8 +69,8 @@ impl<'a> Apply<'a> {
         self.db.blocked.writer(&mut self.db.storage, &mut self.db.quota, self.meter, self.entry)
     }
 
-    /// Runs `work` for another machine, or fails if that is suspended. A panic then names that
-    /// machine.
+    /// Runs `work` on behalf of `machine`, so that a panic is attributed to that machine. Fails if
+    /// the machine is suspended.
     pub(crate) fn in_machine(
         &mut self,
         machine: &Arc<str>,
@@ -84,16 +83,16 @@ impl<'a> Apply<'a> {
         result.map_err(Reason::without_context)
     }
 
-    /// Schedules another compaction if `instance` was purged, for data that has only now been
-    /// removed. The purge's own compaction may have ended already.
+    /// Schedules another compaction if `instance` was purged. Call it after deleting leftover data
+    /// of the instance, because the purge's own compaction may have ended already.
     pub(crate) fn compact_if_purged(&mut self, instance: &Address) {
         if self.db.events.was_purged(&self.db.storage, instance) {
             self.db.events.compact_after(COMPACTION_DELAY_MS);
         }
     }
 
-    /// Runs a change to instances and tasks, and undoes it if it fails. A nested call joins
-    /// the outer one, which undoes both changes when it receives the error.
+    /// Runs `change` in a transaction, and rolls it back on error. A nested call joins the outer
+    /// transaction, which rolls back both changes when it receives the error.
     pub(crate) fn atomically<T>(
         &mut self,
         change: impl FnOnce(&mut Self) -> Applied<T>,

@@ -19,12 +19,12 @@ use crate::job::{Job, Step};
 pub(crate) struct BlockedStep {
     pub(crate) step: Step,
     pub(crate) block: BlockHandle,
-    /// If the step is a timer, that timer as it was when it expired.
+    /// If the blocked transition is that of a timer: the timer as it was when it expired.
     pub(crate) timer: Option<RunningTimer>,
 }
 
 impl BlockedStep {
-    /// Translates the step for another version. Returns `None` for a timer without a `successor`.
+    /// Maps a blocked transition to a new version. `None` if its timer has no `successor` there.
     pub(crate) fn migrated(
         self,
         successor: impl Fn(TimerId) -> Option<TimerId>,
@@ -56,13 +56,13 @@ impl Instance<'_> {
         matches!(step, Step::Timer(id) if self.definition.timer(id).kind == TimerKind::Timeout)
     }
 
-    /// Fails while a `timeout` is blocked, because its expired state allows no other step.
+    /// Fails while a `timeout` transition is blocked: an expired state allows no other transition.
     pub(crate) fn check_not_timed_out(&self) -> Result<(), Reason> {
         let is_blocked = self.blocked_steps().iter().any(|it| self.is_timeout(it.step));
         if is_blocked { Err(Reason::TimedOut) } else { Ok(()) }
     }
 
-    /// Describes work that belongs to the current state.
+    /// Describes work of the instance's current state, for the record that is kept if it fails.
     pub(crate) fn subject(&self, kind: WorkKind, name: &str) -> Subject {
         Subject {
             kind,
@@ -75,7 +75,7 @@ impl Instance<'_> {
     }
 }
 
-/// Blocks a step of an instance.
+/// Records that an automatic transition of an instance has failed, as waiting work or an incident.
 pub(crate) fn block_step(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
@@ -93,7 +93,7 @@ pub(crate) fn block_step(
     steps.push(BlockedStep { step, block, timer });
 }
 
-/// Unblocks the steps that `is_over` selects.
+/// Unblocks the instance's blocked automatic transitions for which `is_over` returns true.
 pub(crate) fn unblock_steps(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
@@ -106,7 +106,7 @@ pub(crate) fn unblock_steps(
     }
 }
 
-/// Replaces a migrating instance's blocked steps with the `kept` ones, and unblocks the others.
+/// Replaces a migrating instance's blocked transitions with `kept`, and unblocks any not in `kept`.
 pub(super) fn replace_blocked_steps(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
@@ -142,8 +142,7 @@ pub(crate) fn publish_notices(apply: &mut Apply<'_>) {
                 name: &subject.name,
                 code,
             };
-            // A new incident has no actor, because the caller that triggered it is not its
-            // cause.
+            // Record no actor for a new incident: the caller that triggered it is not its cause.
             let details = if *action == IncidentAction::Raised {
                 Details::default()
             } else {

@@ -36,7 +36,7 @@ pub struct ProposeCommand {
     pub create: Option<String>,
 }
 
-/// The log encoding of a precondition. Its JSON form omits unset fields; postcard cannot.
+/// The log encoding of `Expect`. Its own serde form omits unset fields, which postcard cannot do.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Expect")]
 struct ExpectDef {
@@ -100,18 +100,18 @@ impl ProposeCommand {
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Import {
-    /// The state to import into. The instance rests there with exactly the given context: no
+    /// The state to import into. The instance starts there with exactly the given context: no
     /// assignment or eventless transition runs. Limits apply, and timers and invocations start.
     pub state: String,
     /// When the instance was created. By default, `entered_ms`.
     pub created_ms: Option<u64>,
-    /// When it entered `state`. By default, now.
+    /// When the instance entered `state`. By default, the time of the import.
     pub entered_ms: Option<u64>,
-    /// Whether to accept [`Reason::TimerOverdue`](crate::Reason::TimerOverdue).
+    /// Whether to allow overdue timers; see [`Reason::TimerOverdue`](crate::Reason::TimerOverdue).
     pub allow_overdue: bool,
-    /// Whether to accept [`Reason::Unlogged`](crate::Reason::Unlogged).
+    /// Whether to allow an incomplete undo log; see [`Reason::Unlogged`](crate::Reason::Unlogged).
     pub skip_undo: bool,
-    /// The offsets in each of its streams, which are reserved for [`ImportCommand::Records`].
+    /// The offset range of each stream, by name. [`ImportCommand::Records`] fills it later.
     pub streams: BTreeMap<String, StreamExtent>,
 }
 
@@ -164,11 +164,11 @@ pub enum ImportCommand {
         id: String,
         /// The context values that differ from the defaults, as a JSON object.
         context: Option<String>,
-        /// Its state and its times.
+        /// The state, the timestamps and the other import options of the instance.
         import: Import,
     },
-    /// Fills the next reserved offsets of a stream, in the session that has reserved them. The
-    /// items must match the stream's type.
+    /// Imports records into a stream, at the next offsets that the import of its instance reserved.
+    /// It must use the same session as that import, and the items must match the stream's type.
     Records {
         /// The machine's name.
         machine: String,
@@ -178,7 +178,7 @@ pub enum ImportCommand {
         stream: String,
         /// The offset of the first record.
         offset: u64,
-        /// Within the limits of [`AppendCommand::items`](crate::AppendCommand::items).
+        /// The records, within the limits of [`AppendCommand::items`](crate::AppendCommand::items).
         records: Vec<StoredRecord>,
     },
 }

@@ -25,7 +25,7 @@ pub(crate) struct Condition<'a> {
 /// Why a filter expression is invalid.
 pub(crate) enum ConditionError {
     Compile(CompileError),
-    /// It compares `state` with this text, which is not the path of a leaf.
+    /// The filter compares `state` with this text, which is not the path of a leaf.
     NotALeaf(String),
 }
 
@@ -76,17 +76,17 @@ impl<'a> Condition<'a> {
         Ok(Condition { text, versions, now_ms })
     }
 
-    /// A condition that need not be valid for any version.
+    /// Creates a condition without validating `text`. Where it is invalid, it matches no instance.
     pub(crate) fn unchecked(text: Option<&'a str>, now_ms: u64) -> Condition<'a> {
         Condition { text, versions: BTreeMap::new(), now_ms }
     }
 
-    /// The expression for a version, if it has been parsed and is valid.
+    /// The filter expression for a definition version, if it has been parsed and is valid.
     pub(crate) fn parsed(&self, version: u64) -> Option<&Expression> {
         self.versions.get(&version)?.as_ref()
     }
 
-    /// The equalities that an index of `definition` can look up.
+    /// Returns the condition's `field == value` terms for `definition`, for use in an index lookup.
     pub(crate) fn equalities<'b>(
         &mut self,
         definition: &'b Definition,
@@ -143,7 +143,7 @@ fn check_states(
 
 fn read(text: &str, definition: &Definition, meter: &Meter) -> Result<Expression, CompileError> {
     meter.charge(LOOKUP_COST + text.len());
-    // Charge for the copy of the field names that an error carries.
+    // On a parse error, charge the meter for the field names that the error copies.
     Expression::parse_filter_metered(text, definition.context(), meter)
         .inspect_err(|_| meter.charge(FIELD_COST * definition.context().len()))
 }

@@ -33,40 +33,39 @@ use crate::storage::{Storage, broken_invariant};
 
 /// The maximum size of the events that callers have deferred in one instance, in bytes.
 const MAX_CALLER_BYTES: usize = 256 << 10;
-/// The most deferred events that the description of an instance lists.
+/// The maximum number of deferred events that the API lists for one instance.
 const MAX_LISTED: usize = 100;
 
-/// What the record of an instance holds about its deferred events.
+/// The bookkeeping for deferred events in an instance's record. The events have their own keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct DeferredEvents {
-    /// One queue for each name that has a deferred event.
+    /// One FIFO queue for each distinct name among the deferred events.
     queues: Vec<EventQueue>,
-    /// The sequence number of the next event. It is greater than all stored ones.
+    /// The sequence number for the next deferred event. It is greater than all stored ones.
     next_sequence: u64,
-    /// The number of events in all queues.
     pub(super) len: u64,
-    /// The number of events from callers; `caller_bytes` is their size. Messages are exempt from
-    /// the limits on both, because their sender cannot retry a rejected one.
+    /// The number of deferred events from callers; `caller_bytes` is their size. Messages are
+    /// exempt from the limits on both, because their sender cannot retry a rejected one.
     from_callers: usize,
     caller_bytes: usize,
-    /// The log time at which the events are next offered to the current state. `None` if there are
-    /// no events.
+    /// The log time at which the deferred events are next retried in the instance's current state.
+    /// `None` if no retry is scheduled.
     pub(super) due_ms: Option<u64>,
     /// The name of the parent's cancel event, while that event is deferred.
     pub(super) cancellation: Option<Arc<str>>,
 }
 
-/// The deferred events with one name. It is never empty.
+/// The FIFO queue of an instance's deferred events with one name. It is never empty.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct EventQueue {
     event: Arc<str>,
-    /// The sequence number of the oldest event.
+    /// The sequence number of the oldest deferred event in this queue.
     first: u64,
-    /// The sequence number of the oldest event that has not been offered to the current state.
+    /// The sequence number of the queue's next event to retry in the current state, if any.
     unoffered: Option<u64>,
 }
 
-/// The next deferred event to offer to the current state.
+/// A deferred event that was read from the table, to be retried in the instance's current state.
 pub(crate) struct Offer {
     pub(crate) message: Message,
     queue: usize,
@@ -114,7 +113,7 @@ impl Instance<'_> {
         self.record.relations().deferred.cancellation.is_some()
     }
 
-    /// The log time at which the deferred events are to be offered.
+    /// The log time at which the instance's deferred events are next retried, if scheduled.
     pub(crate) fn deferred_due_ms(&self) -> Option<u64> {
         self.record.relations().deferred.due_ms
     }
@@ -123,7 +122,7 @@ impl Instance<'_> {
         self.relations_mut().deferred.due_ms = due_ms;
     }
 
-    /// Makes all events due that the current state does not defer.
+    /// Schedules a retry at `time_ms` of the deferred events that the current state does not defer.
     pub(crate) fn offer_deferred_at(&mut self, time_ms: u64) {
         if !self.has_deferred() {
             return;
@@ -134,7 +133,7 @@ impl Instance<'_> {
         let deferred = &mut self.relations_mut().deferred;
         for queue in &mut deferred.queues {
             let first_handler = definition.matching(state, &queue.event).next();
-            // A cancellation is always offered, because each offer also updates its incident.
+            // Always retry a parent's cancel event, because each retry also updates its incident.
             let stays = !is_final
                 && deferred.cancellation.as_ref() != Some(&queue.event)
                 && first_handler.is_some_and(|(_, handler)| *handler == Handler::Defer);
@@ -153,7 +152,6 @@ impl Instance<'_> {
         self.deferred_names().any(|event| storage.get(&key(event)).is_some())
     }
 
-    /// The distinct names of the deferred events.
     pub(crate) fn deferred_names(&self) -> impl Iterator<Item = &str> {
         self.record.relations().deferred.queues.iter().map(|queue| &*queue.event)
     }
@@ -172,7 +170,7 @@ impl Instance<'_> {
         })
     }
 
-    /// Describes the oldest deferred events.
+    /// Lists the instance's oldest deferred events, for the API.
     pub(super) fn describe_deferred(&self, storage: &Storage) -> Vec<api::DeferredEvent> {
         let mut oldest = BTreeMap::new();
         for queue in &self.record.relations().deferred.queues {
@@ -193,7 +191,7 @@ impl Instance<'_> {
     }
 }
 
-/// Adds a proposed event to the deferred ones, and saves the instance. Returns its sequence number.
+/// Stores a proposed event as deferred, and saves the instance. Returns its sequence number.
 pub(crate) fn defer_event(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
@@ -258,7 +256,7 @@ pub(crate) fn defer_event(
     Ok(sequence)
 }
 
-/// Reads the oldest deferred event that the current state has not been offered.
+/// Reads the oldest deferred event that is still to be retried in the instance's current state.
 pub(crate) fn next_offer(apply: &Apply<'_>, instance: &Instance<'_>) -> Option<Offer> {
     let queues = &instance.record.relations().deferred.queues;
     let (sequence, queue) = queues
@@ -272,7 +270,7 @@ pub(crate) fn next_offer(apply: &Apply<'_>, instance: &Instance<'_>) -> Option<O
     Some(Offer { message: decode(&record), queue, sequence, bytes: record.len() })
 }
 
-/// Leaves an offered event deferred.
+/// Advances past a deferred event that was retried, and leaves it in its queue.
 pub(crate) fn skip_offer(apply: &Apply<'_>, instance: &mut Instance<'_>, offer: &Offer) {
     apply.meter.charge(SEEK_COST);
     let prefix = instance.queue_key(&offer.message.event.event);
@@ -282,7 +280,7 @@ pub(crate) fn skip_offer(apply: &Apply<'_>, instance: &mut Instance<'_>, offer: 
         next.map(|(key, _)| last_number(&key));
 }
 
-/// Removes an offered event.
+/// Removes a deferred event that was retried from its queue and from the table.
 pub(crate) fn take_offer(apply: &mut Apply<'_>, instance: &mut Instance<'_>, offer: &Offer) {
     skip_offer(apply, instance, offer);
     let key = instance.queue_key(&offer.message.event.event).number(offer.sequence);

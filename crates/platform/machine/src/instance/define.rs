@@ -13,8 +13,8 @@ use crate::error::{Applied, Reason, Rejected};
 use crate::events::EventKind;
 
 impl Database {
-    /// Decides whether a definition is new, and within the limits and the quota. `catalog` also has
-    /// the definitions that come before it in the same command.
+    /// Checks whether a definition is new, and within the limits and the storage quota. `catalog`
+    /// includes the earlier definitions of the same command.
     pub(crate) fn check_definition(
         &self,
         catalog: &Catalog,
@@ -38,7 +38,7 @@ impl Database {
         DefineOutcome::New
     }
 
-    /// Adds a version that has passed all checks, on behalf of `author`.
+    /// Adds a definition as the newest version of its machine. The caller must have validated it.
     pub(crate) fn define(
         &mut self,
         entry: &Context,

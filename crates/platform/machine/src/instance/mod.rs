@@ -1,7 +1,7 @@
 //! Instances: their records and their indexes.
 //!
-//! A [`Database`] holds them together with the lower modules that they depend on. Queries are its
-//! methods. Changes are functions that take an [`Apply`].
+//! A [`Database`] holds the instances and the state of the lower modules. Queries are methods of
+//! the database. Changes are functions that take an [`Apply`].
 //!
 //! | file | contents | keys |
 //! |---|---|---|
@@ -103,11 +103,10 @@ pub(crate) struct Database {
     instances: Instances,
 }
 
-/// The metadata of instances.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Instances {
     total: u64,
-    /// Has an entry for each machine in the catalog.
+    /// The instance counts of each machine in the catalog.
     #[serde(with = "crate::storage::record::map")]
     machines: SharedMap<MachineId, Counts>,
     index_work: Arc<IndexWork>,
@@ -118,7 +117,7 @@ struct Instances {
     deadlines: DeadlineCache,
 }
 
-/// The metadata of a [`Database`] at the start of a transaction.
+/// A copy of the metadata of a [`Database`] at the start of a transaction, for rollback.
 struct Savepoint {
     events: EventLog,
     statistics: Statistics,
@@ -137,7 +136,6 @@ impl Instances {
         instances
     }
 
-    /// Starts to count the instances of a machine's newest version.
     fn add_version(&mut self, machine: &Machine) {
         if !self.machines.contains_key(&machine.id()) {
             self.machines.insert_mut(machine.id(), Counts::default());
@@ -187,7 +185,7 @@ impl Database {
         }
     }
 
-    /// Replaces all metadata with what was saved last.
+    /// Reloads all in-memory metadata from the table, discarding unsaved changes.
     pub(crate) fn load_metadata(&mut self) -> io::Result<()> {
         self.zones = TimeZones::load(&self.storage)?;
         self.test_clock = self.storage.load_metadata(&Feature::TestClock.key())?;
@@ -259,14 +257,14 @@ impl Database {
         self.events.now_ms()
     }
 
-    /// Allocates a unique number for a run.
+    /// Allocates a unique number for a run of an invocation.
     pub(crate) fn next_run_number(&mut self) -> u64 {
         self.instances.last_run_number += 1;
         self.instances.last_run_number
     }
 
-    /// Allocates a capture number. It has its own counter, because run numbers show in children's
-    /// ids.
+    /// Allocates a number for a capture (the snapshot of a parent that a run's expressions read).
+    /// Captures do not share the counter of runs, because run numbers appear in children's ids.
     pub(crate) fn next_capture_number(&mut self) -> u64 {
         self.instances.last_capture_number += 1;
         self.instances.last_capture_number
@@ -321,7 +319,7 @@ impl Database {
 
     fn maintain_streams(&mut self, entry: &Context) {
         let Database { streams, storage, quota, events, .. } = self;
-        // Expiry and deletion have separate budgets, so that neither can starve the other.
+        // Give expired records and deleted streams separate budgets, so neither starves the other.
         let budget = storage.limits.sweep_budget;
         streams.writer(storage, quota, entry, &Meter::new(budget)).remove_expired();
         streams.writer(storage, quota, entry, &Meter::new(budget)).remove_deleted();

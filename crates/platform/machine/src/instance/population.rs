@@ -20,17 +20,17 @@ pub(crate) struct Leaf {
     pub(crate) state: StateId,
 }
 
-/// What stays in memory about the instances of one machine.
+/// The in-memory counters and index metadata for the instances of one machine.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Counts {
     total: u64,
-    /// The newest version, and the older ones that have instances. Together they have at most
-    /// [`MAX_STATES_IN_USE`](crate::MAX_STATES_IN_USE) states.
+    /// The instance counts of the newest version, and of older ones that have instances. Together
+    /// these versions have at most [`MAX_STATES_IN_USE`](crate::MAX_STATES_IN_USE) states.
     versions: BTreeMap<u64, VersionCounts>,
-    /// The instances of all older versions within each state, by path. With this sum, checking a
-    /// limit does not depend on the number of versions.
+    /// The number of instances in each state (by path), summed over all but the newest version. It
+    /// makes the cost of checking a state's limit independent of the number of versions.
     in_older_versions: BTreeMap<Arc<str>, u64>,
-    /// The number of instances that wait in the queue of some limit.
+    /// The number of instances that wait for a slot in a state with a limit.
     pub(super) queued: u64,
     pub(super) indexes: Indexes,
 }
@@ -38,18 +38,18 @@ pub(super) struct Counts {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct VersionCounts {
     total: u64,
-    /// Indexed by `StateId`.
+    /// The instance count of each state, indexed by `StateId`.
     states: Vec<Occupants>,
 }
 
-/// The instances within one state of one version.
+/// The number of instances in one state of one version, with bounds on when they entered it.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Occupants {
     pub(crate) count: u64,
     /// For a leaf, a lower bound for when its instances entered it. It lets a search across many
     /// versions open this leaf's index lazily.
     pub(super) oldest: Entered,
-    /// The corresponding upper bound.
+    /// For a leaf, an upper bound for when its instances entered it.
     pub(super) newest: Entered,
 }
 
@@ -72,7 +72,7 @@ impl Counts {
         self.versions.insert(machine.latest().version(), VersionCounts { total: 0, states });
     }
 
-    /// Whether stored counts belong to the versions of `machine`.
+    /// Whether these counts, loaded from the table, match the versions and states of `machine`.
     pub(super) fn is_consistent_with(&self, machine: &Machine) -> bool {
         let is_consistent = |(number, counts): (&u64, &VersionCounts)| {
             machine
@@ -83,7 +83,6 @@ impl Counts {
             && self.versions.iter().all(is_consistent)
     }
 
-    /// Counts an instance that entered `leaf` at `entered`.
     pub(super) fn enter(&mut self, definition: &Definition, leaf: StateId, entered: Entered) {
         let is_older = self.is_older(definition);
         let counts = self.versions.get_mut(&definition.version()).expect("the version is in use");
@@ -102,7 +101,7 @@ impl Counts {
         }
     }
 
-    /// Stops counting an instance. If it moves to another state, call `enter` first.
+    /// Decrements the counts for an instance that leaves `leaf`. For a move, call `enter` first.
     pub(super) fn leave(&mut self, definition: &Definition, leaf: StateId) {
         let is_older = self.is_older(definition);
         let counts = self.versions.get_mut(&definition.version()).expect("the version is in use");
@@ -128,7 +127,7 @@ impl Counts {
         self.versions.last_key_value().is_some_and(|(newest, _)| *newest != definition.version())
     }
 
-    /// Returns the counts for the same versions and indexes, without any instance.
+    /// Returns a copy with all counts set to zero, from which an audit recounts the instances.
     pub(super) fn emptied(&self) -> Counts {
         let mut versions = self.versions.clone();
         for counts in versions.values_mut() {
@@ -172,19 +171,16 @@ impl Database {
         Population { machine, counts: &self.instances.machines[&machine.id()] }
     }
 
-    /// Looks up a machine for a query.
     pub(crate) fn find_population(&self, name: &str) -> Result<Population<'_>, QueryError> {
         self.catalog.find(name).map(|machine| self.population(machine))
     }
 }
 
 impl<'a> Population<'a> {
-    /// The definition of the newest version.
     pub(crate) fn latest(self) -> &'a Arc<Definition> {
         self.machine.latest()
     }
 
-    /// The number of instances.
     pub(crate) fn total(self) -> u64 {
         self.counts.total
     }
@@ -213,7 +209,7 @@ impl<'a> Population<'a> {
         in_use.map(move |(version, _)| self.machine.definition(*version))
     }
 
-    /// Returns the leaves that have instances, oldest version first: those within `state`, or all.
+    /// Returns the non-empty leaves within `state` (or the whole machine), oldest version first.
     pub(crate) fn occupied(self, state: Option<&str>) -> Vec<Leaf> {
         let versions = self.versions_in_use();
         let Some(path) = state else {
@@ -226,7 +222,6 @@ impl<'a> Population<'a> {
         leaves.filter(|leaf| self.occupants(*leaf).count > 0).collect()
     }
 
-    /// The leaves of one version that have instances.
     pub(crate) fn occupied_in_version(self, version: u64) -> Vec<Leaf> {
         let Some(counts) = self.counts.versions.get(&version) else { return Vec::new() };
         let definition = self.machine.definition(version);
@@ -266,7 +261,6 @@ impl<'a> Population<'a> {
         did_you_mean(state, self.state_names().take(MAX_SUGGESTION_CANDIDATES))
     }
 
-    /// The states of the newest version.
     pub(super) fn state_names(self) -> impl Iterator<Item = &'a str> {
         self.latest().states().map(move |state| self.latest().state_name(state))
     }

@@ -1,13 +1,13 @@
 //! What instances may do above the storage [quota](crate::quota).
 //!
-//! Above the quota, nothing new may begin, but what exists may end. Callers cannot create instances
-//! or definitions. An instance can still take as many steps as its definition has states. After
-//! that it must be in a loop, and is throttled to one step a minute, whatever drives it. A step
-//! into a final state never waits. Each invocation runs one item at a time, so that a backlog can
-//! finish and free its space.
+//! Above the quota, new work is refused, but existing work may finish. Callers cannot create
+//! instances or definitions. An instance can still take as many transitions as its definition has
+//! states. After that it must be in a loop, and is throttled to one transition a minute, except
+//! into a final state. Each invocation runs one item at a time, so that a backlog can finish and
+//! free its space.
 //!
-//! The same rules hold while the disks are above their watermark. Free space differs between nodes,
-//! so the leader watches it, and sets a flag here through the log.
+//! The same rules apply while free disk space is below the watermark. Free space differs between
+//! nodes, so the leader monitors it, and sets a replicated flag through the log.
 
 use quorate_api::storage::StorageUsage;
 use quorate_definition::StateId;
@@ -17,28 +17,28 @@ use super::record::Instance;
 use crate::error::Reason;
 use crate::quota::LOOP_PAUSE_MS_OVER_QUOTA;
 
-/// How much each attempt may append above the quota. It lets a handler that logs finish, but does
-/// not let it fill the disk.
+/// The bytes that each task attempt may append to streams while the storage quota is exceeded. This
+/// lets a handler that logs finish, but does not let it fill the disk.
 const APPEND_ALLOWANCE_BYTES: u64 = 256 << 10;
 
 /// An operation that would use more storage.
 #[derive(Copy, Clone)]
 pub(crate) enum Demand<'a> {
-    /// An instance that no parent waits for, a definition, or an event that a caller defers.
+    /// Storing a definition, an instance that no parent awaits, or a caller's deferred event.
     NewData,
-    /// The instance that a message creates.
+    /// Creating the instance to which a message is addressed.
     Receiver,
-    /// The next item of a run with `running` items. `slowed_ms` is set if a throttled loop opened
-    /// the run.
+    /// Starting another task or child in a run that has `running` of them. `slowed_ms` is the run's
+    /// start time, if its instance was then throttled for looping above the quota.
     Item { running: u32, slowed_ms: Option<u64> },
-    /// A transition of an instance into this state.
+    /// A transition of the given instance into the given state.
     Step(&'a Instance<'a>, StateId),
-    /// An append by an attempt that has already stored this many bytes above the quota.
+    /// A stream append by a task attempt that has already stored `used_allowance` bytes over quota.
     Append { used_allowance: u64 },
 }
 
 impl Instance<'_> {
-    /// How long a new task or a compensation step must wait after the current revision.
+    /// The delay for a new task or compensation step: 0 unless the instance loops above the quota.
     pub(crate) fn loop_pause_ms(&self) -> u64 {
         let is_looping = self.record.revisions_over_quota > self.definition.state_count();
         if is_looping { LOOP_PAUSE_MS_OVER_QUOTA } else { 0 }
@@ -62,8 +62,8 @@ impl Database {
         self.quota.data_bytes() + self.catalog.stored_bytes()
     }
 
-    /// Decides whether an operation is allowed, given the quota. This is the only such check. On
-    /// failure, a caller is rejected, and any other work waits.
+    /// Decides whether the storage quota allows an operation. On failure, a caller's command is
+    /// rejected, and background work waits.
     pub(crate) fn admit(&self, demand: Demand<'_>) -> Result<(), Reason> {
         let Err(reason) = self.check_quota() else { return Ok(()) };
         // Use the absolute difference, because after a restore `since_ms` can lie in the future.
@@ -93,12 +93,12 @@ impl Database {
         self.check_quota().is_ok()
     }
 
-    /// The minimum time between two steps of a loop. `None` while below the quota.
+    /// The minimum time between the transitions of a looping instance. `None` below the quota.
     pub(crate) fn loop_pause_ms(&self) -> Option<u64> {
         (!self.is_within_quota()).then_some(LOOP_PAUSE_MS_OVER_QUOTA)
     }
 
-    /// The pause that must follow if the transition of an instance into `to` is a step of a loop.
+    /// Returns the throttling delay after a transition into `to`, if `instance` loops over quota.
     pub(crate) fn pause_after_step_ms(&self, instance: &Instance<'_>, to: StateId) -> Option<u64> {
         let Instance { record, definition, .. } = instance;
         self.loop_pause_ms().filter(|_| {

@@ -1,7 +1,7 @@
 //! What is stored for one instance, and how it is read.
 //!
-//! A record is decoded on every access, whether it comes from memory or from disk. So what a node
-//! has cached cannot influence a result or a metered cost.
+//! A record is decoded on every access, whether it comes from memory or from disk, so that a node's
+//! cache cannot influence a result or a metered cost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,45 +31,44 @@ use crate::storage::record::{SaveGuard, decode};
 use crate::storage::{Storage, broken_invariant};
 use crate::time_zone::TimeZones;
 
-/// The logical size of an instance with its index entries, without its id, context and history.
+/// The fixed bytes that an instance counts against the quota, besides its id, context and history.
 const INSTANCE_BYTES: usize = 128;
-/// The logical size of each running timer after the first.
+/// The bytes that each running timer after an instance's first counts against the quota.
 const TIMER_BYTES: usize = 16;
-/// The most bytes of event names in a rejection. Replies are cached for retries, and large ones
-/// would evict those of other clients.
+/// The maximum total size of the allowed event names that a rejection lists. Replies are cached for
+/// retries, and large ones would evict the replies of other clients.
 const MAX_ALLOWED_BYTES: usize = 4 << 10;
 
 /// One instance of a machine, as it is stored. Times are in milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct InstanceRecord {
-    /// This field and the next two are first, so that retention and streams need not decode the
-    /// rest.
+    /// The location of the instance's history. `history`, `version` and `state` come first, so that
+    /// retention and streams can decode just this prefix of the record.
     pub(crate) history: History,
-    /// The version of the definition.
     pub(crate) version: u64,
     pub(crate) state: StateId,
-    /// It is 1 for a new instance, and each transition or migration adds 1.
+    /// The revision: 1 for a new instance, plus 1 for each transition or migration.
     pub(crate) revision: u64,
     pub(crate) created_ms: u64,
     /// When the instance entered its state.
     pub(crate) since_ms: u64,
     /// The event with which the instance entered its state.
     pub(super) entered: EventId,
-    /// If the instance has ended, the log time from which its retention period counts. It differs
-    /// from `since_ms` if a migration ended it.
+    /// The log time at which the instance reached a final state, and its retention period began. It
+    /// differs from `since_ms` if a migration ended the instance.
     pub(crate) ended_ms: u64,
     /// The timestamp and the position of the last revision.
     pub(super) changed_ms: u64,
     pub(super) position: LogPosition,
-    /// When the instance was created or took its last transition, if that differs from
-    /// `changed_ms`: because it was imported, or because a migration has followed.
+    /// When the instance was created or took its last transition, for duration statistics. `None`
+    /// if that is `changed_ms`; the two differ after an import or a migration, for example.
     pub(super) traversed_ms: Option<u64>,
     /// The bytes that the instance and its history currently count against the storage quota.
     pub(super) bytes: u64,
     /// The number of consecutive revisions made while the quota was exceeded.
     pub(super) revisions_over_quota: usize,
-    /// When a caller or a message last made such a revision. Timers and tasks are throttled
-    /// separately; otherwise they would use up a loop's allowance, and no caller could stop it.
+    /// When a caller or a message last caused a transition above the quota, for throttling. Timers
+    /// and tasks are throttled separately, or a loop could lock out the callers that would stop it.
     pub(super) paced_ms: Option<u64>,
     /// The running timers, in the order in which they expire.
     pub(crate) timers: Timers,
@@ -77,11 +76,11 @@ pub(crate) struct InstanceRecord {
     /// One value for each field that the definition declares.
     #[serde(with = "crate::storage::values")]
     pub(crate) context: Box<[Data]>,
-    /// `None` stands for the default, which keeps the records of most instances small.
+    /// The parent link and other rarely used data. `None` means empty, and keeps the record small.
     pub(super) relations: Option<Box<Relations>>,
 }
 
-/// What the record of an instance holds about the runs of its invocations. Items never change it.
+/// The part of an instance's record that tracks the runs of its invocations, but not their items.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Runs {
     /// One run for each invocation of the active states.
@@ -89,27 +88,27 @@ pub(crate) struct Runs {
     /// The number of the latest run of each invocation with children or with `forEach`. It is kept
     /// so that clients can list its items.
     pub(crate) latest: BTreeMap<Arc<str>, u64>,
-    /// How many runs are cancelled and have not ended.
+    /// The number of cancelled runs whose tasks or children have not all ended yet.
     pub(crate) stopping: usize,
-    /// The undo log, with one stack for each invocation that has run since the last commit.
+    /// The saga's undo log: one stack of runs for each invocation that ran since the last commit.
     pub(crate) undo_log: Vec<UndoStack>,
-    /// The number of the run whose items are undo tasks. There is at most one at a time.
+    /// The number of the run that is executing undo tasks, if any. Only one runs at a time.
     pub(crate) undoing: Option<u64>,
-    /// The log time of the next compensation step. It is set only in a `compensate` state that
-    /// waits for nothing.
+    /// The log time at which the next compensation step is due. It is set only in a `compensate`
+    /// state, and only while no cancelled items or undo tasks are still running.
     pub(crate) compensation_due_ms: Option<u64>,
 }
 
-/// The logged runs of the invocations with one name. Each run refers to the one before it, so the
-/// size of an instance's record does not depend on the length of its log.
+/// The runs of one invocation in the undo log, as a linked stack. Each run refers to its
+/// predecessor, so the size of an instance's record does not depend on the length of its undo log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct UndoStack {
-    /// The invocation's name in the current version, or empty if a migration gave it to another
-    /// step.
+    /// The invocation's name in the current version. Empty if a migration has reassigned the name
+    /// to a different step of the saga.
     pub(crate) name: Arc<str>,
-    /// The number of the newest run. `None` only while `is_undoing`.
+    /// The number of the newest run to undo. `None` only while the last run is being undone.
     pub(crate) top: Option<u64>,
-    /// Whether a compensation has popped a run from the stack, and has not finished.
+    /// Whether a compensation has popped one of this invocation's runs, and is still undoing it.
     pub(crate) is_undoing: bool,
 }
 
@@ -125,12 +124,12 @@ pub(crate) struct ActiveRun {
     /// The run's invocation in the instance's current version.
     pub(crate) id: InvocationId,
     pub(crate) number: u64,
-    /// Whether the instance has taken its `onDone` or `onError`.
+    /// Whether the instance has taken the invocation's `onDone` or `onError` transition.
     pub(crate) is_finished: bool,
 }
 
-/// An instance that was read from the table, or that is about to be added to it. Functions that
-/// change it in memory rely on a later write, and `guard` panics if there is none.
+/// An instance that was read from the table, or is about to be added to it. After a change in
+/// memory, the caller must save the instance; otherwise `guard` panics.
 #[derive(Debug)]
 pub(crate) struct Instance<'a> {
     pub(crate) id: &'a str,
@@ -138,26 +137,26 @@ pub(crate) struct Instance<'a> {
     pub(crate) definition: Arc<Definition>,
     pub(crate) machine_id: MachineId,
     pub(super) definition_id: DefinitionId,
-    /// The length of each stream of `definition`, in their order.
+    /// The length of each of the instance's streams, in the order of their declaration.
     pub(super) stream_lengths: Vec<u64>,
-    /// The instance as it was last read or written. `None` for a new one.
+    /// The indexed values as they were last read or written. `None` for a new instance.
     pub(super) stored: Option<Stored>,
     pub(crate) guard: SaveGuard,
 }
 
 /// The parts of an instance that can be read without decoding its context.
 pub(crate) struct InstanceHeader {
-    /// The event that created it.
+    /// The event that created the instance.
     pub(crate) created: EventId,
     pub(crate) definition: Arc<Definition>,
     pub(crate) state: StateId,
 }
 
-/// What the indexes need to know about an instance as it was last read or written.
+/// An instance's indexed values as last read or written, used to find its old index entries.
 #[derive(Debug)]
 pub(super) struct Stored {
     pub(super) position: IndexPosition,
-    /// Its definition and its context, if they have been replaced since.
+    /// The previous definition, if it has been replaced since the last save. Likewise `context`.
     pub(super) definition: Option<Arc<Definition>>,
     pub(super) context: Option<Box<[Data]>>,
 }
@@ -168,15 +167,15 @@ impl Stored {
     }
 }
 
-/// Where an instance is in the indexes that every machine has.
+/// The values that make up an instance's keys in the age index and the deadline index.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(super) struct IndexPosition {
     pub(super) definition_id: DefinitionId,
     pub(super) state: StateId,
     pub(super) entered: Entered,
-    /// The event of `entered`, which orders equal deadlines.
+    /// The event with which the instance entered its state. It breaks ties between deadlines.
     pub(super) event: EventId,
-    /// When its first timer, a compensation step or its deferred events are due.
+    /// The earliest time at which a timer, a compensation step or a deferred event is due.
     pub(super) due_ms: Option<u64>,
 }
 
@@ -211,7 +210,7 @@ impl InstanceRecord {
         // A timer whose `at` is in the past is due only from the time at which it started.
         let timer_ms =
             self.timers.scheduled().next().map(|timer| timer.at_ms.max(timer.started_ms));
-        // Index released events at time 0, so they are due even if a restore has set the time back.
+        // Index due deferred events at time 0, so they stay due if a restore sets the time back.
         let due_ms = [
             timer_ms,
             self.runs.compensation_due_ms,
@@ -229,7 +228,7 @@ impl InstanceRecord {
 }
 
 impl Database {
-    /// Decodes a record, and charges for its size.
+    /// Decodes the record of an instance, and charges `meter` for its size.
     pub(super) fn decode<'a>(
         &self,
         machine: &Machine,
@@ -241,7 +240,7 @@ impl Database {
         let items: usize = record.context.iter().map(Data::parts).sum();
         meter.charge(bytes.len() / COPY_BYTES_PER_UNIT + items / DECODED_ITEMS_PER_UNIT);
         let version = machine.known_version(record.version);
-        // The types of the values were checked when they were written, and are not checked again.
+        // Check only that the record matches its definition's shape. Types were checked on write.
         let definition = &version.definition;
         if usize::from(record.state.0) >= definition.state_count()
             || record.timers.iter().any(|timer| usize::from(timer.id.0) >= definition.timer_count())
@@ -285,12 +284,12 @@ impl Instance<'_> {
         self.definition.is_final(self.record.state)
     }
 
-    /// When the first timer, a compensation step or the deferred events are due.
+    /// The earliest time at which a timer, a compensation step or a deferred event is due.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         self.record.index_position(self.definition_id).due_ms
     }
 
-    /// Builds the scope for expressions that have no event.
+    /// Builds the variables for evaluating an expression on this instance, without an event.
     pub(crate) fn scope<'b>(
         &'b self,
         actor: Option<&'b str>,
@@ -312,7 +311,7 @@ impl Instance<'_> {
         }
     }
 
-    /// Replaces the context, and keeps the stored one until the indexes are updated.
+    /// Replaces the context, and keeps the old context until the indexes are updated.
     pub(super) fn set_context(&mut self, values: Box<[Data]>) {
         let old = std::mem::replace(&mut self.record.context, values);
         if let Some(stored) = &mut self.stored {
@@ -320,7 +319,7 @@ impl Instance<'_> {
         }
     }
 
-    /// Like [`set_context`](Self::set_context), for the definition.
+    /// Replaces the definition, and keeps the old definition until the indexes are updated.
     pub(super) fn set_version(&mut self, version: &Version) {
         let old = std::mem::replace(&mut self.definition, Arc::clone(&version.definition));
         self.definition_id = version.id;
@@ -330,8 +329,8 @@ impl Instance<'_> {
         }
     }
 
-    /// The logical size of the instance with its history, in bytes. Its pending work counts
-    /// separately.
+    /// The bytes that the instance and its history count against the storage quota. Its tasks, jobs
+    /// and deferred events are counted separately.
     pub(super) fn size(&self) -> u64 {
         let InstanceRecord { context, history, timers, .. } = &self.record;
         let timer_bytes = TIMER_BYTES * timers.len().saturating_sub(1);
@@ -340,14 +339,14 @@ impl Instance<'_> {
         (INSTANCE_BYTES + timer_bytes + texts) as u64 + history.bytes()
     }
 
-    /// The cost of finding the index entries and the size of the instance.
+    /// The metered cost of computing the instance's index entries and its size.
     pub(super) fn index_cost(&self) -> usize {
         let InstanceRecord { state, context, .. } = &self.record;
         field::size_cost(context) + limit_cost(&self.definition, *state, context)
     }
 
-    /// Rejects a command that is addressed to this instance. This is not metered: it looks at each
-    /// event once, and at most once per command.
+    /// Builds a rejection with the instance's state and allowed events. The work is not metered,
+    /// because it visits each event of the definition once, and runs at most once per command.
     pub(crate) fn reject(&self, entry: &Context, reason: Reason) -> Box<Rejected> {
         let allowed: Vec<&str> = self.definition.allowed(self.record.state).collect();
         let is_small = allowed.iter().map(|event| event.len()).sum::<usize>() <= MAX_ALLOWED_BYTES;
@@ -366,12 +365,11 @@ pub(super) fn instance_key(machine: MachineId, id: &str) -> Key {
     Key::new(kind::INSTANCE).bytes(&machine.to_be_bytes()).bytes(id.as_bytes())
 }
 
-/// Returns the id in the key of an instance.
 pub(super) fn id_of(key: &[u8]) -> &str {
     text_of(key.get(1 + size_of::<MachineId>()..).unwrap_or_default())
 }
 
-/// Returns a callback with which retention looks up the history that may need an event.
+/// Returns a callback with which retention looks up the history of an event's instance.
 pub(super) fn history_finder(
     catalog: &Catalog,
 ) -> impl Fn(&Storage, &Event<'_>, &Meter) -> Option<History> {
@@ -384,7 +382,7 @@ pub(super) fn history_finder(
 }
 
 impl Database {
-    /// Reads an instance. Charges for its size, but not for the lookup.
+    /// Reads an instance. Charges `meter` for the record's size, but not for the lookup.
     pub(crate) fn load<'a>(
         &self,
         machine: &Machine,
@@ -401,7 +399,7 @@ impl Database {
         instance.filter(|instance| instance.record.history.created() == address.created)
     }
 
-    /// Reads an instance that an index or a task refers to.
+    /// Reads an instance that must exist, because an index or a task refers to it.
     pub(crate) fn load_indexed<'a>(
         &self,
         machine: &Machine,
@@ -413,7 +411,7 @@ impl Database {
     }
 
     /// Iterates in id order over the encoded instances whose id starts with `prefix` and is greater
-    /// than `after`. Both may be any text.
+    /// than `after`. Neither argument has to be a valid id.
     pub(super) fn records_by_id(
         &self,
         machine: MachineId,
@@ -425,13 +423,12 @@ impl Database {
         self.storage.scan_from(&instance_key(machine, prefix), &from.bytes(&[0]))
     }
 
-    /// The token of an instance's last change.
     pub(crate) fn etag(&self, record: &InstanceRecord) -> Etag {
         Etag(self.events.position(record.position))
     }
 
-    /// Returns the inputs for a decision about an instance, with the actor and the time of `entry`.
-    /// `roles` are those of the caller; `None` stands for every role.
+    /// Returns the interpreter's inputs for `instance`, with the actor and the time of `entry`.
+    /// `roles` are the caller's roles; `None` grants every role.
     pub(crate) fn eval_context<'a>(
         &'a self,
         instance: &'a Instance<'_>,

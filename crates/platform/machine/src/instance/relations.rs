@@ -1,4 +1,4 @@
-//! What an instance knows of its parent, and the roles with which its messages arrive.
+//! The link from a child instance to its parent, and the roles and payloads of delivered messages.
 
 use quorate_api::relations::{self as api, EventCauseKind};
 use serde::{Deserialize, Serialize};
@@ -12,12 +12,12 @@ use crate::chart::Payload;
 use crate::events::{Address, EventId, Origin};
 use crate::job::{ItemKey, Message, RunKey};
 
-/// The part of an instance's record that most instances do not have.
+/// The rarely used parts of an instance's record: its parent, and blocked, deferred or queued work.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Relations {
     pub(super) parent: Option<ParentLink>,
-    /// A blocked compensation step is not due, a blocked `always` is in no queue, and a blocked
-    /// cancellation is still deferred.
+    /// The automatic transitions that have failed. While blocked, a compensation step has no due
+    /// time, an `always` is in no wait queue, and a cancel event stays deferred.
     pub(super) blocked_steps: Vec<BlockedStep>,
     pub(super) deferred: DeferredEvents,
     pub(super) queued: Option<Queued>,
@@ -28,7 +28,7 @@ pub(super) struct Relations {
 pub(crate) struct ParentLink {
     pub(crate) address: Address,
     pub(crate) item: ItemKey,
-    /// The events that created the child's ancestors, ending with that of the parent.
+    /// The creation event of each of the child's ancestors, ending with its parent's.
     pub(crate) ancestors: Vec<EventId>,
     pub(crate) status: LinkStatus,
     /// Whether the child has taken a transition for the cancel event of its parent.
@@ -78,7 +78,7 @@ impl Instance<'_> {
         self.record.relations().parent.as_ref()
     }
 
-    /// Lends the link of a child to its parent.
+    /// Returns the link to the instance's parent. Panics if the instance is not a child.
     pub(crate) fn parent_mut(&mut self) -> &mut ParentLink {
         self.relations_mut().parent.as_mut().expect("the instance is a child")
     }
@@ -108,7 +108,7 @@ impl Instance<'_> {
 }
 
 impl Database {
-    /// Returns the roles with which a message is proposed. `None` stands for every role.
+    /// Returns the roles with which `message` is proposed to its receiver. `None` grants all roles.
     pub(crate) fn current_roles(&self, message: &Message) -> Option<Vec<String>> {
         let roles = message.roles.as_ref()?;
         let Some(origin) = message.origin() else { return Some(roles.clone()) };

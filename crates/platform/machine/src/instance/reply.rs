@@ -1,8 +1,8 @@
 //! The replies to commands that change one instance.
 //!
-//! They are cached for retries and hashed to compare nodes, so their encoding is part of the
-//! replicated state. That is why they are not the types of the HTTP API, which may gain fields in
-//! any release. Convert them with `From`.
+//! Replies are cached for retries and hashed to compare nodes, so their encoding is part of the
+//! replicated state. They are therefore separate from the types of the HTTP API, which may gain
+//! fields in any release. Convert them with `From`.
 
 use quorate_api::token::Etag;
 use quorate_api::{deletion, outcome};
@@ -16,7 +16,7 @@ pub(crate) enum Accepted {
     Deferred(Deferred),
 }
 
-/// A new instance.
+/// The reply to a command that created an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Created {
     /// The machine name.
@@ -44,10 +44,10 @@ impl From<Created> for outcome::Created {
     }
 }
 
-/// A committed transition. It may lead back to the same state.
+/// The reply to a proposal that caused a transition, possibly back to the same state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Committed {
-    /// The event. If the proposal named a target state, the event that was chosen for it.
+    /// The name of the event. If the proposal named a target state, the event chosen to reach it.
     pub event: String,
     /// The state before the transition.
     pub from: String,
@@ -98,7 +98,7 @@ impl From<Committed> for outcome::Committed {
     }
 }
 
-/// An event that the current state ignores.
+/// The reply to a proposal whose event the instance's current state ignores.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ignored {
     /// The name of the ignored event.
@@ -126,12 +126,12 @@ impl From<Ignored> for outcome::Ignored {
     }
 }
 
-/// An event that the current state defers.
+/// The reply to a proposal whose event the instance's current state defers.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Deferred {
     /// The name of the deferred event.
     pub event: String,
-    /// Numbers the deferred events of the instance, from 0.
+    /// The sequence number of this event among the instance's deferred events, from 0.
     pub sequence: u64,
     /// The instance's state, unchanged.
     pub state: String,
@@ -164,7 +164,7 @@ impl From<Deferred> for outcome::Deferred {
     }
 }
 
-/// A deleted instance.
+/// The reply to a command that deleted an instance.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Deleted {
     /// The machine name.

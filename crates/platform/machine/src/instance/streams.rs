@@ -1,4 +1,4 @@
-//! Keeps an instance's [streams](crate::stream) in step with its creation, migration and deletion.
+//! Updates an instance's [streams](crate::stream) when it is created, migrated or deleted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl Instance<'_> {
         StreamKey { owner: self.record.history.created(), name }
     }
 
-    /// Lets expressions see the lengths that the streams will have once `appends` are written.
+    /// Adds `appends` to the cached stream lengths, so expressions see them before the write.
     pub(crate) fn count_appends(&mut self, appends: &[Appended]) {
         for (stream, length) in self.definition.streams().iter().zip(&mut self.stream_lengths) {
             *length += appends.iter().filter(|it| it.stream == stream.name).count() as u64;
@@ -51,7 +51,7 @@ impl Instance<'_> {
 }
 
 impl Database {
-    /// The lengths that the streams of `definition` have in the instance that `owner` has created.
+    /// Reads the length of each stream of `definition`, for the instance created by event `owner`.
     pub(crate) fn stream_lengths(
         &self,
         owner: EventId,
@@ -63,13 +63,13 @@ impl Database {
         keys.map(|key| Head::read(&self.storage, key).map_or(0, |it| it.extent.length)).collect()
     }
 
-    /// The version whose declaration applies to a stream that is known to be declared.
+    /// Returns the newest definition that declares `stream`. Panics if there is none.
     fn declaring(&self, instance: &Instance<'_>, stream: &str) -> Arc<Definition> {
         let declaring = self.catalog.known(instance.definition.name()).declaring(stream);
         Arc::clone(declaring.expect("the machine declares the stream"))
     }
 
-    /// Reads the streams of an instance that have ever had a record.
+    /// Reads the name and the metadata of each of an instance's streams that has ever had a record.
     fn stream_heads(&self, instance: &Instance<'_>, meter: &Meter) -> Vec<(String, Head)> {
         if !self.catalog.known(instance.definition.name()).has_streams() {
             return Vec::new();
@@ -79,7 +79,8 @@ impl Database {
         heads
     }
 
-    /// Lists the streams of the instance's version and the newest one, and all that had records.
+    /// Returns the offsets of each stream that had records, or that the instance's version or the
+    /// newest version declares.
     pub(super) fn describe_streams(
         &self,
         instance: &Instance<'_>,
@@ -147,8 +148,8 @@ pub(crate) fn write_appends(
     }
 }
 
-/// Writes the end of the attempt of `task` to each stream to which it has appended. Returns the
-/// task without those streams.
+/// Appends an end-of-attempt record to each stream that the current attempt of `task` wrote to.
+/// Returns the task with its list of written streams cleared.
 pub(crate) fn write_attempt_end(apply: &mut Apply<'_>, task: &Task, end: AttemptEnd) -> Task {
     let has_gap = end == AttemptEnd::Completed && task.appends.is_incomplete;
     let end = if has_gap { AttemptEnd::Incomplete } else { end };

@@ -24,7 +24,7 @@ use crate::job::Step;
 use crate::statistics::Traversal;
 use crate::storage::record::{SaveGuard, to_entry};
 
-/// An instance that is to be created.
+/// The parameters for creating an instance.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct NewInstance<'a> {
     pub(crate) machine: &'a str,
@@ -32,13 +32,13 @@ pub(crate) struct NewInstance<'a> {
     /// The context values that differ from the defaults, as a JSON object.
     pub(crate) context: Option<&'a str>,
     pub(crate) import: Option<&'a Import>,
-    /// The other instance that creates this one.
+    /// The instance that creates this one, by sending a message or invoking a child.
     pub(crate) origin: Option<&'a Origin>,
     pub(crate) parent: Option<&'a ParentLink>,
 }
 
 impl NewInstance<'_> {
-    /// When the instance is created, and when it enters its state.
+    /// Returns the times at which the instance was created and entered its state, at most `now_ms`.
     pub(crate) fn times_ms(&self, now_ms: u64) -> (u64, u64) {
         let entered_ms = self.import.and_then(|it| it.entered_ms).unwrap_or(now_ms).min(now_ms);
         let created_ms = self.import.and_then(|it| it.created_ms).unwrap_or(entered_ms);
@@ -57,16 +57,16 @@ pub(crate) struct MigratingInstance {
     pub(crate) exited: Option<StateId>,
     /// Whether an eventless transition has entered a state with `commit`.
     pub(crate) commits: bool,
-    /// The messages that the eventless transitions send.
+    /// The messages sent by the eventless transitions that follow the migration.
     pub(crate) messages: Vec<Outgoing>,
-    /// The stream items that the eventless transitions append.
+    /// The stream items appended by the eventless transitions that follow the migration.
     pub(crate) appends: Vec<Appended>,
-    /// The limits for which the eventless transitions wait.
+    /// The state limits in which the instance waits for a slot after the migration.
     pub(crate) awaited: AwaitedLimits,
 }
 
-/// Builds and counts an instance of the newest version. The id must be unused, and `change` must
-/// have a context.
+/// Builds an unsaved instance of the machine's newest version, and updates the counters. The id
+/// must be unused, and `change` must have a context.
 pub(crate) fn new_instance<'a>(
     apply: &mut Apply<'_>,
     new: NewInstance<'a>,
@@ -130,8 +130,7 @@ pub(crate) fn new_instance<'a>(
     instance
 }
 
-/// Applies the state, the context and the timers of a transition to an instance, and counts the
-/// transition.
+/// Applies a transition's state, context and timers to `instance`, and updates the statistics.
 pub(crate) fn change_state(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
@@ -140,7 +139,7 @@ pub(crate) fn change_state(
 ) {
     instance.guard.note_change();
     if cause == Cause::Undone {
-        // This is no transition, so the statistics continue to count from the previous one.
+        // A finished undo is not a transition, so keep measuring durations from the last one.
         instance.record.traversed_ms.get_or_insert(instance.record.changed_ms);
         return;
     }
@@ -205,7 +204,7 @@ pub(crate) fn change_version(
     record.state = to.state;
     record.ended_ms = to.ended_ms;
     record.timers = to.timers;
-    // A migration is no transition, so the statistics continue to count from the previous one.
+    // A migration is not a transition, so keep measuring durations from the last transition.
     record.traversed_ms.get_or_insert(record.changed_ms);
     if to.exited.is_some() {
         record.entered = apply.db.events.next_id();
@@ -213,8 +212,7 @@ pub(crate) fn change_version(
     }
 }
 
-/// Deletes an instance. That hides its history; the events stay until the feed has evicted
-/// them.
+/// Deletes an instance and hides its history. Its events stay until the feed evicts them.
 pub(crate) fn remove_instance(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,

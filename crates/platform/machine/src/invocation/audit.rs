@@ -1,4 +1,4 @@
-//! Recounts runs, and checks that a job, task or child will advance each open item and run.
+//! Audits runs: checks their counters, and that a job, task or child will advance open work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,7 +128,8 @@ fn audit_references(instances: &[Instance<'_>], runs: &[Run], audit: &mut Audit)
     audit.compare("references to runs", stored.collect(), references);
 }
 
-/// Checks that each logged run is in exactly one stack, being undone, or queued to be dropped.
+/// Checks that each run marked as `logged` is referenced exactly once: by an undo log, by the run
+/// that undoes it, or by a job that will drop it.
 fn audit_undo_logs(instances: &[Instance<'_>], runs: &[Run], jobs: &[&Job], audit: &mut Audit) {
     let stacks = instances.iter().flat_map(|it| &it.record.runs.undo_log);
     let mut reached: Vec<u64> = stacks.filter_map(|stack| stack.top).collect();

@@ -1,4 +1,4 @@
-//! Captures: snapshots of an instance, from which its runs start their items.
+//! Captures: copies of an instance's data, from which a run evaluates its items' inputs later.
 //!
 //! One transition can open hundreds of runs. They share one capture, which is deleted when the last
 //! of them releases it.
@@ -25,15 +25,15 @@ use crate::storage::{Storage, broken_invariant};
 use crate::task::Template;
 use crate::time_zone::TimeZones;
 
-/// A snapshot of the parent when it entered the state, for the expressions of a run. Items can
-/// start much later, and must not depend on what has happened to the parent since.
+/// A copy of an instance's data from when it entered an invoking state. The invocation's
+/// expressions read the copy, so that items that start late do not see later changes.
 #[derive(Debug, Serialize, Deserialize)]
 struct Capture {
     state: String,
     id: String,
     now_ms: u64,
     created_ms: u64,
-    /// The length of each stream of its definition.
+    /// The length of each of the instance's streams.
     streams: Vec<u64>,
     #[serde(with = "crate::storage::values")]
     context: Box<[Data]>,
@@ -42,12 +42,11 @@ struct Capture {
     zones: Arc<TimeZones>,
 }
 
-/// The reference count of a capture. It has its own key, so that updates do not rewrite the
-/// context.
+/// The reference count and size of a `Capture`. It is a separate record, so that updating the count
+/// does not rewrite the captured context.
 #[derive(Debug, Serialize, Deserialize)]
 struct Usage {
     runs: usize,
-    /// The bytes that the capture counts against the storage quota.
     bytes: u64,
 }
 
@@ -84,8 +83,8 @@ fn read_usage(storage: &Storage, number: u64) -> Usage {
     )
 }
 
-/// Attaches a capture of `scope` to a run. The first call stores the capture and sets `shared`
-/// to its number, which later calls reuse.
+/// Gives `run` a stored copy of `scope`, from which to start items later. The first call stores the
+/// copy and sets `shared` to its number, so that further runs share it.
 pub(super) fn capture_scope(
     apply: &mut Apply<'_>,
     run: &mut Run,
@@ -118,8 +117,8 @@ fn insert_capture(apply: &mut Apply<'_>, scope: &Scope<'_>) -> u64 {
     number
 }
 
-/// Calls `work` with the template from which the items of a run start. The run must have a
-/// capture, and its machine must exist.
+/// Calls `work` with a run's invocation and the expression scope that was saved when the run
+/// opened. Panics if the run has no saved scope, or its machine was deleted.
 pub(super) fn with_capture<T>(
     apply: &mut Apply<'_>,
     run: &mut Run,

@@ -1,5 +1,5 @@
-//! Computes which runs a revision keeps, closes and opens. This changes nothing, so a migration can
-//! still be refused afterwards.
+//! Computes which runs an instance keeps, closes and opens in a revision. The computation has no
+//! side effects, so a migration can still be refused afterwards.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use quorate_definition::{Definition, StateId};
 use super::{RevisionKind, Successors};
 use crate::instance::{ActiveRun, Instance};
 
-/// What a revision does to the runs of an instance.
+/// The runs that an instance keeps, closes and opens in one revision.
 #[derive(Debug, Default)]
 pub(crate) struct RunChanges {
     /// The runs that stay active, with their invocation ids in the instance's new version.
@@ -19,8 +19,8 @@ pub(crate) struct RunChanges {
 }
 
 impl RunChanges {
-    /// Computes the changes for an instance with the `active` runs, which has come to rest in
-    /// `leaf` of `definition`.
+    /// Compares an instance's `active` runs with the invocations that `definition` declares for
+    /// `leaf`, the state that the instance is in after the revision.
     pub(super) fn of(
         active: &[ActiveRun],
         definition: &Definition,
@@ -48,7 +48,7 @@ impl RunChanges {
         changes
     }
 
-    /// Computes the changes if an instance migrates to `leaf` of the version `new`.
+    /// Computes which runs are kept, closed and opened if `instance` migrates to `leaf` of `new`.
     pub(crate) fn in_migration(
         instance: &Instance<'_>,
         new: &Definition,
@@ -64,8 +64,8 @@ impl RunChanges {
         )
     }
 
-    /// Whether the migration removes the last invocation that `leaf` was waiting for, or gives an
-    /// `onDone` to a leaf whose invocations have all finished.
+    /// Whether `leaf` has invocations after a migration and all of them have finished, which
+    /// enables the state's `onDone`.
     pub(crate) fn is_done(&self, definition: &Definition, leaf: StateId) -> bool {
         let is_of_leaf = |id: InvocationId| definition.invocation(id).state == Some(leaf);
         let mut kept = self.kept.iter().filter(|run| is_of_leaf(run.id)).peekable();
@@ -75,7 +75,7 @@ impl RunChanges {
     }
 }
 
-/// The path of the invoking state, or an empty one at the top level.
+/// Returns the path of the state that declares `invocation`, or "" for the top level.
 pub(super) fn path_of(definition: &Definition, invocation: &Invocation) -> Arc<str> {
     invocation.state.map(|state| definition.shared_state(state)).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! The handling of items that are child instances.
+//! Reports the outcomes of child instances to their parents, and cancels children.
 //!
 //! A transition of one instance never touches another. A child reports through a job, and another
 //! job cancels it.
@@ -26,7 +26,6 @@ use crate::storage::broken_invariant;
 /// The length to which a final state's error `message` is truncated for the parent, in bytes.
 const MAX_ERROR_MESSAGE_BYTES: usize = 2_048;
 
-/// The data that is needed to cancel a child.
 pub(crate) struct Cancellation {
     pub(crate) parent: Origin,
     pub(crate) machine: Arc<str>,
@@ -36,8 +35,8 @@ pub(crate) struct Cancellation {
     pub(crate) roles: Vec<String>,
 }
 
-/// Tells the parent of an instance that the instance has ended, or that an operator has forced
-/// it out of its final state.
+/// Queues a report to the parent of `child`, if the child has reached a final state or an operator
+/// has forced it out of one.
 pub(crate) fn update_parent(
     apply: &mut Apply<'_>,
     child: &mut Instance<'_>,
@@ -66,7 +65,7 @@ pub(crate) fn detach_child(apply: &mut Apply<'_>, child: &mut Instance<'_>, fail
             Some(Outcome::without_output(OutcomeKind::Unknown, failure)),
         );
         if child.has_deferred_cancellation() {
-            // The next offer drops the event.
+            // Deliver the deferred events again, which drops the obsolete cancel event.
             child.offer_deferred_at(apply.entry.timestamp_ms);
         }
     }
@@ -94,7 +93,6 @@ pub(super) fn report_to_parent(
     apply.jobs_mut().push(&address.machine, &Job::ReportChild(report.into()));
 }
 
-/// Returns the outcome of a child that is in a final state.
 pub(super) fn final_outcome(
     apply: &Apply<'_>,
     child: &Instance<'_>,
@@ -115,7 +113,8 @@ pub(super) fn open_item(apply: &Apply<'_>, key: ItemKey) -> Option<(Run, Item)> 
     (!matches!(item.status, ItemStatus::Ended(_))).then_some((run, item))
 }
 
-/// Returns the outcome in a child's report. Fails while the child's cancelled items still run.
+/// Returns the outcome in a child's report. Fails with `ChildStopping` while tasks or children that
+/// the child has cancelled are still running.
 pub(crate) fn reported_outcome(
     apply: &Apply<'_>,
     report: &ChildReport,
@@ -133,8 +132,8 @@ pub(crate) fn reported_outcome(
 
 /// Applies a child's report, and returns the run, not yet saved, if it has changed.
 ///
-/// The children of a large run end in bursts. The reports that come next in the queue are
-/// applied too, so that the run is read and written once for all of them.
+/// Reports for the same run that come next in the job queue are applied too. Children often end in
+/// bursts, and batching reads and writes the run only once.
 pub(crate) fn settle_children(
     apply: &mut Apply<'_>,
     first: &ChildReport,
@@ -161,7 +160,7 @@ fn settle_child(apply: &mut Apply<'_>, run: &mut Run, mut item: Item, outcome: O
     settle_item(apply, run, item, outcome);
 }
 
-/// Returns the data for cancelling a child, or `None` if its item has ended meanwhile.
+/// Returns what is needed to cancel the child of item `key`, or `None` if the item has ended.
 pub(crate) fn cancellation_of(apply: &Apply<'_>, key: ItemKey) -> Option<Cancellation> {
     let (run, item) = open_item(apply, key)?;
     let (RunWork::Children { machine, cancel_event, roles }, Target::Child { id }) =
@@ -172,7 +171,7 @@ pub(crate) fn cancellation_of(apply: &Apply<'_>, key: ItemKey) -> Option<Cancell
     Some(Cancellation { parent: run.parent, machine, id, event: cancel_event, roles })
 }
 
-/// Notes whether a child has taken its cancellation. If it has not, it is asked again later.
+/// Records the result of asking a child to cancel. On an error, the request becomes blocked work.
 pub(crate) fn settle_cancellation(apply: &mut Apply<'_>, key: ItemKey, result: Result<(), Reason>) {
     let Some((mut run, mut item)) = open_item(apply, key) else { return };
     match result {
@@ -191,7 +190,7 @@ pub(crate) fn settle_cancellation(apply: &mut Apply<'_>, key: ItemKey, result: R
     save_run(apply, run);
 }
 
-/// The numbers of the runs that create children of `machine` with explicit ids.
+/// Returns the numbers of the runs of `instance` that create `machine` children with explicit ids.
 pub(crate) fn runs_with_named_children(instance: &Instance<'_>, machine: &str) -> Vec<u64> {
     let names_children = |declared: &Invocation| {
         declared.work.child().is_some_and(|child| child.id.is_some() && *child.machine == *machine)

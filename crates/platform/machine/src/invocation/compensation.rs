@@ -1,8 +1,8 @@
-//! Runs a `compensate` state: waits for cancelled work, and undoes one logged run at a time.
+//! Executes a `compensate` state: waits for cancelled work, then undoes the runs in the undo log.
 //!
-//! Its next step is due like a timer of the instance, and is in the same index. So the step
-//! survives any crash, precedes any later command, and loops through it are throttled like timer
-//! loops. The entry that makes a step due also runs it, within its budget.
+//! Each compensation step is scheduled in the instance's timer index. It therefore survives a
+//! crash, runs before any later command, and is throttled like a timer if it loops. The log entry
+//! that schedules a step also runs it, if the budget allows.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ use crate::job::{Outcome, Step};
 use crate::storage::broken_invariant;
 use crate::task::Arguments;
 
-/// Schedules or clears the next compensation step, after a change to an instance or to its
-/// cancelled or undo runs.
+/// Schedules the next compensation step if the instance is in a `compensate` state and has no
+/// cancelled work or undo tasks to wait for. Otherwise clears the schedule.
 pub(super) fn schedule_step(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
     let is_ready = instance.definition.node(instance.record.state).compensate.is_some()
         && !instance.record.runs.is_winding_down();
@@ -34,7 +34,7 @@ pub(super) fn schedule_step(apply: &mut Apply<'_>, instance: &mut Instance<'_>) 
     let now_ms = apply.db.now_ms();
     let earliest_ms = now_ms.saturating_add(instance.loop_pause_ms());
     let due_ms = &mut instance.record.runs.compensation_due_ms;
-    // Further changes to the instance must not extend a loop pause in progress.
+    // Keep an existing delay, so that further changes to the instance do not extend it.
     let paused_until_ms = due_ms.filter(|due_ms| *due_ms > now_ms);
     *due_ms = is_due.then_some(earliest_ms.min(paused_until_ms.unwrap_or(u64::MAX)));
     if is_due {
@@ -48,7 +48,8 @@ fn selection(definition: &Definition, leaf: StateId) -> &Compensate {
     compensate.unwrap_or_else(|| broken_invariant("a compensation is due in another state"))
 }
 
-/// Opens the undo run for the newest logged run that the state selects. Returns false if none is.
+/// Starts to undo the newest run in the undo log that the instance's `compensate` state selects.
+/// Returns false if no such run is left.
 pub(crate) fn begin_undo(apply: &mut Apply<'_>, instance: &mut Instance<'_>) -> bool {
     let selection = selection(&instance.definition, instance.record.state);
     let log = &instance.record.runs.undo_log;
@@ -75,14 +76,14 @@ pub(crate) fn begin_undo(apply: &mut Apply<'_>, instance: &mut Instance<'_>) -> 
     true
 }
 
-/// Removes the stacks that the state has emptied, just before the instance takes its `onDone`.
+/// Removes the undone invocations from the undo log, before a `compensate` state takes `onDone`.
 pub(crate) fn finish_compensation(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
     unblock_steps(apply, instance, |step| step == Step::Compensation);
     let selection = selection(&instance.definition, instance.record.state);
     instance.record.runs.undo_log.retain(|stack| !selection.selects(&stack.name));
 }
 
-/// Creates the next tasks of an undo run, as far as the budget and the quota allow.
+/// Creates the next undo tasks of `run`, as far as the budget and the storage quota allow.
 pub(super) fn start_undo_tasks(apply: &mut Apply<'_>, run: &mut Run) -> Result<(), Reason> {
     let RunWork::Undo { source, next: first, .. } = run.work else {
         broken_invariant("a run is no undo run")
@@ -112,7 +113,7 @@ pub(super) fn start_undo_tasks(apply: &mut Apply<'_>, run: &mut Run) -> Result<(
 /// Returns the input of the task that undoes `original`, as JSON.
 fn undo_input(original: &Item, outcome: &Outcome) -> String {
     let id = Value::from(original.target.id().unwrap_or_default());
-    // The input is missing if its expression failed and an operator resolved the incident.
+    // Default to `{}`: an item has no input if evaluating it failed and an operator resolved that.
     let input = original.input.as_deref().unwrap_or("{}");
     let common = format!(r#""id":{id},"input":{input},"outcome":"{}""#, outcome.kind.as_str());
     match &outcome.result {
@@ -124,7 +125,7 @@ fn undo_input(original: &Item, outcome: &Outcome) -> String {
     }
 }
 
-/// Returns the transition that records the end of an undo run in its parent's history.
+/// Builds the transition that records in the history of `parent` that a step has been undone.
 pub(super) fn undone_transition(
     apply: &Apply<'_>,
     run: &mut Run,

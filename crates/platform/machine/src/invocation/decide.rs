@@ -1,7 +1,7 @@
 //! Selects the transition for the outcome of an invocation.
 //!
-//! A transition is first decided and then written, so one that cannot be taken changes nothing. The
-//! quota is not checked, because a full cluster frees space by finishing tasks.
+//! Selecting a transition writes nothing, so a failure leaves the instance unchanged. The storage
+//! quota is not checked, because finishing tasks is how a full cluster frees space.
 
 use quorate_definition::Transition;
 use quorate_definition::invocation::InvocationId;
@@ -38,8 +38,8 @@ fn ends_last_run(instance: &Instance<'_>, cause: Cause) -> bool {
         && active.all(|other| other.id == id || other.is_finished || !is_of_leaf(other.id))
 }
 
-/// Checks that the guard of some `onError` transition is true. Otherwise returns the failure to
-/// record as an incident.
+/// Succeeds if an `onError` transition of the invocation `id` is enabled for `failure`. Otherwise
+/// returns the failure to record as an incident.
 pub(super) fn match_on_error(
     apply: &Apply<'_>,
     instance: &Instance<'_>,
@@ -61,8 +61,8 @@ pub(super) fn match_on_error(
     Err(failure.clone())
 }
 
-/// Selects the first of `transitions` that its guard and the limits permit, as for a proposal.
-/// If there is none, a real failure is reported rather than a guard that was merely false.
+/// Selects and evaluates the first of `transitions` that its guard and the state limits permit. If
+/// none is permitted, the error prefers a real failure to a guard that was merely false.
 pub(crate) fn decide_transition<'a>(
     apply: &Apply<'_>,
     instance: &Instance<'_>,
@@ -83,8 +83,8 @@ pub(crate) fn decide_transition<'a>(
         if apply.meter.spent() > max_spent {
             return Err(Reason::OverBudget);
         }
-        // After a full limit, try only transitions of the same state. An outer state's handler
-        // must not bypass the limit.
+        // If a transition was refused because a state limit is full, try only other transitions of
+        // the same source state. An outer state's handler must not bypass the limit.
         if limited_in.is_some_and(|source| source != transition.source) {
             break;
         }

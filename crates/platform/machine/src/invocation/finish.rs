@@ -30,20 +30,20 @@ use crate::storage::broken_invariant;
 const OUTCOMES_BUDGET: usize = 3 * MACROSTEP_BUDGET;
 
 impl Run {
-    /// The reason why other work waits for this run.
+    /// Returns the `Reason` to report for work that must wait for this run.
     pub(super) fn awaited(&self) -> Reason {
         Reason::AwaitsInvocation { invocation: self.name.to_string() }
     }
 
-    /// Records that a job of the run has started, and returns whether it has work to do. The block
-    /// handle is set if the job is the retry of blocked work.
+    /// Notes that an `AdvanceRun` job has started, and returns whether the run has work to do.
+    /// `block` is `Some` if the job is a retry of blocked work rather than a queued job.
     pub(crate) fn begin_job(&mut self, block: Option<BlockHandle>) -> bool {
         self.is_queued &= block.is_some();
         self.needs_job() || self.block.is_some_and(BlockHandle::is_waiting)
     }
 }
 
-/// Cancels, starts or removes items, within the budget.
+/// Cancels, starts or deletes the items of `run`, as its phase requires and the budget allows.
 pub(crate) fn work_on_items(
     apply: &mut Apply<'_>,
     run: &mut Run,
@@ -61,7 +61,7 @@ pub(crate) fn work_on_items(
     }
     if run.can_start() {
         start_items(apply, run, create)?;
-        // Wake the work that waits for this run: starting items may write no event that would.
+        // Trigger a retry of waiting work, which may depend on the items that just started.
         apply.db.blocked.note_change();
     }
     if !run.can_finish() {
@@ -71,7 +71,6 @@ pub(crate) fn work_on_items(
     Ok(())
 }
 
-/// Blocks a run because of `failure`, and saves it.
 pub(crate) fn block_run(apply: &mut Apply<'_>, mut run: Run, failure: Failure) {
     run.block = Some(apply.blocked_mut().block(
         run.subject(None),
@@ -82,8 +81,8 @@ pub(crate) fn block_run(apply: &mut Apply<'_>, mut run: Run, failure: Failure) {
     save_run(apply, run);
 }
 
-/// Saves a run, and ends it if it has an outcome. Returns the parent at `address`, with the
-/// transition that is left to write. Fails if the run is blocked instead.
+/// Saves a run, and ends it if it has an outcome. Returns the parent instance and the transition
+/// that the caller must write, if any. If that transition fails, blocks the run and fails too.
 pub(crate) fn finish_run<'a>(
     apply: &mut Apply<'_>,
     mut run: Run,
@@ -115,7 +114,7 @@ pub(crate) fn finish_run<'a>(
     }
 }
 
-/// Ends or detaches a run whose outcome transition `parent` is about to take.
+/// Ends `run` before `parent` takes its `onDone` or `onError`. A failed run may keep cancelling.
 fn finish_active_run(
     apply: &mut Apply<'_>,
     parent: &mut Instance<'_>,
@@ -133,7 +132,7 @@ fn finish_active_run(
     let index = index.unwrap_or_else(|| broken_invariant("a parent has lost a run"));
     let state = parent.definition.invocation(active[index].id).state;
     if state.is_some_and(|state| !is_above(&parent.definition, state, decided.change.exited)) {
-        // Close the run now, rather than in the transition, to save a write and a read.
+        // The transition exits the run's state. Close the run here, which saves a write and a read.
         active.remove(index);
         run.references -= 1;
     } else {
@@ -141,7 +140,7 @@ fn finish_active_run(
     }
 }
 
-/// Ends an undo run. Returns the transition that records it, unless the run had no items.
+/// Ends a run of undo tasks. Returns the transition that records it, unless it had no tasks.
 fn finish_undo_run<'a>(
     apply: &mut Apply<'_>,
     mut run: Run,
@@ -183,7 +182,7 @@ pub(super) fn end_run(apply: &mut Apply<'_>, run: &mut Run) {
     }
 }
 
-/// Adds what the worker of a cancelled task has reported to the history, as a rejection.
+/// Records the late result of a cancelled task in the history of `parent`, as a rejection.
 fn record_late_outcome(apply: &mut Apply<'_>, run: &mut Run, parent: &mut Instance<'_>) {
     let Some(task) = run.ended_task.take() else { return };
     let (Some(declared), Some(attempt)) = (declaration_of(apply, run), task.attempts.last()) else {
@@ -205,11 +204,12 @@ fn record_late_outcome(apply: &mut Apply<'_>, run: &mut Run, parent: &mut Instan
     record_rejection(apply, parent, &trigger, RejectionCode::Conflict, details);
 }
 
-/// Decides `onDone` or `onError` for a run that has an outcome.
+/// Selects the `onDone` or `onError` transition for a run that has an outcome.
 fn decide_outcome(apply: &Apply<'_>, run: &Run, parent: &Instance<'_>) -> Result<Decided, Reason> {
     let id = handlers_of(parent, run);
     let declared = parent.definition.invocation(id);
-    // No item was begun, so none was throttled. Throttle a loop through this run here instead.
+    // Above the storage quota, loops are throttled when an item starts. This run began no item, so
+    // apply the throttle to its outcome instead.
     if run.begun == 0 {
         apply.db.admit(Demand::Item { running: 0, slowed_ms: run.slowed_ms })?;
     }

@@ -46,7 +46,7 @@ pub(super) fn settle_item(
     Some(failure)
 }
 
-/// Checks an output against its declaration, and returns the declared fields.
+/// Validates an item's `output` against its declaration, and returns the declared fields.
 pub(super) fn accept_output(apply: &Apply<'_>, run: &Run, output: &str) -> Result<String, Failure> {
     if matches!(run.work, RunWork::Undo { .. }) {
         return Ok("{}".to_owned());
@@ -69,13 +69,13 @@ pub(crate) fn declares_output(apply: &Apply<'_>, run: &Run) -> bool {
         && declaration_of(apply, run).is_some_and(|it| !it.output().is_empty())
 }
 
-/// Returns what a worker or an operator has reported, as JSON.
+/// Returns the task output that a worker or an operator has reported, as JSON.
 pub(super) fn output_text(
     apply: &Apply<'_>,
     run: &Run,
     output: &Output,
 ) -> Result<String, Failure> {
-    // Undeclared output is ignored, whatever its size.
+    // An oversized output is an error only if the invocation declares an output.
     if let Output::TooLarge(bytes) = *output
         && declares_output(apply, run)
     {
@@ -124,18 +124,18 @@ pub(super) fn resume_item(apply: &mut Apply<'_>, run: &mut Run, mut item: Item) 
 fn set_item_status(apply: &mut Apply<'_>, run: &mut Run, item: Item, status: ItemStatus) {
     run.incidents -= u32::from(matches!(item.status, ItemStatus::Incident(_)));
     save_item(apply, run, Item { status, ..item });
-    // Unblock the run: above the quota, its next item may have been waiting for this one.
+    // Unblock a waiting run: above the quota, its next item may have been waiting for this item.
     let block = run.block.take_if(|block| block.is_waiting());
     apply.blocked_mut().unblock(&run.parent().machine, block);
 }
 
-/// Starts no further items, and begins to cancel those that have started.
+/// Moves `run` to `phase`, in which it starts no further items and cancels the open ones.
 pub(super) fn stop_run(apply: &mut Apply<'_>, run: &mut Run, phase: Phase) {
     run.enter(phase);
     let block = run.block.take();
     apply.blocked_mut().unblock(&run.parent().machine, block);
-    // Cancel the first task immediately, just as it was started. Children are left to the job,
-    // so that the messages of the same transition reach them first.
+    // Cancel the run's first task immediately. Children are cancelled later by a job, so that
+    // messages from the same transition reach them first.
     if run.cancelled == 0 && run.can_cancel() && run.task_name().is_some() {
         cancel_next_item(apply, run);
     }
@@ -144,14 +144,14 @@ pub(super) fn stop_run(apply: &mut Apply<'_>, run: &mut Run, phase: Phase) {
 pub(super) fn cancel_next_item(apply: &mut Apply<'_>, run: &mut Run) {
     let item = known_item(apply, run, run.cancelled);
     run.cancelled += 1;
-    // Skip an uncreated child of an abandoning run: it must still be created, so its incident
-    // stays.
+    // Skip a child that does not exist yet if the run abandons its children instead of cancelling
+    // them. The child must still be created, so its incident stays open.
     if !(run.is_abandoning() && matches!(item.target, Target::None)) {
         cancel_item(apply, run, item);
     }
 }
 
-/// Requests the cancellation of an item. A child receives an event and continues to a final
+/// Requests the cancellation of an item. A child receives its cancel event and runs on to a final
 /// state, so that it can undo its work. A leased task ends when its current attempt does.
 pub(super) fn cancel_item(apply: &mut Apply<'_>, run: &mut Run, item: Item) {
     match (&item.status, &item.target) {

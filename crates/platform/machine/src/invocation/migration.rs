@@ -1,7 +1,7 @@
 //! Matches the runs of an instance with the invocations of a new version (ADR 101).
 //!
-//! A run belongs to the version that has opened it. A migration only gives it the `onDone` and
-//! `onError` of the invocation with the same name, or cancels it.
+//! A run keeps the items and output type of the version that opened it. A migration either gives
+//! the run the `onDone` and `onError` of the new invocation with the same name, or cancels it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::instance::{ActiveRun, Apply, Instance};
 #[derive(Debug)]
 pub(crate) struct Successors<'a> {
     route: &'a Route<'a>,
-    /// The new invocation of each run that is kept, by the run's number. The others are cancelled.
+    /// The new invocation of each kept run, by run number. Runs that are absent are cancelled.
     runs: BTreeMap<u64, InvocationId>,
 }
 
@@ -35,14 +35,14 @@ impl Successors<'_> {
     }
 }
 
-/// Whether an instance keeps the outcomes of some invocation with this name.
+/// Whether instances keep the latest run of an invocation called `name` after leaving its state.
 fn keeps_outcomes(definition: &Definition, name: &str) -> bool {
     definition.invocations().iter().any(|it| *it.name == *name && keeps_latest(it))
 }
 
-/// Matches the runs of an instance by name with the invocations that are active in `leaf` of
-/// `new`. With `restart`, the runs that have an incident are left out too. Also returns the
-/// reasons to refuse the instance.
+/// Matches the runs of a migrating instance by name with the invocations that are active in `leaf`
+/// of `new`. With `restart`, runs that have an incident stay unmatched, and so are cancelled. Also
+/// returns the hazards, which are reasons to refuse the migration.
 pub(crate) fn find_successors<'a>(
     apply: &Apply<'_>,
     instance: &Instance<'_>,
@@ -88,8 +88,8 @@ pub(crate) fn find_successors<'a>(
     (successors, hazards)
 }
 
-/// Finds a run that has a successor and has begun work, but that is cancelled anyway because an
-/// `always` of the new version exits its state.
+/// Returns a hazard if an `always` transition of the new version would cancel a run that has begun
+/// work, although the run matches an invocation of that version.
 pub(crate) fn interrupted_run(
     apply: &Apply<'_>,
     instance: &Instance<'_>,
@@ -102,7 +102,8 @@ pub(crate) fn interrupted_run(
     Some(Hazard::Started { invocation: run.name.to_string() })
 }
 
-/// Checks that the `onDone` and `onError` of `later` can replace those of `earlier` for a run.
+/// Checks that `run` can switch from the `onDone` and `onError` of the old invocation `earlier` to
+/// those of the new invocation `later`.
 fn check_handlers(
     apply: &Apply<'_>,
     run: &Run,
@@ -111,8 +112,8 @@ fn check_handlers(
     new: &Definition,
     later: &Invocation,
 ) -> Result<(), Mismatch> {
-    // Both must agree on `undo`: the static proof that all effects are undone assumes that only
-    // a run without `undo` can outlast a commit.
+    // Require `undo` on both invocations or on neither. The static check that all effects are
+    // undone assumes that only a run without `undo` can outlast a commit.
     if earlier.undo.is_some() != later.undo.is_some() {
         return Err(Mismatch::Shape);
     }
@@ -132,8 +133,8 @@ fn check_handlers(
     if later.collects_results() && run.total > Some(MAX_COLLECTED_ITEMS) {
         return Err(Mismatch::Field("event.outputs".to_owned()));
     }
-    // The new handlers must be able to read both output types: workers report that of the run's
-    // version, and operators that of the instance's.
+    // The new `onDone` and `onError` must be able to read two output types: workers report the type
+    // of the version that opened the run, and operators that of the instance's version.
     let own = declaration_of(apply, run).expect("the parent exists");
     let field = later.unreadable_collected_item(own, apply.meter).or_else(|| {
         [own, earlier].into_iter().find_map(|it| later.unreadable_output(it, apply.meter))
@@ -141,12 +142,12 @@ fn check_handlers(
     field.map_or(Ok(()), |field| Err(Mismatch::Field(field)))
 }
 
-/// Whether an item of a run is running, or may have been completed. A run that is too large to
-/// examine counts as begun.
+/// Whether any item of `run` is running or may have had side effects. Also returns true if the run
+/// is too large to examine within the budget.
 fn has_begun_work(apply: &Apply<'_>, run: &Run) -> bool {
     let may_be_done = |kind| match kind {
         OutcomeKind::NotStarted => false,
-        // A step with `undo` is declared to have effects even if it fails.
+        // A failed item counts only if the step has `undo`, which implies effects even on failure.
         OutcomeKind::Failed => run.logged.is_some(),
         OutcomeKind::Unknown | OutcomeKind::Completed | OutcomeKind::Cancelled => true,
     };
@@ -169,7 +170,7 @@ fn has_begun_work(apply: &Apply<'_>, run: &Run) -> bool {
     has_begun
 }
 
-/// Calls `migrate`, and counts the items that its `changes` keep, cancel and start.
+/// Calls `migrate`, and counts the tasks and children that the migration keeps, cancels and starts.
 pub(crate) fn count_migrated_items(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
@@ -187,7 +188,7 @@ fn count_items_of(apply: &mut Apply<'_>, instance: &Instance<'_>, runs: &[Active
     runs.iter().map(|run| open_item_count(apply, instance.run_key(run.number))).sum()
 }
 
-/// Renames the instance's kept runs and undo stacks for the new version.
+/// Updates the invocation names in the instance's runs and undo log to those of the new version.
 pub(super) fn migrate_runs(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,

@@ -79,8 +79,8 @@ pub(crate) use self::undo_log::{
 pub(crate) use self::usage::recount_closed_runs;
 use crate::chart::{Cause, is_above};
 
-/// How an instance reached its current states. `exited` is the outermost state that it left, even
-/// if it re-entered it. `commits` says whether it entered a state with `commit`.
+/// The kind of change that produced a revision of an instance. `exited` is the outermost state that
+/// was exited, even if re-entered. `commits` is whether a state with `commit` was entered.
 #[derive(Copy, Clone, Debug)]
 pub(crate) enum RevisionKind<'a> {
     Creation,
@@ -121,8 +121,8 @@ impl RevisionKind<'_> {
         !matches!(self, RevisionKind::Transition { exited: None, .. })
     }
 
-    /// The `actor` for expressions. Timers, compensations and migrations have none, because the
-    /// caller whose command triggered them is not their author.
+    /// Returns the value of `actor` in expressions. It is `None` for timers, compensations and
+    /// migrations, because they do not act on behalf of the caller whose command triggered them.
     pub(crate) fn actor(self, entry: &Context) -> Option<&str> {
         match self {
             RevisionKind::Migration { .. }

@@ -18,8 +18,8 @@ use crate::events::EndedTask;
 use crate::instance::{ActiveRun, Apply, Instance, Runs, unblock_steps};
 use crate::job::Step;
 
-/// Whether an instance keeps the latest run of an invocation after it has left the state. The
-/// outcome of a single task is in the history instead.
+/// Whether an instance keeps the latest run of `invocation` after leaving its state. True for
+/// fan-outs and children; the outcome of a single task is in the history instead.
 pub(super) fn keeps_latest(invocation: &Invocation) -> bool {
     invocation.for_each.is_some() || invocation.work.child().is_some()
 }
@@ -113,7 +113,8 @@ fn open_run(apply: &mut Apply<'_>, instance: &mut Instance<'_>, id: InvocationId
     run
 }
 
-/// Closes a run that is no longer active. Returns its only task, if this cancels it.
+/// Closes a run whose state is no longer active. If that cancels a run with a single task, returns
+/// the task for the history.
 fn close_run(apply: &mut Apply<'_>, instance: &mut Instance<'_>, number: u64) -> Option<EndedTask> {
     update_run(apply, instance.run_key(number), |apply, run| {
         if matches!(run.phase, Phase::Running | Phase::Failed) {
@@ -124,8 +125,8 @@ fn close_run(apply: &mut Apply<'_>, instance: &mut Instance<'_>, number: u64) ->
     })
 }
 
-/// Cancels a run whose parent no longer waits for its outcome. The parent counts it as
-/// cancelled work until its items have ended.
+/// Cancels a run whose parent no longer waits for its outcome. Until all its items have ended, the
+/// run is counted in the parent's `runs.stopping`.
 pub(super) fn detach_run(apply: &mut Apply<'_>, parent: &mut Instance<'_>, run: &mut Run) {
     stop_run(apply, run, Phase::Cancelling);
     if run.have_all_items_ended() {

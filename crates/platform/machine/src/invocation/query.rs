@@ -10,13 +10,13 @@ use super::undo_log::{self, Logged};
 use crate::blocked::BlockHandle;
 use crate::instance::{Database, Instance};
 
-/// The most stopping runs in the description of an instance. Its list of items covers all runs.
+/// The maximum number of cancelling runs in the description of an instance.
 const MAX_DESCRIBED: usize = 512;
-/// The most runs of the undo log in the description of an instance.
+/// The maximum number of runs from the undo log in the description of an instance.
 const MAX_DESCRIBED_LOG: usize = 100;
 
 impl Run {
-    /// The machine of the children, and the name of the tasks.
+    /// Returns `(machine, None)` for a run of children, or `(None, task name)` for a run of tasks.
     fn work_names(&self) -> (Option<String>, Option<String>) {
         match &self.work {
             RunWork::Children { machine, .. } => (Some(machine.to_string()), None),
@@ -86,8 +86,8 @@ impl Run {
     }
 }
 
-/// Iterates over the runs of an instance from the number `first` on, without those that are being
-/// removed.
+/// Iterates over the runs of an instance whose number is at least `first`. Skips runs that are
+/// being deleted.
 fn runs_from(
     db: &Database,
     instance: &Instance<'_>,
@@ -99,7 +99,7 @@ fn runs_from(
     records.map(|(_, record)| Run::decode(&record, meter)).filter(|run| !run.is_obsolete())
 }
 
-/// Adds the runs of an instance to its description, and the tasks of the runs that have one item.
+/// Fills in the invocations, the undo log and the tasks of single-task runs in `described`.
 pub(crate) fn describe_runs(
     db: &Database,
     instance: &Instance<'_>,
@@ -116,7 +116,7 @@ pub(crate) fn describe_runs(
     let mut runs: Vec<Run> = numbers
         .filter_map(|number| Run::read(&db.storage, instance.run_key(number), meter))
         .collect();
-    // Scan only if runs are stopping: a seek would make reads of cached instances go to disk.
+    // Scan for cancelling runs only if there are some, because a range scan can go to disk.
     if own.stopping > 0 {
         let stopping =
             runs_from(db, instance, 0, meter).filter(|run| run.phase == Phase::Cancelling);
@@ -149,7 +149,7 @@ pub(crate) fn describe_runs(
         undo_log::iter(db, instance, meter).take(MAX_DESCRIBED_LOG).filter_map(describe).collect();
 }
 
-/// Calls `count` with the kinds and the numbers of the items that an instance still depends on.
+/// Calls `count` with each kind of open work of an instance, such as tasks, and its item count.
 pub(crate) fn count_open_items(
     db: &Database,
     instance: &Instance<'_>,
@@ -164,7 +164,7 @@ pub(crate) fn count_open_items(
             continue;
         }
         if run.has_unstarted_items() {
-            // A list that has not been evaluated counts as one item.
+            // A `forEach` list that has not been evaluated yet counts as one item.
             count(kind::UNSTARTED_ITEMS, run.total.map_or(1, |total| total - run.started).into());
         }
         let kind = match run.work {
@@ -184,8 +184,8 @@ pub(crate) fn count_open_items(
     count(kind::UNDO_ENTRIES, log.map(|it| u64::from(it.entries)).sum());
 }
 
-/// Implements [`View::children`](crate::View::children). `from` is the number of a run and the
-/// index of an item.
+/// Lists one page of an instance's tasks and children, for
+/// [`View::children`](crate::View::children). The cursor `from` is (run number, item index).
 pub(crate) fn list_items(
     db: &Database,
     instance: &Instance<'_>,

@@ -1,4 +1,4 @@
-//! What is stored for runs and their items. All of it counts towards the quota.
+//! The stored records of runs and their items. They count towards the storage quota.
 //!
 //! | key | value |
 //! |---|---|
@@ -33,21 +33,21 @@ use crate::storage::record::{SaveGuard, decode, shared_text, to_slice};
 use crate::storage::{Storage, broken_invariant};
 use crate::task::Placement;
 
-/// The logical size of the key of a run or an item.
+/// The bytes that the key of a run or an item counts against the storage quota.
 pub(super) const KEY_BYTES: u64 = 32;
 
-/// One run of an invocation, or of the tasks that undo such a run.
+/// One execution of an invocation, or of the undo tasks that compensate for such an execution.
 ///
-/// It copies what it needs to cancel its items, because it can outlive its parent and even the
-/// parent's machine. Functions that borrow it change it only in memory; `guard` panics unless its
-/// owner then passes it to [`save_run`].
+/// A run holds copies of what it needs to cancel its items, because it can outlive its parent
+/// instance and that instance's machine. Changes are made in memory, and a changed run panics when
+/// dropped unless it was passed to [`save_run`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
-    /// This field is first, so that each task of a large run can check it without decoding the
-    /// rest.
+    /// The run's lifecycle phase. This field must be first, so that `phase_of` can read it without
+    /// decoding the whole record.
     pub(super) phase: Phase,
-    /// The declaration that has opened the run. It supplies the items and their output type, and no
-    /// migration changes it. The parent's version supplies `onDone` and `onError`.
+    /// The version and invocation that opened the run. They define its items and output type even
+    /// after a migration, whereas `onDone` and `onError` come from the parent's current version.
     pub(super) declaration: Declaration,
     /// Whether the parent has migrated since the run was opened.
     pub(super) is_migrated: bool,
@@ -55,7 +55,7 @@ pub(crate) struct Run {
     pub(super) parent: Origin,
     pub(super) ancestors: Vec<EventId>,
     pub(super) machine_id: MachineId,
-    /// The number of the capture from which the items start, unless they all started with the run.
+    /// The number of the stored copy of the parent's data from which unstarted items are evaluated.
     pub(super) capture: Option<u64>,
     /// The `actor` for the run's expressions. It is stored only if they read it.
     pub(super) actor: Option<String>,
@@ -67,8 +67,8 @@ pub(crate) struct Run {
     pub(super) work: RunWork,
     max_running: u32,
     pub(super) fail_fast: bool,
-    /// When the run was opened, in log time, if the parent was then a throttled loop above the
-    /// quota.
+    /// The log time at which the run was opened, if its parent was being throttled for looping
+    /// while the storage quota was exceeded.
     pub(super) slowed_ms: Option<u64>,
     /// Set while the run is in the undo log of its parent, or is being undone.
     pub(super) logged: Option<LogLink>,
@@ -78,30 +78,30 @@ pub(crate) struct Run {
     pub(super) total: Option<u32>,
     /// The number of started items. They start in order, so it is also the index of the next one.
     pub(super) started: u32,
-    /// How many items are incidents, or have been retried and wait for a limit or the quota.
+    /// How many items are incidents, including retried ones that wait for a limit or the quota.
     pub(super) incidents: u32,
     pub(super) ended: u32,
-    /// How many of the ended items were begun. Those are the entries of a logged run.
+    /// How many ended items have an outcome other than `NotStarted`, and so may need undoing.
     pub(super) begun: u32,
     /// How many of the ended items have completed with a valid output.
     pub(super) completed: u32,
-    /// Once the run is cancelled, the items before this index have been cancelled.
+    /// The index of the next item to cancel, once the run is being cancelled.
     pub(super) cancelled: u32,
     /// The item of a run that has exactly one, as most do. Storing it inline saves a record.
     only_item: Option<Item>,
-    /// The attempts of the task of a [single](Run::is_single) run, until the history records them.
+    /// The attempts of the run's only task after it has ended, until the history records them.
     pub(super) ended_task: Option<EndedTask>,
 
     pub(super) block: Option<BlockHandle>,
-    /// Whether the queue has a job for the run.
+    /// Whether an `AdvanceRun` job for this run is queued.
     pub(super) is_queued: bool,
     /// How many of the parent's lists `active` and `latest` contain the run. A run is removed once
     /// it has ended, and neither these lists nor the undo log refer to it.
     pub(super) references: u32,
-    /// The dependency on its version under which the run was counted when it was read.
+    /// How the run was counted in `OpenWork` when it was read, so that saving can adjust the count.
     #[serde(skip)]
     pub(super) counted_as: Option<DependencyKind>,
-    /// The logical size with which the run was read, or 0 if it is new.
+    /// The bytes that the run counted against the quota when it was read, or 0 if it is new.
     #[serde(skip)]
     pub(super) bytes: u64,
     #[serde(skip)]
@@ -114,16 +114,16 @@ pub(super) enum RunWork {
         #[serde(deserialize_with = "shared_text")]
         name: Arc<str>,
     },
-    /// Child instances. Without a `cancel_event`, cancelling abandons them. `roles` are the
-    /// `sendRoles` for that event.
+    /// The items are child instances. Cancelling sends them `cancel_event` with the parent's
+    /// `sendRoles` in `roles`. Without a `cancel_event`, the children are abandoned.
     Children {
         #[serde(deserialize_with = "shared_text")]
         machine: Arc<str>,
         cancel_event: Option<Arc<str>>,
         roles: Vec<String>,
     },
-    /// One task called `name` for each entry of the run `source`. `next` is the index of the first
-    /// item of that run that has not been examined.
+    /// The items are undo tasks called `name`, one for each begun item of the run number `source`.
+    /// `next` is the index of the next item of `source` to examine.
     Undo {
         #[serde(deserialize_with = "shared_text")]
         name: Arc<str>,
@@ -132,10 +132,10 @@ pub(super) enum RunWork {
     },
 }
 
-/// The position of a run in its [`UndoStack`](crate::instance::UndoStack).
+/// A run's link in the undo log, where the runs of each invocation form a linked list.
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LogLink {
-    /// The number of the next older run.
+    /// The number of the next older run of the same invocation in the undo log.
     pub(super) previous: Option<u64>,
 }
 
@@ -144,26 +144,26 @@ pub(super) struct LogLink {
 pub(super) enum Phase {
     /// The invoking state is active, and waits for the outcome.
     Running,
-    /// An item has failed and the others are cancelled, but the parent has yet to take `onError`.
-    /// The phase outlasts its log entry only if that transition is blocked.
+    /// An item has failed and the run's other items are being cancelled. The parent has yet to take
+    /// `onError`, which happens in the same log entry unless that transition is blocked.
     Failed,
-    /// The items are undo tasks. They belong to the parent, and not to one of its states.
+    /// The run executes undo tasks. It belongs to the instance, not to one of its states.
     Undoing,
     /// The parent no longer waits for an outcome, and some items have yet to end.
     Cancelling,
     Ended,
 }
 
-/// A task or a child.
+/// One task or child instance of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Item {
     pub(super) index: u32,
-    /// The value of `item` in expressions, as a list of one.
+    /// The value of the variable `item` in expressions. The slice has exactly one element.
     #[serde(with = "crate::storage::values")]
     pub(super) value: Box<[Data]>,
     pub(super) target: Target,
     pub(super) status: ItemStatus,
-    /// The output of a child that is an incident. It is copied, because the child may be deleted.
+    /// A copy of the child's output while the item is an incident, in case the child is deleted.
     pub(super) reported: Option<String>,
     /// The input as JSON, if an operator has given it to a child, or if an undo task will need it.
     pub(super) input: Option<String>,
@@ -172,16 +172,16 @@ pub(super) struct Item {
     /// The incident that an operator has retried. If the item fails again, this incident is
     /// reopened.
     pub(super) retried: Option<BlockHandle>,
-    /// The block handle, while the item is an incident or waits.
+    /// The item's record of blocked work, while the item is an incident or waits for a retry.
     pub(super) block: Option<BlockHandle>,
-    /// The logical size with which the item was read, or 0 if it has no record.
+    /// The bytes that the item counted against the quota when read, or 0 if it has no own record.
     #[serde(skip)]
     pub(super) bytes: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Target {
-    /// Nothing has been created.
+    /// No task or child has been created for the item.
     None,
     Child {
         id: String,
@@ -195,7 +195,7 @@ pub(super) enum Target {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum ItemStatus {
     Running,
-    /// The item awaits an operator. If it is cancelled, it ends with this outcome.
+    /// The item has failed and needs an operator. If it is cancelled, it ends with this outcome.
     Incident(Outcome),
     Ended(Outcome),
 }
@@ -220,7 +220,7 @@ impl RunWork {
 }
 
 impl Item {
-    /// Returns the outcome if the item was begun and has ended, which makes it an undo log entry.
+    /// Returns the item's outcome if the item was begun and has ended, and so may need undoing.
     pub(super) fn entry(&self) -> Option<&Outcome> {
         let ItemStatus::Ended(outcome) = &self.status else { return None };
         (outcome.kind != OutcomeKind::NotStarted).then_some(outcome)
@@ -241,8 +241,8 @@ pub(super) fn run_key(key: RunKey) -> Key {
     Key::new(kind::RUN).number(key.owner.0).number(key.number)
 }
 
-/// The table key of an item. It omits the parent, because keys that differ within their first 16
-/// bytes compare fastest.
+/// Returns the table key of an item. The key omits the parent instance, because keys that differ
+/// within their first 16 bytes compare fastest.
 pub(super) fn item_key(key: ItemKey) -> Key {
     Key::new(kind::ITEM).number(key.run.number).bytes(&key.index.to_be_bytes())
 }
@@ -282,7 +282,6 @@ impl Run {
         ItemKey { run: self.key, index }
     }
 
-    /// The key of another run of the same parent.
     pub(super) fn sibling(&self, number: u64) -> RunKey {
         RunKey { number, ..self.key }
     }
@@ -306,7 +305,7 @@ impl Run {
         }
     }
 
-    /// Returns the run that undoes the entries of `source` with the task `name`.
+    /// Returns a new run that undoes each begun item of the run `source` with a task called `name`.
     pub(super) fn undoing(
         parent: &Instance<'_>,
         number: u64,
@@ -366,7 +365,6 @@ impl Run {
         }
     }
 
-    /// Moves the run to its next phase.
     pub(super) fn enter(&mut self, next: Phase) {
         let is_legal = match (self.phase, next) {
             (Phase::Running, Phase::Failed) => self.error.is_some(),
@@ -394,7 +392,7 @@ impl Run {
         assert!(self.phase != Phase::Ended || (self.block.is_none() && self.capture.is_none()));
     }
 
-    /// Whether the run has exactly one item, and that has started.
+    /// Whether the run has exactly one item, and that item has started.
     pub(super) fn is_single(&self) -> bool {
         self.total == Some(1) && self.started == 1
     }
@@ -407,7 +405,6 @@ impl Run {
         }
     }
 
-    /// Whether the items are being cancelled.
     pub(super) fn is_cancelled(&self) -> bool {
         self.phase.is_cancelled()
     }
@@ -436,15 +433,16 @@ impl Run {
         self.ended == self.started && !self.has_unstarted_items()
     }
 
-    /// Whether the run has been cancelled, but must still create all its children.
+    /// Whether the run was cancelled but has no cancel event for its children. Such a run still
+    /// creates all its children, and lets them run without waiting for them.
     pub(super) fn is_abandoning(&self) -> bool {
         self.phase == Phase::Cancelling
             && self.error.is_none()
             && matches!(self.work, RunWork::Children { cancel_event: None, .. })
     }
 
-    /// Whether `maxConcurrency` allows another item. An incident keeps its slot, so that a rollout
-    /// stops at its first failure.
+    /// Whether `maxConcurrency` allows another item to start. An item that is an incident keeps its
+    /// slot, so that a rollout stops at its first failure.
     fn has_free_slot(&self) -> bool {
         self.started - self.ended < self.max_running
     }
@@ -492,14 +490,14 @@ impl Run {
     }
 }
 
-/// Returns the invocation of the parent's current version that has the `onDone` and `onError`
-/// of an open run.
+/// Returns the invocation whose `onDone` and `onError` handle the outcome of `run`, in the current
+/// version of its parent `instance`.
 pub(super) fn handlers_of(instance: &Instance<'_>, run: &Run) -> InvocationId {
     let active = instance.record.runs.active.iter().find(|it| it.number == run.key.number);
     active.unwrap_or_else(|| broken_invariant("a parent has lost a run")).id
 }
 
-/// Reads a run that an instance, an item or another run refers to.
+/// Reads a run that must exist because another record refers to it. Panics if it is missing.
 pub(crate) fn known_run(apply: &Apply<'_>, key: RunKey) -> Run {
     Run::read(&apply.db.storage, key, apply.meter)
         .unwrap_or_else(|| broken_invariant("a run is missing"))
@@ -509,7 +507,7 @@ pub(super) fn known_item(apply: &Apply<'_>, run: &Run, index: u32) -> Item {
     run.read_item(&apply.db.storage, index, apply.meter)
 }
 
-/// Reads the parent of a run that is neither cancelling nor ended.
+/// Reads the parent instance of an open run. Panics if the parent is missing.
 pub(super) fn known_parent<'a>(apply: &Apply<'_>, address: &'a Address) -> Instance<'a> {
     apply
         .db
@@ -523,7 +521,7 @@ pub(super) fn phase_of(apply: &Apply<'_>, key: RunKey) -> Phase {
     decode(&record.unwrap_or_else(|| broken_invariant("a run is missing")))
 }
 
-/// Returns the version that has opened a run, unless the machine has been deleted.
+/// Returns the definition under which `run` was opened, or `None` if the machine was deleted.
 pub(super) fn definition_of<'a>(apply: &'a Apply<'_>, run: &Run) -> Option<&'a Arc<Definition>> {
     let machine = apply.db.catalog.get(&run.parent().machine)?;
     (machine.id() == run.machine_id).then(|| machine.definition(run.declaration.version))
@@ -543,8 +541,8 @@ pub(super) fn save_item(apply: &mut Apply<'_>, run: &mut Run, item: Item) {
     }
 }
 
-/// Saves a run, and queues a job if the run has work to do. An obsolete run without records of
-/// items is removed immediately.
+/// Saves a run, and queues a job if it has work to do. An ended run that nothing refers to is
+/// deleted instead, once no records of its items remain.
 pub(crate) fn save_run(apply: &mut Apply<'_>, mut run: Run) {
     run.guard.release();
     if !run.is_obsolete() || (run.started > 0 && run.only_item.is_none()) {
@@ -576,7 +574,6 @@ fn write_record(apply: &mut Apply<'_>, key: Key, record: Slice, old_bytes: u64) 
     }
 }
 
-/// Reads a run, lends it to `change`, and saves it.
 pub(super) fn update_run<T>(
     apply: &mut Apply<'_>,
     key: RunKey,
@@ -592,7 +589,7 @@ pub(super) fn release_run(apply: &mut Apply<'_>, key: RunKey) {
     update_run(apply, key, |_, run| run.references -= 1);
 }
 
-/// Removes the last items of an obsolete run, within the budget.
+/// Deletes the item records of a run that is no longer needed, last first, within the budget.
 pub(super) fn remove_items(apply: &mut Apply<'_>, run: &mut Run) {
     while run.started > 0 && run.only_item.is_none() {
         run.started -= 1;

@@ -29,15 +29,15 @@ pub enum RepairAction {
     /// Retries the work. A task receives a fresh set of attempts, and a child reports its current
     /// result.
     Retry {
-        /// Whether to repeat work that has been done, or may have been: to run a handler whose
-        /// output was invalid, or to replace a deleted child.
+        /// Whether to repeat work that may already have been done: to rerun a handler whose output
+        /// was invalid, or to replace a deleted child.
         rerun: bool,
     },
     /// Runs a task or creates a child again, with another input.
     RetryWith {
-        /// A JSON object.
+        /// The new input, as a JSON object.
         input: String,
-        /// Whether to do so even if the handler has already succeeded.
+        /// Whether to run the task again even if its handler has already succeeded.
         rerun: bool,
     },
     /// Completes a task or a child with this output.
@@ -46,8 +46,8 @@ pub enum RepairAction {
     Discard,
 }
 
-/// Applies a repair action to an item. A retry waits if a transient error prevents a new child.
-/// If this fails, nothing has changed.
+/// Applies a repair action to an item. If a transient error prevents a retry from creating a child,
+/// the retry becomes waiting work. On an error, nothing has changed.
 pub(crate) fn apply_item_repair(
     apply: &mut Apply<'_>,
     run: &mut Run,
@@ -72,8 +72,8 @@ pub(crate) fn apply_item_repair(
     } else if let ItemStatus::Incident(Outcome { kind, .. }) = item.status
         && (has_failed_again || incident.is_none())
     {
-        // Update the incident with the latest bad input or output. Also record the failure of a
-        // retry that had to wait, because its operator no longer awaits a reply.
+        // Store the new failure in the incident, so that it shows the latest bad input or output. A
+        // retry that had to wait also ends up here, because its operator cannot be sent the error.
         raise_item_incident(apply, run, item, kind, failure);
     } else {
         return Err(failure);
@@ -110,7 +110,7 @@ pub(crate) fn is_retry_waiting(apply: &Apply<'_>, key: ItemKey) -> bool {
     open_item(apply, key).is_some_and(|(_, item)| matches!(item.status, ItemStatus::Incident(_)))
 }
 
-/// Replaces the input of an item. A task's input is checked against the run's own version.
+/// Replaces the input of an item. A task's input is validated by the version that opened the run.
 fn replace_input(
     apply: &mut Apply<'_>,
     run: &mut Run,
@@ -152,7 +152,8 @@ pub(crate) fn input_of(apply: &mut Apply<'_>, key: ItemKey) -> Option<String> {
     })
 }
 
-/// Checks an operator's output against the version that will read it, which is the parent's.
+/// Validates the output with which an operator resolves an incident. For an active run, the
+/// parent's current version applies, because its `onDone` will read the output.
 fn accept_resolution(apply: &Apply<'_>, run: &Run, output: &Output) -> Result<String, Failure> {
     let output = output_text(apply, run, output)?;
     if matches!(run.phase, Phase::Cancelling | Phase::Undoing) {
@@ -223,8 +224,8 @@ fn retry_child(
             if child.record.runs.stopping == 0 {
                 settle_item(apply, run, item, outcome);
             } else {
-                // Go through a report job, which waits until the child's cancelled items have
-                // ended.
+                // The child has cancelled work that is still running. Report its outcome through a
+                // job, which waits until that work has ended.
                 report_to_parent(apply, &mut child, LinkStatus::Reported, Some(outcome));
                 save_without_revision(apply, &mut child);
                 resume_item(apply, run, item);
@@ -254,7 +255,7 @@ fn recreate_child(
     with_capture(apply, run, |apply, run, template| start_child(apply, run, item, template, create))
 }
 
-/// Prepares a run whose `forEach` or whose transition has failed for another try.
+/// Prepares a run for another try, after its `forEach` or its outcome transition has failed.
 pub(crate) fn apply_run_repair(
     apply: &mut Apply<'_>,
     run: &mut Run,

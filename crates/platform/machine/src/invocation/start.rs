@@ -1,4 +1,4 @@
-//! Counts the items of a run, and starts them.
+//! Evaluates the `forEach` of a run, and starts its tasks or children.
 
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::invocation::{Items, MAX_DEPTH, OutcomeKind, Work};
@@ -20,15 +20,16 @@ use crate::job::{Outcome, RunKey};
 use crate::storage::broken_invariant;
 use crate::task::{Arguments, NewTask, Template};
 
-/// The most bytes of the parent's id in a default child id; the rest is for run number and index.
+/// The maximum length of the parent's id within a default child id. The remaining bytes are
+/// reserved for the run number and the item index.
 const MAX_PARENT_ID_BYTES: usize = MAX_ID_BYTES - 32;
 
-/// A callback that creates an instance. The `transition` module does that, and this module may not
-/// import it.
+/// A callback that creates a child instance. The `transition` module supplies it, because the
+/// layering forbids this module to import `transition`.
 pub(crate) type CreateChild = fn(&mut Apply<'_>, NewInstance<'_>) -> Result<(), Reason>;
 
-/// The id of a child for which the definition chooses none. No two runs have the same number, so it
-/// never repeats. It starts with the id of the parent, so that users can tell whose child it is.
+/// Returns the id for a child whose invocation declares none: the parent's id, the run number and,
+/// in a fan-out, the item index. Run numbers are unique, so the id never repeats.
 fn default_id(run: &Run, index: Option<u32>) -> String {
     let parent = truncated(&run.parent().id, MAX_PARENT_ID_BYTES);
     let number = run.key.number;
@@ -57,9 +58,9 @@ impl Run {
     }
 }
 
-/// Starts the first task of a run in the entry that opens the run. Most runs have no other
-/// item, and so need neither a capture nor a job. If the task cannot start here, the run's job
-/// starts it or reports the error.
+/// Starts the first task of a run in the log entry that opens the run. Most runs have only one
+/// task, and so need no background job. If the task cannot start here, an `AdvanceRun` job starts
+/// it or reports the error.
 pub(super) fn start_first_task(
     apply: &mut Apply<'_>,
     run: &mut Run,
@@ -73,14 +74,14 @@ pub(super) fn start_first_task(
         && run.can_start()
     {
         let item = run.next_item(items.item(0));
-        // Throttle a loop by delaying the task. It shows in its queue, so the run is not
-        // blocked.
+        // Delay the task if the instance is looping while the storage quota is exceeded. The
+        // delayed task is visible in its queue, so the run need not be blocked.
         let delay_ms = run.slowed_ms.and(apply.db.loop_pause_ms()).unwrap_or(0);
         start_task(apply, run, item, template, delay_ms);
     }
 }
 
-/// Starts at least one item, and more as far as the concurrency and the budget allow.
+/// Starts the next items of `run`, as many as `maxConcurrency` and the budget allow.
 pub(super) fn start_items(
     apply: &mut Apply<'_>,
     run: &mut Run,
@@ -127,7 +128,7 @@ fn start_from_template(
     Ok(())
 }
 
-/// Whether the parent has been purged, or its machine deleted.
+/// Whether the run's parent instance has been purged, or the parent's machine deleted.
 pub(super) fn is_erased(apply: &Apply<'_>, run: &Run) -> bool {
     declaration_of(apply, run).is_none()
         || apply.db.events.was_purged(&apply.db.storage, run.parent())
@@ -135,8 +136,8 @@ pub(super) fn is_erased(apply: &Apply<'_>, run: &Run) -> bool {
 
 pub(super) fn admit_item(apply: &Apply<'_>, run: &Run) -> Result<(), Reason> {
     if run.is_abandoning() {
-        // Treat the child as new data: the run does not await it, so it cannot be throttled to
-        // one child at a time.
+        // Apply the quota as for any new data. The run does not wait for abandoned children, so it
+        // cannot be throttled to one child at a time.
         return apply.db.admit(Demand::NewData);
     }
     apply.db.admit(Demand::Item { running: run.running(), slowed_ms: run.slowed_ms })
@@ -156,7 +157,7 @@ pub(super) fn open_item_count(apply: &mut Apply<'_>, key: RunKey) -> u64 {
     run.total.map_or(0, |total| total - run.ended).into()
 }
 
-/// Evaluates `forEach`, and sets the total of a run.
+/// Evaluates `forEach`, and stores the number of items in `run.total`.
 fn count_items(
     apply: &Apply<'_>,
     run: &mut Run,
@@ -168,7 +169,7 @@ fn count_items(
     Ok(items)
 }
 
-/// Calls `eval` with a template whose scope has the variables `index` and `item`.
+/// Calls `eval` with a copy of `template` in which the variables `index` and `item` are set.
 pub(super) fn with_variables<T>(
     apply: &Apply<'_>,
     item: &Item,
@@ -317,7 +318,7 @@ pub(crate) fn check_children_created(
     let mut runs = runs
         .iter()
         .filter_map(|&number| Run::read(&apply.db.storage, RunKey { owner, number }, apply.meter));
-    // The runs were chosen by name, and another state may use the same name for other work.
+    // Check what each run creates: `runs` was selected by invocation name, which is not unique.
     let creates = |run: &Run| matches!(&run.work, RunWork::Children { machine: own, .. } if **own == *machine);
     runs.find(|run| creates(run) && run.has_unstarted_items())
         .map_or(Ok(()), |run| Err(run.awaited()))

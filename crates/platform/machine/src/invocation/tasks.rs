@@ -1,4 +1,4 @@
-//! The handling of items that are tasks.
+//! Applies the outcomes of tasks to their runs, and cancels tasks.
 
 use quorate_api::stream::AttemptEnd;
 use quorate_api::task::TaskOutcome;
@@ -73,7 +73,7 @@ pub(super) fn remove_ended_task(
 
 pub(super) fn cancel_task(apply: &mut Apply<'_>, run: &mut Run, item: Item, task: &Task) {
     let task = &write_attempt_end(apply, task, AttemptEnd::Cancelled);
-    // A purge erases the input, so the worker loses its lease immediately.
+    // If the instance was purged, revoke the lease immediately: the task's input must be erased.
     let is_purged = apply.db.events.was_purged(&apply.db.storage, run.parent());
     if run.is_single() && !task.is_cancelling() {
         let attempts = apply.tasks().recent_attempts(task);
@@ -98,13 +98,13 @@ fn cancel_in_run(apply: &mut Apply<'_>, task: &Task) {
     });
 }
 
-/// Whether a task was cancelled, or will be once the job of its run reaches it.
+/// Whether a task has been cancelled, or belongs to a cancelled run that has yet to cancel it.
 pub(crate) fn is_cancelled(apply: &Apply<'_>, task: &Task) -> bool {
     task.is_cancelling() || (task.item.index > 0 && phase_of(apply, task.item.run).is_cancelled())
 }
 
-/// Cancels a task if its run is stopping, and returns the updated task. Cancelling a large run
-/// needs many entries, and none of its tasks may start or complete meanwhile.
+/// Cancels `task` if its run is being cancelled, and returns the task unless that removed it.
+/// Cancelling a large run takes many log entries, and no task may start or complete meanwhile.
 pub(crate) fn follow_run(apply: &mut Apply<'_>, task: Task) -> Option<Task> {
     if task.is_cancelling() || !is_cancelled(apply, &task) {
         return Some(task);
@@ -113,7 +113,7 @@ pub(crate) fn follow_run(apply: &mut Apply<'_>, task: Task) -> Option<Task> {
     apply.tasks().read_task(task.number)
 }
 
-/// Removes the cancelling tasks of all instances that have had this id, after its purge.
+/// After a purge, removes the tasks of `machine`/`id` that are still waiting for a worker to stop.
 pub(crate) fn purge_tasks(apply: &mut Apply<'_>, machine: &str, id: &str) {
     for task in apply.tasks().cancelling_tasks_of(machine, id) {
         cancel_in_run(apply, &task);

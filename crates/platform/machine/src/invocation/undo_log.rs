@@ -18,7 +18,7 @@ use crate::instance::{Apply, Database, Instance, Runs, UndoStack};
 use crate::job::{Job, RunKey};
 use crate::storage::broken_invariant;
 
-/// Adds a run that is being opened to the log.
+/// Adds a newly opened run to the undo log in `runs`.
 pub(super) fn push(runs: &mut Runs, run: &mut Run) {
     let log = &mut runs.undo_log;
     let index = log.iter().position(|stack| stack.name == run.name).unwrap_or_else(|| {
@@ -28,7 +28,8 @@ pub(super) fn push(runs: &mut Runs, run: &mut Run) {
     run.logged = Some(LogLink { previous: log[index].top.replace(run.key.number) });
 }
 
-/// Empties the log, for a commit or a deletion. Jobs release all but the newest run of each stack.
+/// Empties the undo log, for a commit or a deletion. The newest run of each invocation is released
+/// immediately, and older runs by a background job.
 pub(super) fn clear(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
     for top in
         std::mem::take(&mut instance.record.runs.undo_log).into_iter().filter_map(|it| it.top)
@@ -39,8 +40,8 @@ pub(super) fn clear(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
     }
 }
 
-/// Runs [`Job::DropUndoLog`]: releases the runs of a stack, and requeues itself if the budget is
-/// spent.
+/// Runs [`Job::DropUndoLog`]: removes the run `key` and the older runs of its invocation from the
+/// undo log. Requeues the job if the budget runs out.
 pub(crate) fn drop_logged_runs(apply: &mut Apply<'_>, mut key: RunKey) {
     while let Some((machine, previous)) = release(apply, key) {
         if apply.meter.is_exhausted() {
@@ -50,7 +51,8 @@ pub(crate) fn drop_logged_runs(apply: &mut Apply<'_>, mut key: RunKey) {
     }
 }
 
-/// Removes a run from the log. Returns the next older run of its stack, with the machine of both.
+/// Removes a run from the undo log. Returns the machine's name and the key of the next older run of
+/// the same invocation, if there is one.
 pub(super) fn release(apply: &mut Apply<'_>, key: RunKey) -> Option<(Arc<str>, RunKey)> {
     update_run(apply, key, |_, run| {
         let link =
@@ -59,14 +61,14 @@ pub(super) fn release(apply: &mut Apply<'_>, key: RunKey) -> Option<(Arc<str>, R
     })
 }
 
-/// A run in the log, as queries see it.
+/// A run in the undo log, as reported to queries.
 pub(super) struct Logged {
     pub(super) run: Run,
-    /// How many of its ended items have yet to be undone.
+    /// How many of the run's ended items have yet to be undone.
     pub(super) entries: u32,
 }
 
-/// Iterates over the log: first the run that is being undone, and then the others, newest first.
+/// Iterates over the undo log: first the run that is being undone, then all others, newest first.
 pub(super) fn iter(
     db: &Database,
     instance: &Instance<'_>,
@@ -90,7 +92,7 @@ pub(super) fn iter(
         let (number, name) = tops.pop_last()?;
         let mut run = read(number);
         tops.extend(run.logged.and_then(|link| link.previous).map(|previous| (previous, name)));
-        // Use the stack's name, because a migration renames only the stack and not its runs.
+        // Take the invocation's name from the undo log, because a migration renames it only there.
         if !name.is_empty() {
             run.name = Arc::clone(name);
         }
@@ -98,8 +100,8 @@ pub(super) fn iter(
     }))
 }
 
-/// Whether some item of a logged run has been begun. A log that is too long to search counts as
-/// begun.
+/// Whether the undo log of `instance` contains work that has begun, and so may need undoing. Also
+/// returns true if the log is too long to search within the budget.
 pub(crate) fn has_undo_entries(
     db: &Database,
     instance: &Instance<'_>,
@@ -127,9 +129,9 @@ pub(crate) fn has_undo_entries(
     has_entries
 }
 
-/// Returns the name of a logged invocation that `definition` cannot be proved to undo or commit, if
-/// an operator puts the instance in `leaf`. `rename` translates names for that version, and
-/// `is_entered` says which of its states the instance enters.
+/// Returns an invocation in the undo log that `definition` is not proved to undo or commit after an
+/// operator puts the instance in `leaf`. `rename` maps invocation names to those of `definition`,
+/// and `is_entered` says which states the move enters.
 pub(crate) fn unproven_entries<'a>(
     instance: &'a Instance<'_>,
     definition: &Definition,
@@ -138,7 +140,7 @@ pub(crate) fn unproven_entries<'a>(
     is_entered: impl Fn(StateId) -> bool,
     entry_meter: &Meter,
 ) -> Option<String> {
-    // Use a fresh budget, so that the result does not depend on the rest of the entry.
+    // Use a fresh budget, so that the result does not depend on other work in the same log entry.
     let meter = &Meter::default();
     let unproven = instance.record.runs.undo_log.iter().find(|stack| {
         let name = rename(&stack.name).unwrap_or_default();
@@ -148,7 +150,8 @@ pub(crate) fn unproven_entries<'a>(
     unproven.map(|stack| stack.name.to_string())
 }
 
-/// Returns the name of a step with `undo` that may precede `leaf`, the state of an import.
+/// Returns the name of a step with `undo` that can precede `leaf`. An instance that is imported
+/// into `leaf` would lack that step in its undo log.
 pub(crate) fn unlogged_step(
     definition: &Definition,
     leaf: StateId,

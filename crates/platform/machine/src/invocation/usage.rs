@@ -1,5 +1,5 @@
-//! Counts the runs that keep their version in use, because they may outlive their parent's use of
-//! it. Other runs need no count, because their parent is an unfinished instance of that version.
+//! Counts the runs that keep a version in use after their parent may have left it: migrated runs,
+//! runs that cancel children, and runs in an undo log. Other runs are covered by their parent.
 
 use quorate_definition::meter::Meter;
 
@@ -10,7 +10,7 @@ use crate::storage::Storage;
 use crate::storage::key::{Key, kind};
 
 impl Run {
-    /// How the run keeps the version of its declaration in use, if it does.
+    /// Returns why the run keeps the version that opened it in use, or `None` if it does not.
     pub(super) fn dependency_kind(&self) -> Option<DependencyKind> {
         match (self.phase, &self.work) {
             (Phase::Cancelling, RunWork::Children { .. }) => {
@@ -20,7 +20,7 @@ impl Run {
                 Some(DependencyKind::Children { creates: true })
             }
             (Phase::Running | Phase::Failed, _) if self.is_migrated => Some(DependencyKind::Tasks),
-            // An undo run needs no count of its own, because its source stays logged.
+            // A run of undo tasks is not counted, because the run that it undoes still is.
             _ => self.logged.map(|_| DependencyKind::Tasks),
         }
     }
@@ -39,7 +39,7 @@ impl Run {
     }
 }
 
-/// Updates the count for a run that is being written or removed.
+/// Updates the count of work that keeps versions in use, before `run` is written or deleted.
 pub(super) fn count_closed_run(apply: &mut Apply<'_>, run: &Run) {
     let kind = run.dependency_kind();
     if kind != run.counted_as {

@@ -9,7 +9,7 @@ use crate::chart::Outgoing;
 use crate::choice::{InstanceName, MessageName};
 use crate::events::{Address, Details, Origin, Signature};
 
-/// The event of a `send`, or a deferred event, with all that its transition and the history need.
+/// An event from a `send`, or a deferred event, with the data needed to deliver and record it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Message {
     pub(crate) event: Outgoing,
@@ -24,7 +24,7 @@ pub(crate) struct Message {
 pub(crate) enum Sender {
     Instance {
         origin: Origin,
-        /// The numbers of the sender's runs that may yet create the receiver as a child.
+        /// The numbers of the sender's runs that may still have to create the receiver as a child.
         creating_runs: Vec<u64>,
     },
     Caller {
@@ -71,8 +71,8 @@ impl Message {
         self.origin().is_some_and(|origin| origin.kind == EventCauseKind::Parent)
     }
 
-    /// The instance to which the message's incidents belong: its sender, or for a caller the
-    /// receiver.
+    /// Returns the instance that owns the message's incidents: the sending instance, or the
+    /// receiver if a client sent the event.
     pub(crate) fn owner(&self) -> &Address {
         match &self.sender {
             Sender::Instance { origin, .. } => &origin.instance,
@@ -93,7 +93,7 @@ impl Message {
         Some(Signature { text, signature, public_key })
     }
 
-    /// What the history records when the message is released after it was deferred.
+    /// Returns the details that the history records when this deferred message is finally handled.
     pub(crate) fn details<'a>(&'a self, sequence: u64, actor: Option<&'a str>) -> Details<'a> {
         let mut details = Details {
             signed: self.signature(),

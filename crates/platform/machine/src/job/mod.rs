@@ -21,10 +21,10 @@ pub(crate) use self::queue::{JobWriter, Jobs};
 use crate::error::{Failure, Reason};
 use crate::events::{Address, EventId};
 
-/// A piece of work. Variants are stored by number, so add new ones at the end.
+/// A queued piece of background work. Variants are stored by number, so add new ones at the end.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Job {
-    /// Proposes an event to its receiver.
+    /// Delivers a message to its receiver.
     Deliver(Box<Message>),
     /// Tells the sender of an event why the receiver has rejected it.
     Return(Box<Message>, Reason),
@@ -32,45 +32,43 @@ pub(crate) enum Job {
     AdvanceRun(RunKey),
     /// Reports the outcome of a child to its run.
     ReportChild(Box<ChildReport>),
-    /// Asks a child to stop.
     CancelChild(ItemKey),
     /// Repairs a failed item. An operator starts this job, which may then have to wait.
     RepairItem(ItemKey),
-    /// Retries a step of an instance. It is never queued; its block handle identifies the step.
+    /// Retries a blocked `Step` of an instance, such as a timer. Exists only as blocked work.
     RetryStep(Address),
     /// Removes the deferred events of a deleted instance.
     DropDeferred(Address),
-    /// Runs the jobs that were queued behind a waiting job of this channel.
+    /// Runs the jobs that were held back to keep them in order behind a job that was waiting.
     Drain(Channel),
-    /// Discards the incidents of a purged instance, or without an id those of a deleted machine, up
-    /// to the number `last`.
+    /// Discards the incidents numbered up to `last` of the purged instance `id`, or of the whole
+    /// deleted machine if `id` is `None`.
     EraseIncidents { id: Option<Arc<str>>, last: u64 },
-    /// Removes this run and the older ones of its stack from an undo log that has been emptied.
+    /// Releases this run and the older runs of its invocation after their undo log was emptied.
     DropUndoLog(RunKey),
-    /// Gives the free slots of a limit to the instances at the head of its queue.
+    /// Gives the free slots of a state with a limit to the instances that have waited longest.
     ServeQueue(LimitKey),
 }
 
-/// Identifies a limit and its queue across the versions of a machine.
+/// Identifies a state's limit and its wait queue, across the versions of a machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct LimitKey {
-    /// The path of the state.
+    /// The path of the state that has the limit.
     pub(crate) state: Arc<str>,
-    /// The value of the `per` field, encoded as in the keys of indexes.
+    /// The value of the limit's `per` field, encoded as in index keys.
     pub(crate) per_value: Option<Vec<u8>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ChildReport {
     pub(crate) child: Address,
-    /// The version of the child.
     pub(crate) version: u64,
     pub(crate) parent: Address,
     pub(crate) item: ItemKey,
-    /// `None` if an operator has forced the child out of its final state.
+    /// The child's outcome, or `None` if an operator has forced the child out of its final state.
     pub(crate) outcome: Option<Outcome>,
-    /// Whether the child ended while its cancelled items were still running. The report then waits
-    /// for them, so that the parent's compensation does not overtake them.
+    /// Whether work that the child cancelled was still running when the child ended. The report
+    /// then waits for that work to end, so that the parent's compensation cannot overtake it.
     pub(crate) awaits_items: bool,
 }
 
@@ -78,20 +76,20 @@ pub(crate) struct ChildReport {
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Step {
     Timer(TimerId),
-    /// The `onDone` of a `compensate` state.
+    /// The `onDone` transition of a `compensate` state.
     Compensation,
-    /// An `always` transition that has waited for a limit.
+    /// An `always` transition that has waited for a slot in a state with a limit.
     Always,
-    /// The transition for the deferred cancel event of its parent.
+    /// A child's transition for the cancel event that its parent has sent.
     Cancel,
 }
 
 /// Identifies one run of an invocation.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct RunKey {
-    /// The event that created the parent.
+    /// The id of the event that created the run's parent instance, which identifies that instance.
     pub(crate) owner: EventId,
-    /// A unique number. Later runs have greater numbers.
+    /// The run's unique number. Later runs have greater numbers.
     pub(crate) number: u64,
 }
 
@@ -109,7 +107,7 @@ pub(crate) struct ItemKey {
     pub(crate) index: u32,
 }
 
-/// How an item has ended.
+/// How a task or a child has ended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     /// What is known about the item's side effects. An item that has done its work is `Completed`
@@ -119,22 +117,21 @@ pub(crate) struct Outcome {
     pub(crate) result: Result<String, Failure>,
 }
 
-/// A FIFO channel from one instance to another. Its jobs run in order.
+/// A sender and a receiver instance. The messages and child reports between them are FIFO.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Channel {
     sender: EventId,
-    /// The machine and the id of the receiver.
+    /// The receiver's machine. `id` is the receiver's instance id.
     machine: Arc<str>,
     id: Arc<str>,
 }
 
 impl Channel {
-    /// The event that created the sender.
+    /// Returns the id of the event that created the sending instance.
     pub(crate) fn sender(&self) -> EventId {
         self.sender
     }
 
-    /// The machine and the id of the receiver.
     pub(crate) fn receiver(&self) -> (&str, &str) {
         (&self.machine, &self.id)
     }
@@ -151,8 +148,8 @@ impl Outcome {
 }
 
 impl Job {
-    /// The channel that orders this job, if any. A cancellation has none, because a child may need
-    /// a later message before it can stop.
+    /// Returns the sender-receiver channel within which this job must stay in order, if any.
+    /// Cancellations are unordered, because a child may need a later message before it can stop.
     pub(crate) fn channel(&self) -> Option<Channel> {
         if let Job::ReportChild(report) = self {
             let ChildReport { child, parent, .. } = &**report;

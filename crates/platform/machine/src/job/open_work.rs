@@ -1,4 +1,4 @@
-//! Counts the work that keeps a version in use, even if it has no unfinished instance.
+//! Counts the work that keeps a version in use even if the version has no unfinished instance.
 
 use std::sync::Arc;
 
@@ -8,33 +8,33 @@ use super::{Job, Message};
 use crate::catalog::MachineId;
 use crate::storage::{SharedMap, broken_invariant};
 
-/// Open work through which one version of a machine depends on another machine.
+/// A dependency of one version of a machine on another machine, caused by unfinished work.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Dependency {
-    /// The other machine. This field is first, so that all dependencies on one peer form a range.
+    /// The machine that is depended on. It is the first field, so that dependencies sort by it.
     pub(crate) peer: Arc<str>,
-    /// The owning machine, by name rather than id, because work can outlive its machine.
+    /// The machine that owns the work, by name rather than id, because work can outlive a machine.
     pub(crate) machine: Arc<str>,
     pub(crate) version: u64,
     pub(crate) kind: DependencyKind,
-    /// The owning machine's id, set for a closed run. Such a run does not keep its machine from
-    /// being deleted, so the name may belong to another machine by now.
+    /// The id of the owning machine, if the work is a run. Such a run can outlive its machine, so
+    /// the name in `machine` may have been reused since.
     pub(crate) machine_id: Option<MachineId>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) enum DependencyKind {
-    /// The in-flight outcome of a child.
+    /// A child's outcome that has yet to be delivered to its parent.
     Report,
-    /// A run whose parent has left the state or the version.
+    /// A run of children whose parent has left the invoking state, or has migrated.
     Children {
-        /// Whether it may still create children.
+        /// Whether the run may still create children.
         creates: bool,
     },
-    /// A message with this event.
+    /// An undelivered message with this event name.
     Message(Arc<str>),
-    /// An open run of tasks whose parent has migrated, or a run that has yet to be undone. The peer
-    /// is the machine itself.
+    /// An open run of tasks whose parent has migrated, or a run in an undo log. For this kind,
+    /// `Dependency::peer` is the owning machine itself.
     Tasks,
 }
 
@@ -68,7 +68,7 @@ impl OpenWork {
         }
     }
 
-    /// Counts a message that is not a job. The event of a caller depends on no version.
+    /// Adds `change` to the count for the version that sent `message`. Ignores events from clients.
     pub(crate) fn count_message(&mut self, message: &Message, change: i64) {
         if let Some(dependency) = message.dependency() {
             self.count(dependency, change);
@@ -79,7 +79,7 @@ impl OpenWork {
         self.counts.iter()
     }
 
-    /// The dependencies on `peer`.
+    /// Iterates over the dependencies on the machine `peer`.
     pub(crate) fn to(&self, peer: Arc<str>) -> impl Iterator<Item = &Dependency> {
         let first = Dependency {
             peer: peer.clone(),
@@ -113,7 +113,7 @@ impl Job {
 
 impl Message {
     fn dependency(&self) -> Option<Dependency> {
-        // A cancellation adds no dependency, because the run that sends it is counted already.
+        // A cancel event adds no dependency, because the run that sends it is counted already.
         let origin = self.origin().filter(|_| !self.is_cancellation())?;
         Some(Dependency {
             peer: self.event.machine.clone(),

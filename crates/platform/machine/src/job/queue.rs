@@ -1,4 +1,4 @@
-//! The queues of jobs, which are first in, first out. They count towards the quota.
+//! The FIFO job queues, one per machine. Queued jobs count towards the storage quota.
 //!
 //! | key | value |
 //! |---|---|
@@ -20,25 +20,24 @@ use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{SharedMap, Storage, broken_invariant};
 
-/// The metadata of the queues. A clone is cheap.
+/// The in-memory metadata of the job queues. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Jobs {
     /// The sequence numbers of each machine's jobs. No range is empty.
     #[serde(with = "crate::storage::record::map")]
     queues: SharedMap<Arc<str>, Range<u64>>,
-    /// The number of blocked channels. While it is 0, jobs skip the lookup of their channel.
+    /// The number of sender-receiver channels with a waiting job. If 0, no channel is looked up.
     blocked_channels: u64,
-    /// Counts the queued and held jobs, and the closed runs.
+    /// Counts, for each version, the jobs and runs that keep the version in use.
     pub(crate) open_work: OpenWork,
-    /// Counts the messages that their receivers have deferred. One that is rejected later becomes a
-    /// job again, and its retry may reach any version of the receiver.
+    /// Counts the messages that their receivers have deferred. They remain dependencies, because a
+    /// deferred message that is rejected later can be retried against any version of the receiver.
     pub(crate) deferred_work: OpenWork,
-    /// How many more jobs the current turn of the scheduler may pop. It is 0 between turns.
+    /// How many more jobs the scheduler may pop for the machine that it is serving. Otherwise 0.
     #[serde(skip)]
     allowance: u64,
 }
 
-/// Changes the queues.
 pub(crate) struct JobWriter<'a> {
     jobs: &'a mut Jobs,
     storage: &'a mut Storage,
@@ -80,7 +79,7 @@ impl Jobs {
         self.queues.keys()
     }
 
-    /// Sets how many jobs may be popped from now on.
+    /// Allows the next `len` jobs to be popped. After that, `pop` returns `None`.
     pub(crate) fn allow(&mut self, len: u64) {
         self.allowance = len;
     }
@@ -105,7 +104,8 @@ impl Jobs {
         })
     }
 
-    /// Recounts the jobs, and returns them. `channels` are those of the waiting jobs.
+    /// Audits the job queues, and returns all their jobs. `channels` lists each sender-receiver
+    /// channel that has a waiting job.
     pub(crate) fn audit(
         &self,
         storage: &Storage,
@@ -153,7 +153,7 @@ impl JobWriter<'_> {
         self.pop_if(machine, |_, _| true)
     }
 
-    /// Pops the next job of a machine if it is a report to `run` that need not wait.
+    /// Pops the next job of `machine` if it is a child's report to `run` that can be applied now.
     pub(crate) fn pop_report(&mut self, machine: &str, run: RunKey) -> Option<Box<ChildReport>> {
         let job = self.pop_if(machine, |jobs, job| {
         matches!(job, Job::ReportChild(report) if report.item.run == run && !report.awaits_items)
@@ -179,7 +179,7 @@ impl JobWriter<'_> {
         Some(job)
     }
 
-    /// The sequence numbers of the jobs that are queued in a channel, if it is blocked.
+    /// Returns the sequence numbers of the jobs held back in `channel`, or `None` if not blocked.
     fn held_in(&self, channel: &Channel) -> Option<Range<u64>> {
         if self.jobs.blocked_channels == 0 {
             return None;
@@ -188,13 +188,13 @@ impl JobWriter<'_> {
         channel.held(self.storage)
     }
 
-    /// Blocks the later jobs of a channel, because one of its jobs has begun to wait.
+    /// Blocks `channel` because one of its jobs must wait. Later jobs are held back to keep order.
     pub(crate) fn block(&mut self, channel: &Channel) {
         self.jobs.blocked_channels += 1;
         self.storage.insert(channel.key(kind::CHANNEL), to_slice(&(0..0_u64)));
     }
 
-    /// Appends a job to its channel if that is blocked, and returns whether it has done so.
+    /// Holds `job` back and returns true if an earlier job is blocking `channel`.
     pub(crate) fn hold_if_blocked(&mut self, channel: &Channel, job: &Job) -> bool {
         let Some(held) = self.held_in(channel) else { return false };
         self.insert(channel.key(kind::HELD_JOB).number(held.end), job);
@@ -202,7 +202,7 @@ impl JobWriter<'_> {
         true
     }
 
-    /// Pops the next job from a blocked channel. If there is none, this unblocks the channel.
+    /// Pops the next job that was held back in `channel`. If none is left, unblocks the channel.
     pub(crate) fn pop_held(&mut self, channel: &Channel) -> Option<Job> {
         self.meter.charge(LOOKUP_COST);
         let mut held =

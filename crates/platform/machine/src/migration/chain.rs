@@ -17,25 +17,25 @@ use crate::invocation::{RunChanges, Successors, find_successors, interrupted_run
 /// The computed result of migrating one instance, before it is written.
 pub(super) struct Plan<'a> {
     pub(super) to: MigratingInstance,
-    /// The instance's new state, before any eventless transition.
+    /// The instance's state in the new version, before any eventless transition.
     pub(super) mapped_leaf: StateId,
     pub(super) successors: Successors<'a>,
     pub(super) runs: RunChanges,
-    /// The number of timers that start or move.
+    /// The number of timers that the migration starts or reschedules.
     pub(super) changed_timers: u64,
-    /// The reasons to refuse the instance that concern its runs and its timers.
+    /// The reasons to refuse the migration that arise from the instance's runs and timers.
     pub(super) hazards: Vec<Hazard>,
 }
 
-/// Computes what an instance would be at the end of `route`. This changes nothing.
+/// Computes the result of migrating `instance` through the versions of `route`. Writes nothing.
 pub(super) fn plan<'a>(
     apply: &Apply<'_>,
     instance: &Instance<'_>,
     route: &'a Route<'a>,
     command: &MigrateCommand,
 ) -> Result<Plan<'a>, Reason> {
-    // Use a fresh budget, so that the result does not depend on the instance's position in the bulk
-    // step.
+    // Use a fresh budget, so that the result does not depend on which other instances the same log
+    // entry has migrated.
     let meter = &Meter::default();
     let fixed = Circumstances {
         id: instance.id,
@@ -62,13 +62,13 @@ pub(super) fn plan<'a>(
     plan
 }
 
-/// The inputs that are the same for all versions on one instance's migration route.
+/// The inputs to one instance's migration that are the same for every version it passes through.
 struct Circumstances<'a> {
     id: &'a str,
     created_ms: u64,
     now_ms: u64,
     db: &'a Database,
-    /// The event that has created the instance.
+    /// The id of the event that created the instance.
     created: EventId,
     ticket: Option<u64>,
     meter: &'a Meter,
@@ -100,7 +100,7 @@ impl Circumstances<'_> {
         }
     }
 
-    /// Converts the context of an instance in the old leaf `state` along one edge.
+    /// Converts the `context` of an instance in `state` from version `edge.old` to `edge.new`.
     fn convert(
         &self,
         edge: Edge<'_>,
@@ -123,9 +123,9 @@ impl Circumstances<'_> {
         Ok(converted)
     }
 
-    /// Maps the state, the context and the timers to `new`. Also returns the number of timers that
-    /// change, and their hazards. The timers of intermediate versions are ignored, since they never
-    /// run.
+    /// Maps an instance's state, context and timers to the version `new`. Also returns the number
+    /// of changed timers, and timer-related reasons to refuse the migration. The timers of
+    /// intermediate versions are ignored, since they never run.
     fn map(
         &self,
         instance: &Instance<'_>,
@@ -183,7 +183,7 @@ impl Circumstances<'_> {
         mut migrated: MigratingInstance,
         successors: &Successors<'_>,
     ) -> Result<MigratingInstance, Reason> {
-        // The state may be done now, if the new version lacks the last invocation it waited for.
+        // Check whether `onDone` is enabled: the new version may lack the last pending invocation.
         let runs = RunChanges::in_migration(instance, definition, migrated.state, None, successors);
         let leaf = definition.node(migrated.state);
         let done = (runs.is_done(definition, migrated.state).then_some(migrated.state))
@@ -213,9 +213,9 @@ impl Circumstances<'_> {
     }
 }
 
-/// Whether the instance's finished state has already tried its `onDone`, and must not try it again.
-/// It tries again only if the `new` transitions have different guards and no old one is targetless,
-/// since the assignments and messages of such a transition would be repeated.
+/// Whether the instance has already evaluated its state's `onDone`, so that a migration must not
+/// evaluate it again. It is evaluated again only if the `new` transitions have different guards and
+/// no old transition is targetless, since a targetless one's actions would be repeated.
 fn has_handled_done(
     Instance { record, definition, .. }: &Instance<'_>,
     new: &[Transition],

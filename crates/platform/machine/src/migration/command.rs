@@ -1,4 +1,4 @@
-//! The command of a migration, and its results.
+//! The command that starts a migration, and the summary of its results.
 
 use quorate_api::migration::{MigrationCounts, MigrationOverride, MigrationRefusal, MigrationRow};
 use quorate_definition::expr::MAX_EXPRESSION_BYTES;
@@ -21,11 +21,11 @@ use crate::error::{CheckError, Reason, at_most, check_machine, malformed};
 pub struct MigrateCommand {
     /// The machine's name.
     pub machine: String,
-    /// Rejects the command unless this is the newest version.
+    /// If set, the command is rejected unless this is the machine's newest version.
     pub version: Option<u64>,
-    /// Only instances that satisfy this expression in their old version.
+    /// If set, selects only instances that satisfy this expression in their old version.
     pub condition: Option<String>,
-    /// The most instances to migrate. With it, only unfinished ones are selected.
+    /// The maximum number of instances to migrate. If set, only unfinished instances are selected.
     pub limit: Option<u64>,
     /// Whether to cancel the runs that match no new invocation or have an incident, and to start
     /// the new invocations.
@@ -33,12 +33,12 @@ pub struct MigrateCommand {
     /// Whether to migrate instances even if work may be repeated, skipped or become an incident, or
     /// a timer would fire.
     pub force: bool,
-    /// Whether to accept [`Reason::DataLoss`].
+    /// Whether to migrate instances that would be refused with [`Reason::DataLoss`].
     pub allow_data_loss: bool,
 }
 
 impl MigrateCommand {
-    /// Builds a command that migrates all instances, and overrides no hazard.
+    /// Builds a command that migrates all instances of `machine`, with all safety checks enabled.
     pub fn new(machine: impl Into<String>) -> MigrateCommand {
         MigrateCommand {
             machine: machine.into(),
@@ -66,21 +66,21 @@ impl MigrateCommand {
 pub struct MigratedGroup {
     /// The old version.
     pub version: u64,
-    /// The versions whose `migrate` sections assign or rename something on the way, in order. Only
-    /// the last 16 are listed.
+    /// The versions on the migration path whose `migrate` sections assign or rename something, in
+    /// order. Only the last 16 are listed.
     pub rules: Vec<u64>,
     /// The path of the old state.
     pub state: String,
     /// The path of the new state, or the id of the first refused instance with the reason.
     pub outcome: Result<String, (String, Reason)>,
-    /// The number of instances.
+    /// The number of instances in this group.
     pub instances: u64,
-    /// The counts of their kept, cancelled and started items.
+    /// How many tasks and children of these instances were kept, cancelled and started.
     #[serde(with = "MigrationCountsDef")]
     pub items: MigrationCounts,
 }
 
-/// The stored form of the counts, which must not change with the HTTP API.
+/// The stored encoding of `MigrationCounts`, which must stay stable when the HTTP API changes.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "MigrationCounts")]
 struct MigrationCountsDef {

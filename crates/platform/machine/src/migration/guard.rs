@@ -15,13 +15,13 @@ use crate::error::{Hazard, Reason};
 use crate::instance::{Apply, Instance, Leaf};
 use crate::invocation::unproven_entries;
 
-/// Checks the instances of one bulk step for hazards, and caches the results that many share.
+/// Checks whether instances are safe to migrate, and caches the results that many instances share.
 pub(super) struct Guard<'a> {
     machine: &'a Machine,
     command: &'a MigrateCommand,
-    /// For each old leaf, an invocation that its instances would repeat, skip or be unable to undo.
+    /// Cached by old leaf state: an invocation that would be repeated, skipped or not undone.
     order: BTreeMap<Leaf, Option<Hazard>>,
-    /// For each old version, in-flight messages that it accepts and the new version does not.
+    /// Cached by old version: in-flight messages that it accepts and the new version does not.
     messages: BTreeMap<u64, Option<Hazard>>,
 }
 
@@ -52,8 +52,8 @@ impl<'a> Guard<'a> {
             order_hazard(old, new, route).or_else(|| unlogged_step(old, new, route, apply.meter))
         });
         hazards.extend(order.clone());
-        // Pass no entered states, because a migration enters none and so commits nothing.
-        // `Hazard::Started` covers a restart.
+        // Check that the new version will undo or commit the undo log. A migration enters no state,
+        // so it commits nothing. Restarted runs are covered by `Hazard::Started`.
         let unproven = unproven_entries(
             instance,
             new,
@@ -103,15 +103,15 @@ fn order_hazard(
     })
 }
 
-/// Finds a step with `undo` that precedes the instance's state in the new version, but that the old
-/// version has not logged.
+/// Finds a step with `undo` that precedes the instance's state in the new version, but that cannot
+/// be in the instance's undo log under the old version.
 fn unlogged_step(
     (old, old_leaf): (&Definition, StateId),
     (new, new_leaf): (&Definition, StateId),
     route: &Route<'_>,
     entry_meter: &Meter,
 ) -> Option<Hazard> {
-    // Use a fresh budget, so that the result does not depend on the rest of the entry.
+    // Use a fresh budget, so that the result does not depend on other work in the same log entry.
     let meter = &Meter::default();
     let mut steps = new.undo_steps_before(new_leaf, meter);
     if !steps.is_empty() {
@@ -131,7 +131,7 @@ fn deferred_hazard(
     leaf: StateId,
 ) -> Result<Option<Hazard>, Reason> {
     let old = &instance.definition;
-    // Use a fresh budget, so that the result does not depend on the position in the bulk step.
+    // Use a fresh budget, so that the result does not depend on other work in the same log entry.
     let meter = Meter::default();
     let find = || {
         for event in instance.deferred_names() {
@@ -170,8 +170,8 @@ fn deferred_hazard(
     found
 }
 
-/// Whether the sender's roles for a deferred `event` permit fewer transitions in `new` than before,
-/// and not all of them.
+/// Whether the sender of a deferred `event` would lose permissions: its roles permit fewer of the
+/// event's transitions in `new` than in the old version, and not all of them.
 fn loses_permission(
     apply: &Apply<'_>,
     instance: &Instance<'_>,

@@ -19,7 +19,7 @@ use crate::instance::{Apply, Instance};
 use crate::invocation::count_migrated_items;
 use crate::transition::{check_caught_up, write_migration};
 
-/// A group lists at most this many versions, because replies are cached and must stay small.
+/// The maximum length of `MigratedGroup::rules`. Replies are cached, so they must stay small.
 const MAX_LISTED_RULES: usize = 16;
 
 /// Migrates instances of one machine within one log entry.
@@ -34,7 +34,7 @@ impl<'a> Migration<'a> {
         Migration { command, routes: Routes::new(machine), guard: Guard::new(machine, command) }
     }
 
-    /// Migrates or refuses an instance of an older version.
+    /// Migrates one instance to the newest version, unless that is unsafe, and returns the result.
     pub(crate) fn migrate(
         &mut self,
         apply: &mut Apply<'_>,
@@ -64,7 +64,7 @@ impl<'a> Migration<'a> {
     }
 }
 
-/// Returns the last versions on a route whose rules change the instances.
+/// Returns the last `MAX_LISTED_RULES` versions on `route` whose `migrate` rules have an effect.
 fn versions_with_rules(route: &Route<'_>) -> Vec<u64> {
     let edges = route.0.iter().filter(|edge| edge.rules.has_effect());
     let versions: Vec<_> = edges.map(|edge| edge.new.version()).collect();

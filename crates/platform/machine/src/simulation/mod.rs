@@ -33,7 +33,7 @@ use crate::time_zone::TimeZones;
 /// The time at which a simulation starts by default: 2026-01-01T00:00:00Z.
 pub const START_MS: u64 = 1_767_225_600_000;
 
-/// Who proposes. By default, an unnamed caller with every role.
+/// The identity and the roles of a simulated caller. The default has no name and every role.
 #[derive(Clone, Default, Debug)]
 pub struct Caller {
     /// The value of `actor` in expressions.
@@ -45,7 +45,7 @@ pub struct Caller {
 /// A registry, and a clock that only the caller advances.
 #[derive(Debug)]
 pub struct Simulation {
-    /// The state.
+    /// The registry that holds the simulated machines and their instances.
     pub registry: Registry,
     /// The name of the machine that the methods act on.
     pub machine: String,
@@ -59,14 +59,14 @@ impl Simulation {
     /// Creates a registry that has `definition`, with the clock at `now_ms`.
     pub fn new(definition: &Definition, now_ms: u64) -> Simulation {
         let machine = definition.name().to_owned();
-        // Retry blocked work without a pause, because the simulated clock does not run.
+        // Retry blocked work immediately, because the simulated clock does not advance by itself.
         let registry = Registry::with_limits(Limits { retry_pause_ms: 0, ..Limits::default() });
         let mut simulation = Simulation { registry, machine, index: 0, now_ms };
         simulation.define(definition);
         simulation
     }
 
-    /// Adds another machine, such as that of a child.
+    /// Adds another machine to the simulation, such as a machine that is invoked as a child.
     pub fn define(&mut self, definition: &Definition) {
         if definition.uses_time_zones() {
             self.apply(Command::UpdateTimeZones(TimeZones::bundled()), None);
@@ -84,7 +84,7 @@ impl Simulation {
     pub fn mutate(&mut self, mutation: Mutation, Caller { actor, roles }: Caller) -> Outcome {
         let command = match self.command(mutation, roles) {
             Ok(command) => command,
-            // Reject here, because the registry's rejection would lack the details.
+            // Build the rejection here, because the registry's reply would omit the error message.
             Err(error) => {
                 let rejection = Rejection::new(RejectionCode::PayloadInvalid, error.to_string());
                 return Outcome::Rejected(rejection);
@@ -102,8 +102,8 @@ impl Simulation {
         }
     }
 
-    /// Advances the clock to the next timer and fires it, or to `until_ms` if none is due by then.
-    /// Returns whether it has stopped at a timer.
+    /// Advances the clock to the next timer and fires it. If no timer is due by `until_ms`,
+    /// advances the clock to `until_ms`. Returns whether a timer was due.
     pub fn advance(&mut self, until_ms: u64) -> bool {
         let due_ms = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= until_ms);
         self.now_ms = self.now_ms.max(due_ms.unwrap_or(until_ms));
@@ -119,8 +119,8 @@ impl Simulation {
         self.registry.instance(&self.machine, id).ok()
     }
 
-    /// Returns the retained records of each stream of an instance, from the offset that `from`
-    /// gives for its name. An instance that does not exist has no streams.
+    /// Returns the retained records of each stream of an instance, by stream name. `from` maps a
+    /// stream name to the first offset to read. The map is empty if the instance does not exist.
     pub fn streams(
         &self,
         id: &str,
@@ -144,7 +144,6 @@ impl Simulation {
         streams
     }
 
-    /// Builds and checks the command for a mutation.
     fn command(
         &self,
         mut mutation: Mutation,

@@ -1,4 +1,4 @@
-//! Executes one step of a simulation. Callers differ only in their [`Observer`].
+//! Executes one simulation step, and reports its progress to an [`Observer`].
 
 use quorate_api::batch::Mutation;
 use quorate_api::history::MAX_TIME_MS;
@@ -14,7 +14,7 @@ use crate::invocation::RepairAction;
 use crate::repair::RepairCommand;
 use crate::state::{Command, Reply};
 
-/// The most wake entries in one step. This stops timers that keep starting each other.
+/// The maximum number of wake entries in one simulation step. It stops infinite timer loops.
 pub(super) const MAX_TIMERS_PER_STEP: usize = 100_000;
 
 /// The result of a step's action.
@@ -22,20 +22,20 @@ pub(super) const MAX_TIMERS_PER_STEP: usize = 100_000;
 pub enum Played {
     /// The action has taken effect.
     Done,
-    /// The state has ignored the event.
+    /// The instance's current state ignored the proposed event.
     Ignored,
-    /// The state has deferred the event.
+    /// The instance's current state deferred the proposed event.
     Deferred,
     /// A worker has acted on a task.
     Worked {
         /// The input that the worker received.
         input: Map<String, Value>,
-        /// `started`, or the result of its report, such as `completed`.
+        /// The result of the worker's report, such as `completed`, or `started` if it sent none.
         result: &'static str,
     },
     /// The action was rejected.
     Rejected {
-        /// The code of the rejection, or of the error with which a repair has failed.
+        /// The rejection code, or the error code if the action was a repair that failed.
         code: String,
         /// A human-readable reason.
         detail: String,
@@ -64,12 +64,12 @@ impl From<Outcome> for Played {
 pub type Observer<'a> = dyn FnMut(&Simulation, Option<&Played>) -> Result<(), SimulationError> + 'a;
 
 impl Simulation {
-    /// Plays a step on [`machine`](Self::machine), which the caller sets first. Then does all the
-    /// background work that needs no time to pass, as a cluster would.
+    /// Executes a step on [`machine`](Self::machine), which the caller must set first. Then runs
+    /// all background work that is already due, as a cluster would.
     ///
     /// # Errors
-    /// [`SimulationError::InvalidTime`], [`SimulationError::TooManyTimers`], or the error of
-    /// `observe`. A rejection is a result.
+    /// [`SimulationError::InvalidTime`], [`SimulationError::TooManyTimers`], or the error that
+    /// `observe` returns. A rejected action is not an error.
     pub fn play(
         &mut self,
         step: &Step,
@@ -99,7 +99,7 @@ impl Simulation {
         Ok(played)
     }
 
-    /// Returns the incidents of all machines. Those of each machine are sorted by age.
+    /// Returns the open incidents of all machines, sorted by age within each machine.
     pub fn open_incidents(&self) -> Vec<Incident> {
         let filter = IncidentFilter::default();
         let mut all = Vec::new();
@@ -123,7 +123,7 @@ impl Simulation {
         all
     }
 
-    /// The time to which the clock advances before the step acts.
+    /// Returns the time to which the simulated clock must advance before `step` is executed.
     fn due_ms(&self, step: &Step) -> u64 {
         match &step.action {
             Action::Skip(delay_ms) => self.now_ms.saturating_add(*delay_ms),

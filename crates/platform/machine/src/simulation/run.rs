@@ -15,12 +15,12 @@ use crate::events::Event;
 use crate::instance::Filter;
 use crate::storage::record::decode;
 
-/// The most instances of one machine in a result, beside the simulated one.
+/// The maximum number of instances per machine in a result, not counting the main instance.
 const MAX_OTHERS: usize = 100;
-/// The most bytes that all instances, tasks and messages together may store. The limits on records
-/// cover only the simulated instance, so they would not stop a large fan-out.
+/// The maximum number of bytes that a simulation may store for instances, tasks and messages. The
+/// limit on history records covers only the main instance, so it would not stop a large fan-out.
 const MAX_STORED_BYTES: u64 = 8 << 20;
-/// The most records in a result, and likewise the most stops of the clock at a timer.
+/// The maximum number of history records in a simulation, and also of its wake entries.
 const MAX_RECORDS: usize = 5_000;
 
 /// Why a simulation has no result.
@@ -29,13 +29,13 @@ pub enum SimulationError {
     /// The request has more than [`MAX_SIMULATION_STEPS`] steps.
     #[error("a simulation has at most {MAX_SIMULATION_STEPS} steps")]
     TooManySteps,
-    /// The step with this index, counted from 0, is invalid for this reason.
+    /// A step is invalid. The fields are the step's zero-based index and the error message.
     #[error("step {0}: {1}")]
     InvalidStep(u64, String),
     /// A step asks for a time that the clock cannot reach.
     #[error("the clock cannot go back, or beyond the year 9999")]
     InvalidTime,
-    /// Timers keep starting each other.
+    /// One step fired too many timers, probably because timers restart each other in a loop.
     #[error("more than {MAX_TIMERS_PER_STEP} timers fired")]
     TooManyTimers,
     /// The result would be too large.
@@ -48,9 +48,9 @@ pub enum SimulationError {
     OutOfTime,
 }
 
-/// Runs the steps of a request on `definition`, from `start_ms` (Unix time) on.
-/// `others` are the machines that it can reach.
-/// `is_out_of_time` is called after each simulated log entry, of which the work is bounded.
+/// Simulates the steps of a request on `definition`, starting at the Unix time `start_ms`. `others`
+/// are the machines that `definition` can invoke or send messages to. `is_out_of_time` is called
+/// after each simulated log entry, and aborts the simulation by returning true.
 ///
 /// # Errors
 /// See [`SimulationError`].
@@ -116,14 +116,13 @@ pub fn simulate(
 }
 
 struct Run<'a> {
-    /// The machine of the simulated instance.
     machine: &'a str,
-    /// The feed has been copied to `records` up to here.
+    /// The feed position up to which events have been copied to `records`.
     position: LogPosition,
     /// The log index up to which rejections have been copied to `records`.
     recorded_index: u64,
     records: Vec<HistoryRecord>,
-    /// The size of the data and the contexts in `records`.
+    /// The total size of the event data and the contexts in `records`.
     bytes: usize,
     max_used_bytes: u64,
     wakes: usize,
@@ -131,8 +130,8 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Copies the records of the entries since the last call. Reading the history only at the end
-    /// would miss those that retention has removed.
+    /// Copies the history records that were written since the last call. Reading the history only
+    /// at the end of the simulation would miss the records that retention has already removed.
     fn record_entries(&mut self, simulation: &Simulation) -> Result<(), SimulationError> {
         let Simulation { registry, index, .. } = simulation;
         let machine = self.machine;
@@ -156,7 +155,8 @@ impl Run<'_> {
             }
             true
         });
-        // Rejections are not in the feed. Incidents are stored with them, but are in the feed too.
+        // Read rejections from the instance's history, because the feed omits them. Skip the
+        // incidents that are stored with them, which were already copied from the feed.
         if let Ok(instance) = db.find(machine, DEFAULT_ID) {
             for bytes in instance.record.history.rejections(&db.storage) {
                 let event: Event<'_> = decode(&bytes);

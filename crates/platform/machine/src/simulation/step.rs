@@ -10,26 +10,26 @@ use super::Caller;
 use super::worker::{Failure, TaskAction};
 use crate::invocation::RepairAction;
 
-/// The instance of a step that names none.
+/// The instance id that a simulation step uses if it specifies none.
 pub const DEFAULT_ID: &str = "1";
 
-/// A valid [`SimulationStep`].
+/// A [`SimulationStep`] that has been validated and parsed.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// The machine of the instance. `None`: the one that is being simulated.
+    /// The machine of the instance that the step acts on. `None` means the simulated machine.
     pub machine: Option<String>,
     /// The id of the instance.
     pub id: String,
-    /// Who creates, proposes or appends.
+    /// The caller on whose behalf the step creates, proposes or appends.
     pub caller: Caller,
-    /// What happens.
+    /// The action that the step performs.
     pub action: Action,
 }
 
 /// What a [`Step`] does.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Nothing, as in a step that only has expectations.
+    /// Does nothing. A step that only checks expectations has this action.
     Look,
     /// Creates the instance.
     Create(Box<Mutation>),
@@ -39,14 +39,14 @@ pub enum Action {
     Append {
         /// The name of the stream.
         stream: String,
-        /// The items, which have not been checked.
+        /// The items to append. They have not been validated yet.
         items: Vec<Value>,
-        /// The task whose handler appends, if any.
+        /// The name of the task under whose lease the items are appended, if any.
         task: Option<String>,
     },
-    /// Acts on the task of this name.
+    /// Starts, completes or fails the instance's task with this name.
     Work(String, TaskAction),
-    /// Repairs the oldest incident of this name.
+    /// Repairs the instance's oldest incident with this name.
     Repair(String, RepairAction),
     /// Advances the clock by this many milliseconds.
     Skip(u64),
@@ -55,7 +55,7 @@ pub enum Action {
 }
 
 impl Step {
-    /// Returns the step that must precede `steps` if none of them creates an instance.
+    /// Returns an implicit creation step to run before `steps`, unless they contain a creation.
     pub fn implied_creation<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Option<Step> {
         let creates = steps.into_iter().any(|step| matches!(step.action, Action::Create(_)));
         (!creates).then(|| Step {
@@ -68,7 +68,6 @@ impl Step {
 }
 
 impl TryFrom<SimulationStep> for Step {
-    /// A message for the user.
     type Error = String;
 
     fn try_from(step: SimulationStep) -> Result<Step, String> {
@@ -121,7 +120,7 @@ impl TryFrom<SimulationStep> for Step {
     }
 }
 
-/// Checks that the step has at most one action, and only keys that belong to it.
+/// Checks that the step has at most one action, and that its other fields apply to that action.
 fn check_keys(step: &SimulationStep) -> Result<(), &'static str> {
     let creates = step.create.is_some();
     let proposes = step.event.is_some() || step.to.is_some();
@@ -166,19 +165,19 @@ fn check_keys(step: &SimulationStep) -> Result<(), &'static str> {
     }
 }
 
-/// Reads a duration as in a definition, such as `1h30m`, in milliseconds.
+/// Parses a duration in the syntax of definitions, such as `1h30m`, into milliseconds.
 ///
 /// # Errors
-/// A message for the user if the text is no duration, or a negative one.
+/// Returns a message for the user if the text is not a duration, or is negative.
 pub fn parse_delay_ms(text: &str) -> Result<u64, String> {
     let delay_ms = Duration::parse(text).and_then(|delay| u64::try_from(delay.ceil_ms()).ok());
     delay_ms.ok_or_else(|| format!("{} is not a duration such as 30m or 14d", quoted(text)))
 }
 
-/// Reads a date or a time, in milliseconds since the Unix epoch. Without an offset, it is in UTC.
+/// Parses a date or a time into milliseconds since the Unix epoch. The default offset is UTC.
 ///
 /// # Errors
-/// A message for the user if the text is no time in the years 1970 to 9999.
+/// Returns a message for the user if the text is not a time in the years 1970 to 9999.
 pub fn parse_time_ms(text: &str) -> Result<u64, String> {
     let time_ms = Timestamp::parse_loose(text).and_then(|time| u64::try_from(time.floor_ms()).ok());
     time_ms.ok_or_else(|| format!("{} is not a time such as 2026-01-31T08:00:00Z", quoted(text)))

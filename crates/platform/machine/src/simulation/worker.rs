@@ -16,11 +16,11 @@ use crate::task::{Operation, TaskCommand, TaskReply};
 /// What the simulated worker does with a task.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TaskAction {
-    /// Starts it, and leaves it running.
+    /// Starts the task, and leaves it running.
     Start,
-    /// Completes it with this output.
+    /// Completes the task with this output.
     Complete(Option<Map<String, Value>>),
-    /// Fails one attempt.
+    /// Fails one attempt of the task with this error.
     Fail(Failure),
 }
 
@@ -31,7 +31,7 @@ pub struct Failure {
     pub code: Option<String>,
     /// The value of `event.error.message`; by default, empty.
     pub message: Option<String>,
-    /// Whether there are no further attempts.
+    /// Whether the error is permanent, so that the task is not retried.
     pub permanent: bool,
 }
 
@@ -45,18 +45,18 @@ pub struct Worked {
 }
 
 impl Simulation {
-    /// Returns the time (Unix milliseconds) from which [`work`](Self::work) can act on a task: that
-    /// of its retry if it waits for one, and otherwise now.
+    /// Returns the Unix time in milliseconds from which [`work`](Self::work) can act on a task: the
+    /// end of its retry delay if it has one, and otherwise the current time.
     pub(super) fn task_ready_ms(&self, id: &str, name: &str, may_be_running: bool) -> u64 {
         let task = self.open_task(id, name, may_be_running).ok();
         task.and_then(|task| task.ready_ms).unwrap_or(0).max(self.now_ms)
     }
 
-    /// Acts on the task `name` of the instance `id`, after starting it unless it is running.
+    /// Performs `action` on the task `name` of instance `id`. Starts the task first if necessary.
     ///
     /// # Errors
     /// `task_not_found` if the instance has no such task, `limit_reached` if the task cannot start
-    /// yet, and `conflict` if the poll has started that of another instance instead.
+    /// yet, and `conflict` if the worker's poll started another instance's task instead.
     pub fn work(
         &mut self,
         id: &str,
@@ -76,8 +76,8 @@ impl Simulation {
         Ok(Worked { input: input.unwrap_or_default(), report: result })
     }
 
-    /// Returns the open tasks of an instance, including those of a `forEach`. One that does not
-    /// exist has none.
+    /// Returns the open tasks of an instance, including the tasks of a `forEach`. The list is empty
+    /// if the instance does not exist.
     pub fn open_tasks(&self, id: &str) -> Vec<Task> {
         self.instance(id).map(|it| self.with_all_tasks(it).tasks).unwrap_or_default()
     }
@@ -105,7 +105,7 @@ impl Simulation {
         instance
     }
 
-    /// Finds the task that a step names, and starts it unless it is running.
+    /// Returns the task `name` of the instance `id`, after starting it if it is not running yet.
     pub(super) fn running_task(
         &mut self,
         id: &str,
@@ -116,8 +116,8 @@ impl Simulation {
         if task.lease.is_some() { Ok(task) } else { self.start_task(id, name) }
     }
 
-    /// Finds the task that a step names. A cancelled task and its successor can have the same name;
-    /// an outcome is then meant for the one that is running.
+    /// Finds the task `name` of the instance `id`. If a cancelled task and its successor share the
+    /// name, this prefers the task that has a lease.
     fn open_task(
         &self,
         id: &str,

@@ -34,7 +34,7 @@ impl View {
         storage.put(Feature::Backup.key(), to_slice(&self.backup_location));
     }
 
-    /// Loads the metadata that was saved last, or that of an empty registry.
+    /// Loads the last saved metadata from the table. Missing metadata gets its default value.
     pub(super) fn load_metadata(&mut self, migrations: &[StoreMigration]) -> io::Result<()> {
         let storage = &self.db.storage;
         if let Some(bytes) = storage.table.get(&Key::new(kind::METADATA))? {
@@ -57,14 +57,14 @@ impl View {
         })
     }
 
-    /// Encodes the totals that end a snapshot, and that are the summary of a checkpoint.
+    /// Encodes the definition and instance counts, for a snapshot trailer or a checkpoint summary.
     pub(super) fn totals(&self) -> Vec<u8> {
         let definitions = self.db.catalog.definition_count() as u64;
         [&definitions.to_le_bytes()[..], &self.db.instance_count().to_le_bytes(), &MAGIC].concat()
     }
 }
 
-/// Replaces the contents of the table with a snapshot. Does not read past its end.
+/// Replaces the contents of the table with a snapshot. Reads nothing past the end of the snapshot.
 pub(super) fn restore_table(table: &mut Table, source: &mut dyn io::Read) -> io::Result<()> {
     let mut header = [0; MAGIC.len() + 1];
     let mut trailer = [0; TRAILER_BYTES];

@@ -15,19 +15,19 @@ use crate::test_clock::{ClockCommand, PendingWork, TestClock};
 const FEED_MAX_AGE_MS: u64 = 200 * 31_557_600_000;
 
 impl View {
-    /// The time of the test clock in milliseconds since the Unix epoch, if there is such a clock.
+    /// Returns the time of the test clock in Unix milliseconds, or `None` if none is in use.
     pub fn test_time_ms(&self) -> Option<u64> {
         self.db.test_clock.map(|clock| clock.now_ms)
     }
 
-    /// The time that machines see at the log time `log_ms`. Only a test clock makes them differ.
+    /// Returns the time that machines see: the test clock's if there is one, and else `log_ms`.
     pub fn time_at(&self, log_ms: u64) -> u64 {
         self.test_time_ms().unwrap_or(log_ms)
     }
 }
 
 impl Registry {
-    /// Returns some work that keeps a [`ClockCommand::Step`] from moving the test clock.
+    /// Returns an example of the work that blocks a [`ClockCommand::Step`], or `None` if none does.
     pub fn pending_work(&self, waits_for_tasks: bool) -> Option<PendingWork> {
         if self.next_work_ms().is_some_and(|at_ms| at_ms <= self.db.now_ms()) {
             return Some(PendingWork::Background);
@@ -36,8 +36,7 @@ impl Registry {
             .then(|| self.db.tasks.pending_work(&self.db.suspensions, self.db.is_within_quota()))?
     }
 
-    /// Returns the entry with its timestamp replaced by the time of the test clock, if there is
-    /// one.
+    /// Returns `log_entry`, with the test clock's time as its timestamp if a test clock is in use.
     pub(super) fn with_machine_time<'a>(&mut self, log_entry: &'a Context) -> Cow<'a, Context> {
         let mut entry = Cow::Borrowed(log_entry);
         if let Some(clock) = &mut self.view.db.test_clock {
@@ -47,8 +46,8 @@ impl Registry {
         entry
     }
 
-    /// The log time of the next wake entry under a test clock. Only leases expire in real time, so
-    /// all other work is either due now or waits for the clock to move.
+    /// Returns the log time of the next wake entry under a test clock. Only leases expire in real
+    /// time; all other work is either due now or waits for the test clock to advance.
     pub(super) fn wake_with_test_clock_ms(&self, clock: TestClock) -> Option<u64> {
         if self.pending_work(false).is_some() {
             return Some(clock.log_ms);
@@ -76,8 +75,8 @@ impl Registry {
         };
         let log_ms = self.db.log_ms();
         self.view.db.test_clock = Some(TestClock { now_ms, log_ms });
-        // Run the due work in this entry. A separate wake entry would cost a tick and a second
-        // write.
+        // Run the work that is now due within this log entry, because a separate wake entry would
+        // cost a Raft tick and a second disk write.
         let mut timer_entry = entry.clone().with_actor(None).with_request_id(None);
         timer_entry.timestamp_ms = log_ms;
         self.wake(&timer_entry);

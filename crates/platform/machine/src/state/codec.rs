@@ -1,10 +1,10 @@
 //! The encoding of commands and replies: postcard, derived from the types as they are declared.
 //!
-//! Unlike a stored record, a command is decoded strictly. A node that skipped bytes, or padded
-//! missing ones, would apply a different command from its peers. So a new release adds a variant at
-//! the end of an enum rather than a field (`docs/reference/compatibility.md`).
+//! Commands are decoded strictly, unlike stored records: a node that skipped bytes, or padded
+//! missing ones, would apply a different command from its peers. A new release must therefore add
+//! an enum variant at the end, rather than a field (`docs/reference/compatibility.md`).
 //!
-//! Replies are hashed to compare nodes, so equal values must have equal bytes. Tests pin them.
+//! Nodes compare hashes of replies, so the encoding must be deterministic. Tests pin the bytes.
 
 use bytes::Bytes;
 use quorate_replica::state_machine::{Codec, DecodeError};
@@ -44,8 +44,8 @@ fn decode_exactly<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 
 /// Encodes the steps or the replies of a transaction, each as a separate byte string.
 ///
-/// These are the only recursive types. With the derived encoding, a few kilobytes of nested
-/// transactions would overflow the stack, and a list of tiny steps could take much memory.
+/// Transactions are the only recursive type. With serde's derived encoding, a few kilobytes of
+/// nested transactions would overflow the stack, and many tiny steps could use a lot of memory.
 pub(super) mod steps {
     use serde::de::{DeserializeOwned, Error};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -1,4 +1,4 @@
-//! The commands of the registry, and the checks that need no state.
+//! The commands of the registry, and their stateless validation.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ pub enum Command {
     Signed(SignedProposal),
     /// Imports an instance in a given state, or records of its streams.
     Import(ImportCommand),
-    /// Starts, ends or manages tasks.
+    /// Polls for tasks, reports their outcomes, renews leases or manages task queues.
     Task(TaskCommand),
     /// Applies several creations, proposals, appends and completions of tasks atomically: at most
     /// [`MAX_TRANSACTION_STEPS`] steps and 1 MiB.
@@ -62,7 +62,7 @@ pub enum Command {
         id: String,
         /// Whether to delete the instance even if its state is not final.
         force: bool,
-        /// Whether to discard the entries of its undo log.
+        /// Whether to discard the instance's undo log, leaving its saga steps uncompensated.
         skip_undo: bool,
         /// Rejects the command unless the instance has this etag.
         etag: Option<Etag>,
@@ -73,7 +73,7 @@ pub enum Command {
     Drop {
         /// The machine's name.
         machine: String,
-        /// Whether to delete it even if other machines name it, or its messages are in flight.
+        /// Whether to delete the machine even if others refer to it, or it has messages in flight.
         force: bool,
     },
     /// Starts a bulk job that moves instances of older versions to the newest version.
@@ -91,7 +91,7 @@ pub enum Command {
     },
     /// Changes the storage quota or the retention of the feed.
     Configure(#[serde(with = "StorageChangeDef")] StorageChange),
-    /// Adopts the rules of time zones, unless the registry has the same release or a later one.
+    /// Installs a time zone database, unless the registry has the same release or a later one.
     UpdateTimeZones(Arc<TimeZones>),
     /// Detaches a child from its parent. The child keeps running, and the parent treats it as
     /// failed. This has no effect if the child has already reported its outcome.
@@ -112,7 +112,7 @@ pub enum Command {
         id: String,
         /// Whether to delete the instance even if its state is not final.
         force: bool,
-        /// Whether to discard the entries of its undo log.
+        /// Whether to discard the instance's undo log, leaving its saga steps uncompensated.
         skip_undo: bool,
         /// Rejects the command unless the instance has this etag.
         etag: Option<Etag>,
@@ -120,27 +120,27 @@ pub enum Command {
     /// Starts to remove all deleted and purged data from the event log, and then from the files of
     /// every node. [`View::storage_usage`](crate::View::storage_usage) shows the progress.
     Compact,
-    /// Sets whether the disk watermark is reached. New work is then rejected, as above the quota.
+    /// Sets whether the disk watermark is reached. While it is, the registry rejects new work.
     Watermark {
-        /// Whether too few nodes have free space.
+        /// Whether too few nodes have enough free disk space.
         is_reached: bool,
     },
-    /// Ends a [suspension](quorate_replica::state_machine::StateMachine::suspend). The outcome is
-    /// [`Unknown`](crate::TableOutcome::Unknown) if there is none.
+    /// Ends the [suspension](quorate_replica::state_machine::StateMachine::suspend) of a machine.
+    /// The outcome is [`Unknown`](crate::TableOutcome::Unknown) if the machine is not suspended.
     Resume {
         /// The name of a machine, which may have been deleted, or [`HOUSEKEEPING`].
         machine: String,
     },
     /// Starts a bulk job that retries, resolves or discards incidents.
     Repair(Box<RepairCommand>),
-    /// Records where the continuous backup is, so that every leader notices if it has vanished.
+    /// Records the location of the continuous backup, so that any leader can detect a lost backup.
     SetBackupLocation {
         /// The location's hash, for [`View::backup_location`](crate::View::backup_location).
         hash: u64,
     },
-    /// Suspends all machines and housekeeping. It is the first command of a restored cluster, whose
-    /// open work may be done already. See [`View::is_paused`](crate::View::is_paused). It also
-    /// marks the appends of running attempts as incomplete.
+    /// Suspends all background work; see [`View::is_paused`](crate::View::is_paused). A cluster
+    /// that was restored from a backup applies this first, because its open work may already have
+    /// been done. It also marks the stream output of running attempts as incomplete.
     PauseCluster,
     /// Undoes `PauseCluster`. The outcome is [`Unknown`](crate::TableOutcome::Unknown) if the
     /// cluster is not paused.
@@ -156,7 +156,7 @@ pub enum Command {
         /// Selects only the tasks with this name.
         task: Option<String>,
     },
-    /// Stops a bulk job, unless it has ended. Its changes remain.
+    /// Cancels a bulk job that is still running. The changes that the job has made are not undone.
     CancelJob {
         /// The machine's name.
         machine: String,
@@ -165,7 +165,7 @@ pub enum Command {
     },
 }
 
-/// The log encoding of a `StorageChange`. Its JSON form omits unset fields; postcard cannot.
+/// The log encoding of `StorageChange`. Its JSON form omits unset fields, which postcard cannot do.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "StorageChange")]
 struct StorageChangeDef {
@@ -180,7 +180,7 @@ impl Command {
         Command::Define(DefineCommand::new([definition], true))
     }
 
-    /// Builds a creation or an import.
+    /// Builds an `Import` command if `import` is set, and otherwise a `Create` command.
     pub fn creation(
         machine: String,
         id: String,
@@ -198,7 +198,7 @@ impl Command {
     /// Builds an append that is exempt from role checks, or an import if `body` has records.
     ///
     /// # Errors
-    /// If records come with items or a lease, are not consecutive, or are neither items nor ends.
+    /// If `body.records` is combined with items or a lease, or has gaps or a malformed record.
     pub fn append(
         machine: String,
         id: String,
@@ -265,8 +265,8 @@ impl Command {
         }
     }
 
-    /// The machine that must not be suspended for this command, which relies on its overdue timers
-    /// firing first. Signed proposals and transaction steps are checked separately, when applied.
+    /// Returns the machine that must not be suspended, because the command relies on its overdue
+    /// timers firing first. Signed proposals and transaction steps are checked when applied.
     pub(super) fn machine_that_must_run(&self) -> Option<&str> {
         match self {
             Command::Create { machine, .. }
@@ -280,8 +280,8 @@ impl Command {
             Command::Propose(proposal) => Some(&proposal.machine),
             Command::Bulk(bulk) => Some(&bulk.machine),
             Command::Repair(repair) => Some(&repair.machine),
-            // Renewals are allowed, so that workers keep their leases and can report once the
-            // machine is resumed. The other operations touch no instance.
+            // Allow renewals in a suspended machine, so that workers keep their leases and can
+            // report after it is resumed. The other three operations change no instance.
             Command::Task(TaskCommand {
                 operation:
                     Operation::Update { .. }
@@ -312,7 +312,7 @@ impl Command {
         }
     }
 
-    /// The request of the bulk job that the command starts, if it starts one.
+    /// Converts the command into the operation of a bulk job, or `None` if it starts no bulk job.
     #[expect(clippy::wildcard_enum_match_arm, reason = "most commands start no job")]
     pub(super) fn into_bulk_operation(self) -> Option<BulkOperation> {
         match self {
@@ -326,7 +326,7 @@ impl Command {
         }
     }
 
-    /// The instance that the command creates, if that is all it does.
+    /// Returns the instance to create, if the command is a `Create` or the import of an instance.
     pub(super) fn new_instance(&self) -> Option<NewInstance<'_>> {
         let (machine, id, context, import) = if let Command::Create { machine, id, context } = self
         {

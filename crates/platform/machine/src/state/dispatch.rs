@@ -24,10 +24,9 @@ use crate::transition::{
 };
 
 impl Registry {
-    /// Validates and applies a command.
     pub(super) fn dispatch(&mut self, entry: &Context, command: Command, meter: &Meter) -> Reply {
-        // Callers validate commands before proposing them, but the log may contain anything. A
-        // signed proposal is validated when it is parsed.
+        // Validate the command again, because the log may contain anything. Signed proposals are
+        // skipped here: they are validated when they are parsed.
         if !matches!(command, Command::Signed(_))
             && let Err(error) = command.check()
         {
@@ -153,7 +152,7 @@ impl Registry {
         let result = self.with_apply(&entry, meter, |apply| {
             propose_or_create(apply, &statement.proposal, Source::Signed(signature))
         });
-        // After a transient rejection, the caller retries with the same signed text.
+        // Mark the signature as used, unless the rejection is transient and the caller may retry.
         if !result.as_ref().is_err_and(|rejected| rejected.reason.code().is_transient()) {
             self.view.access.use_signature(&mut self.view.db, &signed.text, &statement);
         }
@@ -183,7 +182,6 @@ impl Registry {
     }
 }
 
-/// Builds the reply to a command that fails [`Command::check`].
 fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Reply {
     match command {
         Command::Define(_) => define_reply(entry, Defined::new(DefineOutcome::Invalid, None)),

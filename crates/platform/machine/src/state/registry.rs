@@ -33,8 +33,8 @@ use crate::upgrade::{MIGRATIONS, StoreMigration, Upgrade};
 
 /// The highest feature level that this release of the registry supports.
 ///
-/// The first release will have level 1. A later one that adds a command or changes the effect of
-/// one must raise it, and must keep the old behavior while the cluster's level is lower.
+/// The first release will have level 1. A later release that adds a command or changes a command's
+/// effect must raise the level, and keep the old behavior while the cluster's level is lower.
 pub const MAX_FEATURE_LEVEL: u16 = 1;
 
 /// The replicated state: all machines and their instances, the change feed and principals.
@@ -52,14 +52,14 @@ pub struct Registry {
     pub(super) view: View,
     /// The store migrations that this binary knows.
     migrations: &'static [StoreMigration],
-    /// The definitions of deleted machines. Each command frees one, because freeing thousands of
-    /// large ones in one go would take seconds.
+    /// The definitions of deleted machines that are yet to be freed. Each command frees one,
+    /// because freeing thousands of large definitions together would take seconds.
     pub(super) dropped: Vec<Arc<Definition>>,
     entry_work: EntryWork,
     observers: Observers,
 }
 
-/// The work that the commands of one log entry have done so far. It is not saved, because
+/// The cost of the commands that the current log entry has applied so far. It is not saved, because
 /// checkpoints and snapshots are taken between entries.
 #[derive(Copy, Clone, Debug)]
 struct EntryWork {
@@ -87,14 +87,14 @@ pub trait ApplyObserver: Send + Sync {
 pub trait StateObserver: Send + Sync {
     /// Called after a command has been applied, before its reply is sent.
     fn applied(&self, view: &View, entry: &Context, reply: &Reply);
-    /// Called after timers have fired, and after the state was replaced.
+    /// Called after each wake entry, and after the whole state was replaced, as by a snapshot.
     fn changed(&self);
-    /// Called after the state was replaced, which may have changed any stream.
+    /// Called after the whole state was replaced, as by a snapshot. Any stream may have changed.
     fn replaced(&self) {}
-    /// Called after a command or a wake entry that may have changed one of this instance's
-    /// streams, so that readers waiting at its end can wake up.
+    /// Called after a command or a wake entry that may have changed a stream of the given instance,
+    /// so that readers who wait for new records can be woken.
     fn stream_changed(&self, _machine: &str, _id: &str) {}
-    /// Called for each scheduling decision that the semantics leave open. See [`Choice`].
+    /// Called for each scheduling decision, such as which background work runs. See [`Choice`].
     fn chosen(&self, _step: Choice<'_>) {}
 }
 
@@ -148,8 +148,8 @@ impl Registry {
 
     /// Creates a registry that keeps its state in `store`, which the node opens when it starts.
     ///
-    /// Instances that changed recently stay in memory, up to `cache_bytes`. That may differ between
-    /// nodes, but the limits must not.
+    /// Recently changed instances are cached in memory, up to `cache_bytes`. The cache size may
+    /// differ between nodes, but `limits` must be the same on all of them.
     pub fn with_store(store: impl Store, cache_bytes: u64, limits: Limits) -> Registry {
         Registry::with_table(Table::new(store, cache_bytes), limits)
     }
@@ -246,7 +246,7 @@ impl Registry {
         Ok(())
     }
 
-    /// When background work is next due, in machine time (the test clock's, if there is one).
+    /// Returns when background work is next due, on the test clock if there is one.
     pub(super) fn next_work_ms(&self) -> Option<u64> {
         let suspensions = &self.db.suspensions;
         let must_upgrade =
@@ -259,15 +259,15 @@ impl Registry {
         all.into_iter().flatten().min()
     }
 
-    /// Whether the cluster was frozen before `entry`, as on a paused host: a wake entry is
-    /// overdue.
+    /// Whether the cluster was stalled before `entry`, for example on a paused host: both the
+    /// previous entry and the scheduled wake time are more than `max_timer_lag_ms` in the past.
     fn was_frozen(&self, entry: &Context) -> bool {
         let Some(max_lag_ms) = self.db.limits().max_timer_lag_ms else { return false };
         let is_long_ago = |time_ms| entry.timestamp_ms.saturating_sub(time_ms) > max_lag_ms;
         is_long_ago(self.db.log_ms()) && self.wake_at_ms().is_some_and(is_long_ago)
     }
 
-    /// Advances all clocks to `log_entry`, and returns that entry in machine time.
+    /// Advances all clocks to `log_entry`. Returns the entry, with the test clock's time if any.
     fn begin<'a>(&mut self, log_entry: &'a Context) -> Cow<'a, Context> {
         let was_frozen = self.was_frozen(log_entry);
         let entry = self.with_machine_time(log_entry);
@@ -277,8 +277,8 @@ impl Registry {
         entry
     }
 
-    /// Counts a rejection in the statistics. This uses the final reply, because a count made
-    /// earlier would be undone by the rejection's rollback.
+    /// Updates the statistics if `reply` is a rejection. This runs after the command, because the
+    /// rollback of a rejected command would undo a count that was made during it.
     fn count_rejection(&mut self, reply: &Reply) {
         let first = if let Reply::Transacted(all) = reply { all.replies.first() } else { None };
         if let Reply::Rejected(rejected) = first.unwrap_or(reply) {
@@ -294,7 +294,7 @@ impl Registry {
         });
     }
 
-    /// Does background work that belongs to no machine, unless that is suspended.
+    /// Runs `work` as housekeeping (background work of no machine), unless that is suspended.
     fn do_housekeeping(&mut self, work: impl FnOnce(&mut View)) {
         if self.db.suspensions.contains(HOUSEKEEPING) {
             return self.view.db.events.postpone_clean_up();
@@ -310,8 +310,8 @@ impl Registry {
     }
 }
 
-/// Whether a command charges all its work to its meter. The others have separate budgets or are
-/// bounded by their size, so each of them counts as a whole entry.
+/// Whether a command charges all its work to its meter. Any other command has a separate budget or
+/// is bounded by its size, and is counted as using up the whole budget of its log entry.
 fn is_fully_metered(command: &Command) -> bool {
     matches!(
         command,
@@ -338,14 +338,14 @@ impl StateMachine for Registry {
     }
 
     fn apply(&mut self, log_entry: &Context, command: Command) -> Reply {
-        // Free one dropped definition first, so that the observer does not time it as the
-        // command's.
+        // Free one definition of a deleted machine. This comes before the observer is called, so
+        // that the time is not attributed to the command.
         self.dropped.pop();
         if let Some(observer) = &mut self.observers.apply {
             observer.before();
         }
         let entry = &*self.begin(log_entry);
-        // Each command has its own meter, so that its reply does not depend on how it is batched.
+        // Each command has its own meter, so its reply is independent of the rest of its entry.
         let meter = Meter::default();
         let is_fully_metered = is_fully_metered(&command);
         let is_resume = matches!(command, Command::Resume { .. });
@@ -356,7 +356,8 @@ impl StateMachine for Registry {
             compensate_newly_due(apply);
             publish_notices(apply);
         });
-        // Clock commands must not wake waiting work: due work keeps the test clock from moving.
+        // Let waiting work retry, except after a clock command, because due retries would keep the
+        // test clock from advancing.
         if !is_clock {
             self.view.db.blocked.note_change();
         }
@@ -367,8 +368,8 @@ impl StateMachine for Registry {
         if let Some(observer) = &mut self.observers.apply {
             observer.after(log_entry);
         }
-        // Skip housekeeping after `Resume`. If it panicked here, suspending it and replaying the
-        // entry would not help, because the command would resume it again.
+        // Skip the cleanup after a `Resume` command. If the cleanup panicked here, suspending it
+        // would not help, because replaying the entry would resume it again.
         if !is_resume {
             self.finish(&meter);
         }
@@ -491,8 +492,8 @@ impl OnDisk for Registry {
     }
 }
 
-/// Returns the findings that applying `definitions` to an empty cluster would give, except for
-/// those about machines that none of them defines.
+/// Checks `definitions` as if they were deployed to an empty cluster, and returns the findings. It
+/// omits findings about machines that are not among `definitions`.
 pub fn check_deployment(definitions: &[Arc<Definition>]) -> Vec<FileFinding> {
     check_definitions(&Registry::new().view().db, definitions)
 }

@@ -24,7 +24,7 @@ pub enum Reply {
     Ignored(Ignored),
     /// The command was rejected.
     Rejected(Rejected),
-    /// The reply to `Access`, `AccessBy`, and the commands about storage.
+    /// The reply to commands that change the principals or a cluster setting, such as `Access`.
     Table(TableChanged),
     /// The reply to `Transact`.
     Transacted(Transacted),
@@ -37,7 +37,7 @@ pub enum Reply {
         /// The term of the log entry at `index`.
         term: u64,
     },
-    /// Reply to the commands that start or cancel a bulk job: the job after that entry.
+    /// Reply to a command that starts or cancels a bulk job: the job's status after the command.
     Job(Box<BulkJob>),
     /// The reply to `Task`.
     Task(TaskReply),
@@ -45,7 +45,7 @@ pub enum Reply {
     Deferred(Deferred),
     /// Reply to `Abandon`: the parent no longer waits for the child.
     Abandoned,
-    /// Reply to `Append`, and to an import of records: they are stored.
+    /// Reply to `Append`, and to an import of stream records: the records were stored.
     Appended(Appended),
 }
 
@@ -87,8 +87,8 @@ impl Reply {
         }
     }
 
-    /// Removes the values that rejections quote, unless the reply's log index is at least `purged`.
-    /// A reply does not name its instance, so this applies to the replies about all instances.
+    /// Removes user data from the errors in this reply, if its log index is below `purged`. A reply
+    /// does not identify its instance, so a purge redacts the replies about all instances.
     #[expect(clippy::wildcard_enum_match_arm, reason = "most replies hold only names and numbers")]
     pub(super) fn redact(&mut self, purged: u64) {
         match self {

@@ -16,7 +16,7 @@ pub(super) fn check_running(db: &Database, entry: &Context, machine: Option<&str
     db.suspensions.check_running(machine).map_err(|reason| Rejected::new(entry, machine, reason))
 }
 
-/// Applies the steps in order. If a step is rejected, all earlier steps are rolled back.
+/// Applies the steps of a transaction in order, and rolls all of them back if one is rejected.
 pub(super) fn transact(apply: &mut Apply<'_>, steps: Vec<Command>) -> Transacted {
     let Apply { entry, meter, .. } = *apply;
     let mut replies = Vec::new();

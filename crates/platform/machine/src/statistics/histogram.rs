@@ -1,17 +1,17 @@
 //! A histogram of durations with a bounded relative error.
 //!
 //! The buckets are those of [HdrHistogram](https://hdrhistogram.github.io/HdrHistogram/): each
-//! power of two is divided into 32 equal parts. Its libraries allocate every bucket and use
-//! floating point, whereas this is replicated, stored, and mostly empty.
+//! power of two is divided into 32 equal parts. Existing libraries allocate every bucket and use
+//! floating point, but this histogram must be deterministic, and small when it is mostly empty.
 
 use serde::{Deserialize, Serialize};
 
 const PRECISION_BITS: u32 = 5;
 
-/// Values below 64 are exact, and others are within 1/64. There are at most 1,920 buckets.
+/// A sparse histogram. Values below 64 are exact; larger ones have a relative error of up to 1/64.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Histogram {
-    /// The number and the count of each bucket that is not empty, sorted by number.
+    /// The bucket number and the count of each non-empty bucket, sorted by bucket number.
     buckets: Vec<(u16, u64)>,
 }
 
@@ -24,8 +24,8 @@ impl Histogram {
         }
     }
 
-    /// The least value that at least `percent` of the values do not exceed (the nearest-rank
-    /// method). `None` if the histogram is empty.
+    /// Returns the given percentile of the recorded values, by the nearest-rank method. Returns
+    /// `None` if the histogram is empty.
     pub(crate) fn percentile(&self, percent: u8) -> Option<u64> {
         let total: u128 = self.buckets.iter().map(|(_, count)| u128::from(*count)).sum();
         let rank = (total * u128::from(percent)).div_ceil(100);

@@ -13,23 +13,23 @@ use super::histogram::Histogram;
 use super::series::{Counted, Counter, Labels, OVERFLOW_LABEL, SeriesCounts, SeriesList};
 use crate::storage::broken_invariant;
 
-/// The most triggers that an edge counts by name.
+/// The maximum number of triggers (events or timers) counted by name for one pair of states.
 pub const MAX_TRIGGERS_PER_EDGE: usize = 16;
 
-/// The statistics of one machine. They use the paths of states, so that all versions share them.
+/// The statistics of one machine. States are identified by path, so all versions share the counts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MachineStatistics {
     /// The time of the first creation or transition.
     since_ms: Option<u64>,
-    /// The edges, sorted by `from` and `to`. Each is in an `Arc`, so a change copies only one.
+    /// The counts per (`from`, `to`) pair of states, sorted. The `Arc` makes copy-on-write cheap.
     edges: Vec<Arc<Edge>>,
-    /// The count of creations and transitions along edges that exceeded the limit on edges.
+    /// The number of creations and transitions left out of `edges`, because it was at its limit.
     dropped: Option<Counter>,
     /// The failures of timers, by state and timer name.
     timer_failures: BTreeMap<(Arc<str>, Arc<str>), Counter>,
-    /// The rejections, by the number of their code.
+    /// The number of rejected commands, by numeric rejection code.
     rejections: BTreeMap<u8, Counter>,
-    /// The number of fully labeled counters.
+    /// The number of this machine's counters that have their own, fully labeled metric series.
     pub(super) series: usize,
     /// Whether the statistics have changed since they were last saved. Local to this node.
     #[serde(skip)]
@@ -38,10 +38,10 @@ pub(super) struct MachineStatistics {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Edge {
-    /// `None` for creations.
+    /// The source state, or `None` if this edge counts the creations of instances.
     from: Option<Arc<str>>,
     to: Arc<str>,
-    /// The count of each trigger, in the order of their first use.
+    /// The number of transitions for each trigger (event or timer), in order of first use.
     triggers: Vec<(Arc<str>, Counter)>,
     durations_ms: Histogram,
 }
@@ -52,7 +52,7 @@ impl Edge {
         let is_full = self.triggers.len() >= MAX_TRIGGERS_PER_EDGE;
         let name = if is_full { OVERFLOW_LABEL } else { trigger };
         let index = find(trigger).or_else(|| find(name)).unwrap_or_else(|| {
-            // The metrics have no series for creations.
+            // Creations are not exported as metrics, so their counters do not use up a series.
             let unlisted = Counter { value: 0, labels: Labels::None };
             let counter = if self.from.is_some() { series.new_counter() } else { unlisted };
             self.triggers.push((name.into(), counter));
@@ -79,13 +79,13 @@ pub(super) fn counted_rejections(code: u8) -> Counted {
     Counted::Rejections(code.unwrap_or_else(|| broken_invariant("unknown rejection code")))
 }
 
-/// In the counting methods, `all_series` is the number of fully labeled counters in the registry.
+/// In the `count_*` methods, `all_series` is the number of fully labeled metrics of all machines.
 impl MachineStatistics {
     pub(super) fn edge_count(&self) -> usize {
         self.edges.len()
     }
 
-    /// Counts a traversal, and returns whether that has added an edge.
+    /// Counts a creation or a transition. Returns whether this added a new pair of states (edge).
     pub(super) fn count_traversal(
         &mut self,
         traversal: &Traversal<'_>,
@@ -134,7 +134,7 @@ impl MachineStatistics {
         if !self.timer_failures.contains_key(&names) {
             let mut series = SeriesCounts { in_machine: &mut self.series, in_registry: all_series };
             let counter = series.new_counter();
-            // Drop names that would not become labels, since only the metrics show these counts.
+            // Beyond the limit on metric series, drop the names: only metrics would show them.
             if counter.labels != Labels::All {
                 names = (OVERFLOW_LABEL.into(), OVERFLOW_LABEL.into());
             }

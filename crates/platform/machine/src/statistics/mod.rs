@@ -1,6 +1,6 @@
-//! What has happened in each machine: how often each edge was taken and after how long (ADR 64),
-//! and how often commands were rejected and timers have failed. Both the statistics of a machine
-//! and the metrics of a node are read from here.
+//! Counts, for each machine, the transitions between each pair of states (an *edge*) with their
+//! durations (ADR 64), the rejected commands and the failed timers. The statistics API and the
+//! metrics of a node both read these counts.
 //!
 //! | key | value |
 //! |---|---|
@@ -35,34 +35,34 @@ use crate::storage::{SharedMap, Storage};
 /// The statistics of all machines. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Statistics {
-    /// Creations and transitions in all machines, including deleted ones.
+    /// The number of creations and transitions in all machines, including deleted machines.
     transitions: u64,
     rejections: u64,
-    /// The rejections of commands for machines that do not exist, by the number of their code.
-    /// Callers choose those names, so they must not become labels.
+    /// The number of rejected commands that named an unknown machine, by numeric rejection code.
+    /// The machine names are not kept, because callers could create any number of metric labels.
     unknown_machines: Arc<BTreeMap<u8, u64>>,
-    /// The number of edges in all machines. `series` is that of fully labeled counters.
+    /// The number of distinct (source, target) state pairs that are counted, in all machines.
     edges: usize,
     series: usize,
     #[serde(skip)]
     machines: SharedMap<MachineId, MachineStatistics>,
-    /// `transitions` when the state was loaded. Local to this node.
+    /// The value of `transitions` when the state was last loaded. Not replicated.
     #[serde(skip)]
     loaded_at: u64,
 }
 
-/// What a registry has applied, in all machines.
+/// The total numbers of transitions and rejections in all machines of a registry.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Activity {
-    /// Creations and transitions, including forced ones and those of timers.
+    /// The number of creations and transitions, including forced and timer transitions.
     pub transitions: u64,
-    /// Rejected commands.
+    /// The number of rejected commands.
     pub rejections: u64,
     loaded_at: u64,
 }
 
 impl Activity {
-    /// Returns what was applied after `earlier`, or `None` if a snapshot was restored in between.
+    /// Returns the increase since `earlier`, or `None` if a snapshot was restored in between.
     pub fn since(self, earlier: Activity) -> Option<Activity> {
         let transitions = self.transitions.checked_sub(earlier.transitions)?;
         let rejections = self.rejections.checked_sub(earlier.rejections)?;
@@ -71,15 +71,15 @@ impl Activity {
     }
 }
 
-/// A creation or a transition.
+/// A creation or a transition of an instance, to be counted in the statistics.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Traversal<'a> {
     pub(crate) definition: &'a Definition,
-    /// `None` for a creation.
+    /// The source state, or `None` if the instance is being created.
     pub(crate) from: Option<StateId>,
     pub(crate) to: StateId,
     pub(crate) trigger: &'a str,
-    /// The time since the previous traversal of the instance, if it is known.
+    /// The time since the instance's previous transition or its creation, if known.
     pub(crate) duration_ms: Option<u64>,
     pub(crate) now_ms: u64,
 }
@@ -135,7 +135,7 @@ impl Statistics {
         });
     }
 
-    /// Counts a rejected command. `machine` is `None` if it does not exist.
+    /// Counts a rejected command. `machine` is `None` if the command named an unknown machine.
     pub(crate) fn count_rejection(&mut self, machine: Option<MachineId>, code: RejectionCode) {
         self.rejections += 1;
         match machine {
@@ -146,7 +146,6 @@ impl Statistics {
         }
     }
 
-    /// Removes the statistics of a machine that has been deleted.
     pub(crate) fn remove_machine(&mut self, storage: &mut Storage, id: MachineId) {
         if let Some(machine) = self.machines.get(&id) {
             self.edges -= machine.edge_count();
@@ -177,7 +176,7 @@ impl Statistics {
         }
     }
 
-    /// Adds the edges of a machine to its description.
+    /// Writes the machine's transition counts and durations into `out`.
     pub(crate) fn describe(
         &self,
         machine: MachineId,
@@ -188,7 +187,6 @@ impl Statistics {
         }
     }
 
-    /// Returns the counters for the metrics.
     pub(crate) fn series(&self, catalog: &Catalog) -> Vec<(Series, u64)> {
         let mut list = SeriesList::default();
         for machine in catalog.machines() {

@@ -9,45 +9,45 @@ use std::sync::Arc;
 use quorate_api::outcome::RejectionCode;
 use serde::{Deserialize, Serialize};
 
-/// The label value that stands for all names without a series of their own. No name can equal it.
+/// The metric label that replaces names beyond the cardinality limits. It is not a valid name.
 pub const OVERFLOW_LABEL: &str = "(other)";
 
-/// The most fully labeled counters in the registry, and likewise the most states with gauges.
+/// The maximum number of fully labeled counters in the metrics, and also of states with gauges.
 pub const MAX_SERIES: usize = 1_000;
 
 /// Like [`MAX_SERIES`], for one machine.
 pub const MAX_SERIES_PER_MACHINE: usize = 200;
 
-/// One counter of a machine. All versions of the machine share it.
+/// The labels of one counter in the metrics. All versions of a machine share the counter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Series {
     /// The machine's name, or [`OVERFLOW_LABEL`], which also stands for unknown machines.
     pub machine: Arc<str>,
-    /// What is counted.
+    /// The kind of counter, with its labels other than the machine.
     pub counted: Counted,
 }
 
 /// What a [`Series`] counts. Each name may be [`OVERFLOW_LABEL`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Counted {
-    /// The transitions along one edge.
+    /// Counts the transitions from one state to another on one event.
     Transitions {
-        /// The state that they leave.
+        /// The source state of the transitions.
         from: Arc<str>,
         /// The event, `(timeout)`, `(after NAME)`, `(done TASK)`, `(error TASK)` or `(force)`. An
         /// event that the definition does not name counts under the wildcard that has matched it.
         event: Arc<str>,
-        /// The state that they enter.
+        /// The target state of the transitions.
         to: Arc<str>,
     },
-    /// The expirations of a timer in which a transition has failed.
+    /// Counts how often a timer expired and its transition failed.
     TimerFailures {
         /// The state that declares the timer, or an empty string for the top level.
         state: Arc<str>,
         /// The key of the timer under `after`, or `timeout`.
         timer: Arc<str>,
     },
-    /// The commands that were rejected with this code.
+    /// Counts the commands that were rejected with this code.
     Rejections(RejectionCode),
 }
 
@@ -55,13 +55,12 @@ pub enum Counted {
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) enum Labels {
     All,
-    /// Only the machine's name, because the machine had reached its limit of series.
+    /// The counter has only the machine label, because its machine had too many metric series.
     OnlyMachine,
-    /// No labels, because the registry had reached its limit of series.
+    /// The counter has no labels, because the registry had too many metric series.
     None,
 }
 
-/// A count that appears in the metrics.
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Counter {
     pub(super) value: u64,
@@ -75,7 +74,7 @@ pub(super) struct SeriesCounts<'a> {
 }
 
 impl SeriesCounts<'_> {
-    /// Creates a counter at 0, with as many labels as the limits on series allow.
+    /// Creates a counter at 0, with as many labels as the limits on metric cardinality allow.
     pub(super) fn new_counter(&mut self) -> Counter {
         let labels = if *self.in_machine >= MAX_SERIES_PER_MACHINE {
             Labels::OnlyMachine
@@ -106,7 +105,7 @@ impl Counted {
     }
 }
 
-/// Sums counters into series.
+/// Builds the list of metric series, and sums the counters that have the same labels.
 #[derive(Default)]
 pub(super) struct SeriesList {
     named: Vec<(Series, u64)>,

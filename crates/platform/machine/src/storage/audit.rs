@@ -10,8 +10,8 @@ use super::key::Key;
 
 /// The keys, sizes and problems that the modules find while they recount their state.
 ///
-/// Each feature reads its records, and names the keys that must exist because of them. A key that
-/// no feature names has leaked. So a new kind of key fails the audit until its owner recounts it.
+/// Each module reads its records, and declares the table keys that must exist because of them. An
+/// undeclared key is reported as a leak, so a new kind of key fails the audit until it is declared.
 #[derive(Default)]
 pub(crate) struct Audit {
     expected_keys: BTreeSet<Slice>,

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use super::broken_invariant;
 
-/// The first byte of each key. The module that owns a kind documents the rest of its keys.
+/// The first byte (*kind*) of each table key. The module that owns a kind documents its layout.
 pub(crate) mod kind {
     /// On its own, the key of the table's format version. Followed by a
     /// [`Feature`](super::Feature), the key of that feature's metadata.
@@ -47,21 +47,21 @@ pub(crate) mod kind {
     pub(crate) const STATISTICS: u8 = 32;
     pub(crate) const SIGNATURE: u8 = 34;
     pub(crate) const TIME_ZONES: u8 = 40;
-    /// Task receipts. They are outside the range of `TASKS`, because they outlive their tasks.
+    /// Records of completed task leases. Not in the `TASKS` range, since they outlive their tasks.
     pub(crate) const RECEIPT: u8 = 44;
 
-    /// The first of 16 kinds that belong to tasks.
+    /// The first of the 16 key kinds that are reserved for tasks.
     pub(crate) const TASKS: u8 = 48;
     // invocation
     pub(crate) const RUN: u8 = 64;
     pub(crate) const ITEM: u8 = 65;
     pub(crate) const CAPTURE: u8 = 66;
     pub(crate) const CAPTURE_USAGE: u8 = 67;
-    /// The first of 16 kinds that belong to blocked work.
+    /// The first of the 16 key kinds that are reserved for blocked work.
     pub(crate) const BLOCKED: u8 = 80;
 }
 
-/// The features that save metadata. The numbers are stored.
+/// Identifies each module that saves metadata. The numbers are stored, so they must not change.
 #[derive(Copy, Clone, Debug)]
 pub(crate) enum Feature {
     Catalog = 1,
@@ -114,8 +114,8 @@ impl Key {
         self.bytes(&number.to_be_bytes())
     }
 
-    /// Appends a number that is usually small: its length, and then its significant bytes. This
-    /// keeps the order. A key of up to 20 bytes needs no allocation, and is much faster to compare.
+    /// Appends a number as a length byte and its significant bytes, which preserves the sort order.
+    /// Short keys matter: up to 20 bytes, a key needs no allocation and is much faster to compare.
     #[inline]
     pub(crate) fn short_number(mut self, number: u64) -> Key {
         let zeros = u8::try_from(number.leading_zeros() / 8).expect("it is at most 8");
@@ -156,17 +156,17 @@ impl From<Key> for Slice {
     }
 }
 
-/// Returns the number that a key ends with.
+/// Returns the big-endian `u64` at the end of a table key.
 pub(crate) fn last_number(key: &[u8]) -> u64 {
     u64::from_be_bytes(*key.last_chunk().unwrap_or_else(|| broken_invariant("short key")))
 }
 
-/// Returns the number before the one that a key ends with.
+/// Returns the second to last of the big-endian `u64` values at the end of a table key.
 pub(crate) fn second_last_number(key: &[u8]) -> u64 {
     last_number(&key[..key.len().saturating_sub(size_of::<u64>())])
 }
 
-/// Reads a value that is a text, or the text at the end of a key.
+/// Decodes a stored UTF-8 string: either a table value, or the last component of a key.
 pub(crate) fn text_of(bytes: &[u8]) -> &str {
     let bytes = bytes.strip_suffix(&[END_OF_TEXT]).unwrap_or(bytes);
     str::from_utf8(bytes).unwrap_or_else(|_| broken_invariant("a stored text is not UTF-8"))

@@ -21,11 +21,11 @@ use serde::de::DeserializeOwned;
 use self::key::Key;
 use crate::limits::Limits;
 
-/// An ordered map for metadata. A clone takes constant time, and a later change copies only the
-/// path to one entry. So views and savepoints cost the same however many machines there are.
+/// A persistent ordered map for metadata. A clone takes constant time, and a change copies only the
+/// path to one entry, so the cost of views and savepoints is independent of the number of machines.
 pub(crate) type SharedMap<K, V> = rpds::RedBlackTreeMapSync<K, V>;
 
-/// The set that corresponds to [`SharedMap`].
+/// A persistent ordered set, with the same cheap clones as [`SharedMap`].
 pub(crate) type SharedSet<T> = rpds::RedBlackTreeSetSync<T>;
 
 /// The table, with the limits on what may be stored in it.
@@ -37,7 +37,7 @@ pub(crate) struct Storage {
 
 impl Storage {
     pub(crate) fn new(table: Table, limits: Limits) -> Storage {
-        // Every command looks up an instance, so the table keeps them in a hash table.
+        // Keep instance records in a hash table, because every command looks one up.
         Storage { table: table.with_hashed_prefix(key::kind::INSTANCE), limits }
     }
 
@@ -81,7 +81,7 @@ impl Storage {
         self.table.delete(key.into());
     }
 
-    /// Reads the metadata that was saved under `key`, or returns that of an empty registry.
+    /// Reads the metadata saved under `key`, or returns the default value if there is none.
     pub(crate) fn load_metadata<T: DeserializeOwned + Default>(&self, key: &[u8]) -> io::Result<T> {
         let Some(bytes) = self.table.get(key)? else { return Ok(T::default()) };
         record::try_decode(&bytes).map_err(inconsistent)
@@ -90,15 +90,15 @@ impl Storage {
 
 /// Panics because the table holds something that this crate should not have written.
 ///
-/// The store has verified the checksum of whatever it returns, so this is a bug and not damage. The
+/// The store verifies checksums, so such data comes from a bug and not from disk corruption. The
 /// other nodes probably have the same data, and replacing the store would not help.
 #[track_caller]
 pub(crate) fn broken_invariant(what: &str) -> ! {
     panic!("the stored state breaks an invariant, which is a bug: {what}")
 }
 
-/// Like [`broken_invariant`], but returns an error, for loading metadata. Its kind is not
-/// `InvalidData`, because the node would treat that as disk corruption.
+/// Like [`broken_invariant`], but returns an error, for use while loading metadata. The error kind
+/// is not `InvalidData`, because the node would treat that as disk corruption.
 pub(crate) fn inconsistent(what: impl fmt::Display) -> io::Error {
     io::Error::other(format!("the stored state breaks an invariant, which is a bug: {what}"))
 }

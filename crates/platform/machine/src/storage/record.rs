@@ -13,14 +13,14 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::broken_invariant;
 
-/// The most bytes that are padded with zeros. Without a limit, a corrupt length could make decoding
-/// a list endless.
+/// The maximum number of missing bytes that the decoder reads as zeros. Without a limit, a corrupt
+/// length prefix could make the decoding of a list endless.
 const MAX_MISSING_BYTES: usize = 64;
 
-/// Guards a decoded record against being dropped with changes that were not saved.
+/// Panics if a decoded record is dropped with unsaved changes.
 ///
-/// The record cannot save itself on drop, because several changes share one write, and the last of
-/// them decides whether that write is a revision.
+/// A record cannot simply save itself on drop, because several changes share one write, and the
+/// last change decides whether that write creates a new revision.
 #[derive(Debug, Default)]
 pub(crate) struct SaveGuard {
     has_changes: bool,
@@ -43,7 +43,6 @@ impl Drop for SaveGuard {
     }
 }
 
-/// Appends a record to `out`.
 pub(crate) fn encode(record: &impl Serialize, out: &mut Vec<u8>) {
     postcard::serialize_with_flavor(record, Append(out)).expect("a Vec grows as needed");
 }
@@ -56,8 +55,8 @@ pub(crate) fn to_slice(record: &impl Serialize) -> Slice {
 
 /// Encodes a record for the table, and returns its key and its value.
 ///
-/// The two share one allocation. A lookup compares the key and then reads the value, so this also
-/// saves it a cache miss.
+/// The key and the value share one allocation. This also saves a cache miss in each lookup, which
+/// compares the key and then reads the value.
 pub(crate) fn to_entry(key: &[u8], record: &impl Serialize) -> (Slice, Slice) {
     let mut bytes = Vec::with_capacity(256);
     bytes.extend_from_slice(key);
@@ -66,7 +65,7 @@ pub(crate) fn to_entry(key: &[u8], record: &impl Serialize) -> (Slice, Slice) {
     (entry.slice(..key.len()), entry.slice(key.len()..))
 }
 
-/// Decodes a record, or its first fields.
+/// Decodes a record, or only its leading fields if `T` has fewer. Panics if it is malformed.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> T {
     try_decode(bytes).unwrap_or_else(|error| broken_invariant(&error.to_string()))
 }
@@ -76,8 +75,7 @@ pub(crate) fn try_decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> postcard::R
     T::deserialize(&mut postcard::Deserializer::from_flavor(source))
 }
 
-/// Decodes a text with one allocation. serde's own implementation goes through a `Box`, and needs
-/// two.
+/// Deserializes an `Arc<str>` with one allocation. serde's implementation needs two.
 pub(crate) fn shared_text<'a, D: Deserializer<'a>>(source: D) -> Result<Arc<str>, D::Error> {
     <&str>::deserialize(source).map(Arc::from)
 }

@@ -1,5 +1,5 @@
-//! The encoding of a context: a flat sequence of parts, in which a list or a map is followed by its
-//! contents. So serde does not recurse, and we can limit the depth of a damaged record.
+//! The encoding of an instance's context: a flat sequence of parts, with each list or map followed
+//! by its contents. serde thus never recurses, and the decoder can limit the nesting depth.
 
 use std::fmt;
 
@@ -19,13 +19,13 @@ pub(crate) enum Part<'a> {
     Timestamp(i64, u32),
     Duration(i64),
     Json(&'a str),
-    /// This many items follow.
+    /// The start of a list. This many items follow.
     List(usize),
-    /// This many pairs of a string and a value follow.
+    /// The start of a map. This many pairs of a string key and a value follow.
     Map(usize),
 }
 
-/// Passes the parts of a value to `write`, in order.
+/// Passes `value` to `write` as a flat sequence, with each list or map before its contents.
 pub(crate) fn flatten<'a, E>(
     value: &'a Data,
     write: &mut impl FnMut(Part<'a>) -> Result<(), E>,
@@ -85,7 +85,7 @@ impl<'de> Visitor<'de> for Context {
     }
 }
 
-/// Builds the value that starts with `first`, and takes its contents from `rest`.
+/// Decodes the value that starts with `first`. A list or a map reads its contents from `rest`.
 fn build<'de, A: SeqAccess<'de>>(
     first: Part<'de>,
     rest: &mut A,

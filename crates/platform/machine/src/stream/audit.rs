@@ -1,4 +1,4 @@
-//! Recounts streams, for tests.
+//! Audits streams: checks their counters and indexes against their records.
 
 use super::Streams;
 use super::head::{Head, StreamKey};

@@ -1,4 +1,4 @@
-//! The command that appends to a stream, and the checks that need no state.
+//! The command that appends to a stream, and its stateless validation.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::record::{RecordContent, StoredRecord};
 use crate::error::{CheckError, at_most, check_instance, malformed};
 
-/// The highest offset of an import. It leaves headroom below JavaScript's limit for exact integers.
+/// The highest stream offset that can be imported, well below JavaScript's largest exact integer.
 const MAX_IMPORTED_OFFSET: u64 = 1 << 52;
 
 /// Appends items to a stream, all or none. The instance's revision does not change.
@@ -28,7 +28,7 @@ pub struct AppendCommand {
     /// 1 to [`MAX_APPEND_ITEMS`] JSON texts, with at most [`MAX_ITEM_BYTES`] each and
     /// [`MAX_APPEND_BYTES`] together.
     pub items: Vec<String>,
-    /// The lease of a running task of the instance. The items then record that attempt.
+    /// The lease of a running task of the instance. If set, the items are tagged with its attempt.
     pub lease: Option<Lease>,
     /// The roles that the caller has for this machine. `None` stands for every role.
     pub roles: Option<Vec<String>>,
@@ -43,7 +43,7 @@ impl AppendCommand {
     }
 }
 
-/// Checks imported records, the first of which has `offset`.
+/// Validates the stream records of an import. `offset` is the offset of the first record.
 pub(crate) fn check_records(
     stream: &str,
     offset: u64,
@@ -67,7 +67,7 @@ pub(crate) fn check_records(
     check_items(records.iter().filter_map(StoredRecord::item))
 }
 
-/// Checks the streams of an imported instance.
+/// Validates the name and the offset range of each stream of an imported instance.
 pub(crate) fn check_extents(extents: &BTreeMap<String, StreamExtent>) -> Result<(), CheckError> {
     for (name, extent) in extents {
         check_stream(name)?;

@@ -1,4 +1,4 @@
-//! What is stored for a whole stream. A stream to which nothing was appended has no head.
+//! The *head* of a stream: the record with its offsets and sizes, created by the first write.
 
 use std::ops::Range;
 
@@ -11,10 +11,10 @@ use crate::storage::Storage;
 use crate::storage::key::{Key, kind, text_of};
 use crate::storage::record::decode;
 
-/// The logical size of a head with its index entry.
+/// The bytes that a stream counts against the storage quota, in addition to its records.
 const HEAD_BYTES: u64 = 128;
 
-/// Identifies a stream, even after the id of its instance was used again.
+/// Identifies a stream by its name and its instance's creation event, since ids can be reused.
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StreamKey<'a> {
     pub(crate) owner: EventId,
@@ -25,25 +25,25 @@ pub(crate) struct StreamKey<'a> {
 pub(crate) struct Head {
     /// The stream's id in the keys of its records, which keeps those keys short.
     pub(super) number: u64,
-    /// Neither its first offset nor its length exceeds its next offset.
+    /// The stream's offset range and length. `first_offset` and `length` are at most `next_offset`.
     pub(crate) extent: StreamExtent,
     /// The offsets that an import has reserved, and has yet to fill. They lie within `extent`.
     pub(super) missing: Range<u64>,
-    /// The client session of that import, if any. No other session may fill the offsets, because it
-    /// could be meant for an earlier instance with the same id.
+    /// The client session of the import that reserved `missing`. Other sessions may not fill those
+    /// offsets, because their records could be meant for an earlier instance with the same id.
     pub(super) import_session: Option<u128>,
-    /// How many of the stored records are items.
+    /// The number of stored records that are items, rather than markers for the end of an attempt.
     pub(super) stored_items: u64,
-    /// The logical size of the stored records.
+    /// The bytes that the stream's stored records count against the storage quota.
     pub(super) record_bytes: u64,
-    /// The time from which the oldest record's age counts. It is capped if a restore has set log
-    /// time back, or that record would keep all later ones from expiring.
+    /// The timestamp from which the age of the oldest record is measured. It is capped if a restore
+    /// sets log time back, because a record from the future would keep later ones from expiring.
     pub(super) oldest_ms: u64,
     /// The log index at which the stream was created, or last received a record.
     pub(crate) index: u64,
-    /// The attempts that have appended, and whose end is not written yet.
+    /// The number of task attempts that have appended to the stream and have no end record yet.
     pub(crate) open_attempts: u64,
-    /// The retention at the last append, so that housekeeping need not look up the machine.
+    /// The stream's `maxItems`, copied at each append so that retention needs no definition.
     pub(super) max_items: Option<u64>,
     pub(super) max_age_ms: Option<u64>,
 }
@@ -57,14 +57,14 @@ impl StreamKey<'_> {
         heads_of(self.owner).text(self.name)
     }
 
-    /// Identifies the stream in a cursor.
+    /// Returns a hash of the stream's identity, which ties a pagination cursor to this stream.
     pub(crate) fn fingerprint(self) -> u64 {
         u64::from_be_bytes(Hash::of(&[&*self.head_key()]).first())
     }
 }
 
 impl Head {
-    /// The head of a stream that has no records at the log index `index`.
+    /// Returns the metadata of a stream that has no records as of the log index `index`.
     pub(crate) fn empty_at(index: u64) -> Head {
         Head { index, ..Head::default() }
     }
@@ -73,7 +73,7 @@ impl Head {
         storage.get(&key.head_key()).map(|bytes| decode(&bytes))
     }
 
-    /// Reads all heads of an instance, with the names of their streams.
+    /// Reads the name and the metadata record of each stream of an instance.
     pub(crate) fn read_all(storage: &Storage, owner: EventId) -> Vec<(String, Head)> {
         let prefix = heads_of(owner);
         storage
@@ -95,7 +95,7 @@ impl Head {
         HEAD_BYTES + self.record_bytes
     }
 
-    /// Copies the retention that `definition` declares for the stream.
+    /// Copies the retention limits of the stream `name` from `definition` into this record.
     pub(super) fn adopt(&mut self, definition: &Definition, name: &str) {
         let declared = definition.stream(name).expect("the version declares the stream");
         self.max_items = declared.max_items;

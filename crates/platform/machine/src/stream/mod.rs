@@ -36,12 +36,12 @@ use self::retention::Due;
 use crate::quota::Quota;
 use crate::storage::Storage;
 
-/// Whether every item that was stored with the type `old` can be read as one of `new`.
+/// Whether stream items that were stored with the type `old` are all valid for the type `new`.
 pub(crate) fn admits_stored_items(new: &Field, old: &Field) -> bool {
     new.accepts_all(old) && adds_only_optional_members(new, old)
 }
 
-/// Whether all members that `new` adds are optional. Defaults do not apply to stored items.
+/// Whether all object members that `new` adds to `old` are optional. Stored items get no defaults.
 fn adds_only_optional_members(new: &Field, old: &Field) -> bool {
     if let Some(item) = new.item() {
         // A new map can replace an old object, so check its item type against each old member.
@@ -57,31 +57,31 @@ fn adds_only_optional_members(new: &Field, old: &Field) -> bool {
 /// Where a read of a stream starts.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum StreamStart {
-    /// At the oldest record that has not expired.
+    /// Starts at the oldest record that has not expired.
     Oldest,
-    /// At the record with this offset.
+    /// Starts at the record with this offset.
     Offset(u64),
-    /// Where an earlier page has ended.
+    /// Starts after the last record of an earlier page, given that page's cursor.
     After(StreamCursor),
 }
 
-/// The metadata of streams.
+/// The in-memory metadata that all streams share.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Streams {
     last_number: u64,
-    /// A lower bound for the index of due times. Scans start here, to skip the tombstones of
-    /// earlier steps.
+    /// A lower bound for the first entry in the index of stream expiry times. Scans start here, to
+    /// skip the tombstones of entries that were already deleted.
     first_due: Option<Due>,
     /// The sequence numbers of the deleted streams that still have records.
     deleted: Range<u64>,
-    /// A compaction ends only once the deleted streams below this number are gone.
+    /// A compaction waits until the deleted streams with lower sequence numbers are removed.
     awaited: u64,
     /// The machines and ids of the instances whose readers must be woken after the current command.
     #[serde(skip)]
     changed: Vec<(String, String)>,
 }
 
-/// Changes streams. Its fields are all that this module can touch.
+/// Write access to streams. It borrows only the parts of the state that this module may change.
 pub(crate) struct StreamWriter<'a> {
     streams: &'a mut Streams,
     storage: &'a mut Storage,

@@ -11,21 +11,21 @@ use crate::storage::key::{Key, kind, last_number};
 use crate::storage::record::decode;
 use crate::storage::{Storage, broken_invariant};
 
-/// The logical size of the key of a record.
+/// The bytes that the key of a stream record counts against the storage quota.
 const KEY_BYTES: usize = 16;
 
 /// A record of a stream, as stored and imported. Its offset is implied by its position.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StoredRecord {
-    /// When it was appended, in milliseconds since the Unix epoch.
+    /// When the record was appended, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The attempt that has appended the item, or that has ended.
+    /// The task attempt that appended the item, or whose end this record marks.
     pub attempt: Option<StreamAttempt>,
-    /// The item, or the end of the attempt.
+    /// The content of the record: an item, or a marker for the end of an attempt.
     pub content: RecordContent,
 }
 
-/// The two kinds of records.
+/// The content of a stream record.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RecordContent {
     /// An item, as JSON.

@@ -13,15 +13,15 @@ use crate::storage::record::{decode, to_slice};
 
 /// Expiry times are rounded up to this interval, so that one wake entry removes many records.
 const EXPIRY_INTERVAL_MS: u64 = 1_000;
-/// The work that an append spends on `maxItems`. It covers the largest append, unless that
-/// displaces much larger items. Housekeeping does the rest.
+/// The budget within which an append removes old records that exceed `maxItems`. It suffices unless
+/// the old items are much larger than the new ones. Background work removes any remaining excess.
 const EXCESS_BUDGET: usize = 30_000;
 
-/// What is left of a deleted stream.
+/// A deleted stream whose records background work has yet to remove.
 #[derive(Serialize, Deserialize)]
 pub(super) struct DeletedStream {
     pub(super) number: u64,
-    /// The offset at which removal resumes, to skip the tombstones of earlier steps.
+    /// The offset of the next record to remove. Scans start here, to skip earlier tombstones.
     first_offset: u64,
 }
 
@@ -51,8 +51,8 @@ fn removal_cost(record: &[u8]) -> usize {
 }
 
 impl Head {
-    /// Whether there are records to remove. Removal is in order, so it waits for an import to
-    /// finish.
+    /// Whether the stream has records that retention could remove. Records are removed in offset
+    /// order, so none can be removed while an import is incomplete.
     fn can_remove(&self) -> bool {
         self.missing.is_empty() && self.extent.first_offset < self.extent.next_offset
     }
@@ -61,7 +61,7 @@ impl Head {
         self.max_items.is_some_and(|max| self.stored_items > max)
     }
 
-    /// When the oldest record expires.
+    /// Returns when the stream's oldest record expires, or `None` if the stream has no maximum age.
     fn expiry_ms(&self) -> Option<u64> {
         self.oldest_ms.checked_add(self.max_age_ms?)
     }
@@ -85,8 +85,8 @@ impl Streams {
         }
     }
 
-    /// Makes a compaction wait for the removal of the streams deleted so far. It ignores later
-    /// deletions, which could delay it forever.
+    /// Makes the current compaction wait until the streams deleted so far are removed. Streams that
+    /// are deleted later are not awaited, because they could delay the compaction forever.
     pub(crate) fn await_deleted(&mut self) {
         self.awaited = self.deleted.end;
     }
@@ -97,7 +97,7 @@ impl Streams {
 }
 
 impl StreamWriter<'_> {
-    /// Deletes a stream, and frees its quota. Housekeeping removes its records.
+    /// Deletes a stream and frees its quota. Background work removes its records later.
     pub(crate) fn delete(&mut self, key: StreamKey<'_>, head: &Head) {
         self.write_head(key, Some(head), None);
         let deleted = DeletedStream { number: head.number, first_offset: head.extent.first_offset };
@@ -105,7 +105,7 @@ impl StreamWriter<'_> {
         self.streams.deleted.end += 1;
     }
 
-    /// Moves a stream within the index of due times.
+    /// Updates the stream's entry in the index of expiry times, for a change from `old` to `new`.
     pub(super) fn schedule(&mut self, key: StreamKey<'_>, old: Option<&Head>, new: Option<&Head>) {
         let [old, new] = [old, new].map(|head| head.and_then(Head::due));
         if old == new {
@@ -120,7 +120,7 @@ impl StreamWriter<'_> {
         }
     }
 
-    /// Applies `maxItems` after an append, and replaces the stored head `old` with `head`.
+    /// Removes old records beyond `maxItems`, then replaces the stream metadata `old` with `head`.
     pub(super) fn trim_and_write(
         &mut self,
         key: StreamKey<'_>,
@@ -135,7 +135,8 @@ impl StreamWriter<'_> {
         self.write_head(key, old, Some(head));
     }
 
-    /// Removes the oldest records while `is_due`, within the budget, but at least one.
+    /// Removes a stream's oldest records while `is_due` returns true, until the budget is used up.
+    /// The first record is removed even without budget, to guarantee progress.
     fn remove_while(&mut self, head: &mut Head, meter: &Meter, is_due: impl Fn(&Head) -> bool) {
         let now_ms = self.entry.timestamp_ms;
         let mut has_budget = true;
@@ -146,7 +147,8 @@ impl StreamWriter<'_> {
             let bytes = bytes.unwrap_or_else(|| broken_invariant("a stream lacks a record"));
             meter.charge(removal_cost(&bytes));
             let record: StoredRecord = decode(&bytes);
-            // Records from before a reset of log time keep one shared age, and expire together.
+            // Update the time of the oldest record. Records that a restore has left with future
+            // timestamps instead keep one shared time, and expire together.
             if removed_ms.is_some_and(|removed_ms| record.time_ms.min(removed_ms) <= now_ms) {
                 head.oldest_ms = record.time_ms.min(now_ms);
             }
@@ -162,7 +164,7 @@ impl StreamWriter<'_> {
         }
     }
 
-    /// Does one step of retention.
+    /// Removes the stream records that exceed an age or item limit, until the budget is used up.
     pub(crate) fn remove_expired(&mut self) {
         let now_ms = self.entry.timestamp_ms;
         let is_due =
@@ -201,7 +203,7 @@ impl StreamWriter<'_> {
         }
     }
 
-    /// Removes records within the budget, and returns the offset of the first that is left.
+    /// Removes a stream's records until the budget is used up. Returns the next offset, if any.
     fn remove_records(&mut self, stream: u64, from: u64) -> Option<u64> {
         let mut keys = Vec::new();
         let mut left = None;

@@ -1,4 +1,4 @@
-//! Adds records to a stream, and keeps its head, its retention and the quota consistent with them.
+//! Writes stream records, and updates the stream's metadata, its expiry time and the quota.
 
 use quorate_api::stream::{Appended, AttemptEnd, StreamAttempt, StreamExtent};
 use quorate_definition::Definition;
@@ -12,7 +12,7 @@ use crate::error::Reason;
 use crate::storage::record::to_slice;
 
 impl StreamWriter<'_> {
-    /// Appends at least one item. They must have been checked against `definition`.
+    /// Appends `items` to a stream. They must be non-empty, and validated against `definition`.
     pub(crate) fn append(
         &mut self,
         key: StreamKey<'_>,
@@ -40,7 +40,7 @@ impl StreamWriter<'_> {
         self.read_head(key).map_or(0, |head| head.extent.next_offset)
     }
 
-    /// Writes the end of an attempt that has appended, unless its instance has been deleted since.
+    /// Appends a record that marks the end of a task attempt, unless the stream has been deleted.
     pub(crate) fn end_attempt(
         &mut self,
         key: StreamKey<'_>,
@@ -54,8 +54,8 @@ impl StreamWriter<'_> {
         self.write_head(key, Some(&old), Some(&head));
     }
 
-    /// Creates the stream of an imported instance. Whatever is appended from now on comes after
-    /// the records of `extent`, however late those arrive.
+    /// Creates a stream for an imported instance, and reserves the offsets in `extent` for records
+    /// that are imported later. New appends go after the reserved range.
     pub(crate) fn reserve(
         &mut self,
         key: StreamKey<'_>,
@@ -76,7 +76,7 @@ impl StreamWriter<'_> {
         }
     }
 
-    /// Fills the next reserved offsets.
+    /// Stores imported records at the next reserved offsets of a stream, starting at `first`.
     pub(crate) fn import(
         &mut self,
         key: StreamKey<'_>,
@@ -92,7 +92,7 @@ impl StreamWriter<'_> {
             return Err(Reason::OffsetsNotReserved { missing: head.missing });
         }
         for (offset, mut record) in (first..).zip(records) {
-            // Cap the time, because one in the future would keep all later records from expiring.
+            // Cap the timestamp, because a future one would keep later records from expiring.
             record.time_ms = record.time_ms.min(self.entry.timestamp_ms);
             self.insert(&mut head, offset, &record);
             head.missing.start += 1;
@@ -135,7 +135,7 @@ impl StreamWriter<'_> {
         Head::read(self.storage, key)
     }
 
-    /// Replaces the stored head `old` with `new`. `None` stands for one that does not exist.
+    /// Replaces a stream's metadata record `old` with `new`. `None` means that there is no stream.
     pub(super) fn write_head(
         &mut self,
         key: StreamKey<'_>,

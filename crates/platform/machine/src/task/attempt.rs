@@ -26,8 +26,8 @@ impl<'a> Ending<'a> {
     pub(crate) fn effect(self) -> OutcomeKind {
         match self {
             Ending::Completed(_) => OutcomeKind::Completed,
-            // With this code, a client says that the handler succeeded but its output cannot be
-            // sent.
+            // A worker reports `OUTPUT_INVALID` if the handler succeeded but its output cannot be
+            // sent, so this failure counts as completed work.
             Ending::Failed { failure, .. } if failure.code() == error_code::OUTPUT_INVALID => {
                 OutcomeKind::Completed
             }
@@ -51,15 +51,15 @@ fn with_jitter(delay_ms: u64, task: &Task) -> u64 {
 }
 
 impl Task {
-    /// Returns a copy of the task whose `effect` includes the attempt that is ending.
+    /// Returns a copy of the task, with the known side effects of `ending` merged into `effect`.
     pub(crate) fn after(&self, ending: Ending<'_>) -> Task {
         Task { effect: self.effect.max(ending.effect()), ..self.clone() }
     }
 }
 
 impl TaskWriter<'_> {
-    /// Adds the ending attempt to the queue's statistics. Returns the task's recent attempts, with
-    /// this one appended.
+    /// Records the end of the task's current attempt in the queue's statistics. Returns the task's
+    /// recent attempts, including the current one.
     pub(crate) fn close_attempt(&mut self, task: &Task, ending: Ending<'_>) -> Vec<Attempt> {
         let terms = task.terms().expect("an attempt has a lease");
         let tasks = &mut *self.tasks;
@@ -87,8 +87,8 @@ impl TaskWriter<'_> {
         recent
     }
 
-    /// Makes a task ready again if it was released, or has attempts left. Returns `None` if the
-    /// attempt that is ending is its last.
+    /// Requeues a task that its worker released, or that failed and may be retried. Returns `None`,
+    /// and changes nothing, if the task gets no further attempt.
     pub(crate) fn schedule_next_attempt(
         &mut self,
         old: &Task,
@@ -111,8 +111,8 @@ impl TaskWriter<'_> {
                 if old.attempt < retry.attempts =>
             {
                 error = Some(to_slice(failure));
-                // The task becomes a suspect if its lease expired and the worker gave no sign of
-                // life.
+                // Mark the task as a suspect if its lease expired, unless a renewal after the
+                // timeout has shown that the worker is alive.
                 new.is_suspect = old.terms().is_some_and(|terms| {
                     let has_run_out =
                         self.tasks.lease_end_ms(old.queue, terms) <= self.tasks.lease_now_ms();

@@ -1,4 +1,4 @@
-//! Recounts the queues and indexes of tasks.
+//! Audits tasks: checks the counters and indexes of the queues against the task records.
 
 use std::collections::BTreeSet;
 

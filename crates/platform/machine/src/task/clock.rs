@@ -13,7 +13,7 @@ use crate::limits::Limits;
 use crate::suspension::Suspensions;
 use crate::test_clock::PendingWork;
 
-/// The lease clock, which follows log time. It exists only if there is a test clock.
+/// The clock for leases while a test clock is in use. It follows log time, so leases still expire.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct LeaseClock {
     now_ms: u64,
@@ -22,24 +22,24 @@ pub(super) struct LeaseClock {
 }
 
 impl Tasks {
-    /// The clock on which leases and the `timeout` of attempts end, in milliseconds.
+    /// Returns the current time of the clock on which leases and attempt timeouts expire.
     pub(super) fn lease_now_ms(&self) -> u64 {
         self.lease_clock.map_or(self.now_ms(), |clock| clock.now_ms)
     }
 
-    /// The time that the lease clock would show if the next entry had the timestamp `log_ms`.
+    /// Returns the time that would apply to leases in a log entry with the timestamp `log_ms`.
     pub(super) fn lease_time_at(&self, log_ms: u64) -> u64 {
         self.lease_clock.map_or(self.time_at(log_ms), |clock| clock.now_ms.max(log_ms))
     }
 
-    /// Converts a time on the lease clock to the task clock, to show or record it.
+    /// Converts a lease time to the clock of other task times. They differ only under a test clock.
     pub(super) fn task_time(&self, time_ms: u64) -> u64 {
         let Some(clock) = self.lease_clock else { return time_ms };
         self.now_ms().saturating_add(time_ms.saturating_sub(clock.now_ms))
     }
 
-    /// Advances the lease clock to `log_ms`. If a lease may have expired, every queue with leases
-    /// becomes due; processing the queue then schedules its next expiry.
+    /// Advances the real-time clock for leases to `log_ms`. If a lease may have expired, marks
+    /// every queue with leases as due, so that a wake entry checks and reschedules the queue.
     pub(super) fn advance_lease_clock(&mut self, log_ms: u64) {
         let clock = self.lease_clock.get_or_insert_default();
         let now_ms = clock.now_ms.max(log_ms);
@@ -54,7 +54,7 @@ impl Tasks {
         }
     }
 
-    /// Like [`wake_by`](Self::wake_by), for a time on the lease clock.
+    /// Like [`wake_by`](Self::wake_by), for a lease expiry, which ignores the test clock.
     pub(super) fn wake_for_lease(&mut self, id: QueueId, time_ms: u64) {
         match &mut self.lease_clock {
             Some(clock) => clock.due_ms = Some(clock.due_ms.unwrap_or(time_ms).min(time_ms)),

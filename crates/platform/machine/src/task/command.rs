@@ -1,7 +1,7 @@
 //! The task commands of workers and operators, and their conversion from request bodies.
 //!
-//! The log stores these types as they are declared, without tags. So never change or reorder a
-//! field or a variant; add a variant, and use it from a new feature level on.
+//! The log stores these types without field tags, so never change or reorder a field or a variant.
+//! Add a new variant instead, and use it only at a new feature level.
 
 use std::fmt;
 
@@ -29,30 +29,30 @@ pub const MAX_DELAY_MS: u64 = 3_650 * 24 * 60 * 60 * 1_000;
 pub struct TaskCommand {
     /// The machine's name.
     pub machine: String,
-    /// What to do.
+    /// The operation to perform on the machine's tasks.
     pub operation: Operation,
 }
 
 /// What a [`TaskCommand`] does.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Operation {
-    /// Ends attempts, and then starts new ones.
+    /// Applies a worker's reports of finished attempts, and then leases new tasks to the worker.
     Poll {
-        /// At most [`api::MAX_REPORTS`] outcomes.
+        /// The outcomes of finished attempts; at most [`api::MAX_REPORTS`].
         reports: Vec<Report>,
         /// The tasks to start, if any.
         request: Option<LeaseRequest>,
     },
     /// Extends at most [`api::MAX_RENEWALS`] leases.
     Renew(Vec<Renewal>),
-    /// Completes a task as a step of a transaction. The reply is that of a proposal, and a
-    /// rejection leaves the task running.
+    /// Completes a task as a step of a transaction. The reply has the same form as for a proposal.
+    /// If the step is rejected, the task keeps running.
     Complete {
         /// The lease of the attempt.
         lease: Lease,
         /// What the handler returned.
         output: Output,
-        /// As in a [`Report`].
+        /// Whether one of the attempt's stream appends failed, as in a [`Report`].
         append_failed: bool,
     },
 
@@ -60,19 +60,19 @@ pub enum Operation {
     Update {
         /// The name of the task.
         task: String,
-        /// Whether to pause or to resume it; `None` does neither.
+        /// `Some(true)` pauses the queue, `Some(false)` resumes it, and `None` does neither.
         paused: Option<bool>,
-        /// Replaces all earlier overrides.
+        /// Limits that override those of the definition. If set, they replace earlier overrides.
         overrides: Option<FlowLimits>,
     },
     /// Pauses (`true`) or resumes all queues of the machine, and those that later versions add.
     Pause(bool),
-    /// Makes delayed tasks and waiting suspects ready immediately. They keep their inputs and their
-    /// attempt counts.
+    /// Retries tasks immediately, if they wait for a delay or are queued as suspects. The tasks
+    /// keep their inputs and their attempt counts.
     Retry {
         /// Selects only the tasks with this name.
         task: Option<String>,
-        /// At most [`api::MAX_RETRIED_IDS`] tasks.
+        /// The ids of the tasks to retry; at most [`api::MAX_RETRIED_IDS`].
         ids: Vec<TaskId>,
     },
 }
@@ -82,10 +82,10 @@ pub enum Operation {
 pub struct LeaseRequest {
     /// The worker's id: 1 to [`api::MAX_WORKER_BYTES`] bytes, without control characters.
     pub worker: String,
-    /// The names of 1 to [`api::MAX_POLL_NAMES`] tasks, served round-robin. At least one must
-    /// exist.
+    /// The names of the tasks that the worker can run: 1 to [`api::MAX_POLL_NAMES`], of which at
+    /// least one must exist. Their queues are served round-robin.
     pub tasks: Vec<String>,
-    /// The most tasks to start, from 1 to [`api::MAX_POLL_TASKS`].
+    /// The maximum number of tasks to start, from 1 to [`api::MAX_POLL_TASKS`].
     pub max: u32,
     /// Starts only tasks with this key.
     pub key: Option<String>,
@@ -96,9 +96,9 @@ pub struct LeaseRequest {
 pub struct Report {
     /// The lease of the attempt.
     pub lease: Lease,
-    /// How it ended.
+    /// How the attempt ended.
     pub action: Action,
-    /// Whether an append of the attempt has failed, so that its records are incomplete.
+    /// Whether one of the attempt's stream appends failed, so that its records are incomplete.
     pub append_failed: bool,
 }
 
@@ -113,7 +113,7 @@ pub enum Action {
         error: HandlerError,
         /// Whether the error is permanent, so that the task is not retried.
         permanent: bool,
-        /// The wait before the next attempt, instead of that of the retry policy.
+        /// The delay before the next attempt. If set, it overrides the task's retry policy.
         delay_ms: Option<u64>,
     },
     /// The handler returned the task to the queue. This does not count as an attempt.
@@ -130,15 +130,15 @@ pub enum Output {
     None,
     /// At most [`MAX_OUTPUT_BYTES`] of JSON. Invalid JSON fails only its own task.
     Json(String),
-    /// The size in bytes of an output that was too large for the log. The success must still be
-    /// recorded, or the work would be repeated.
+    /// The output was too large for the log, and only its size in bytes is kept. The handler's
+    /// success must still be recorded, or a retry would repeat the work.
     TooLarge(u64),
 }
 
 /// One lease to extend.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Renewal {
-    /// The lease.
+    /// The lease to extend.
     pub lease: Lease,
     /// Replaces the task's progress: JSON of at most [`api::MAX_PROGRESS_BYTES`].
     pub progress: Option<String>,
@@ -255,8 +255,8 @@ impl FlowLimits {
     }
 }
 
-/// Checks only the length of a task name, because a rejection echoes the name. Any other invalid
-/// name is reported as not found.
+/// Checks the length of a task name, because a rejection echoes the name. No other check is needed:
+/// a name that is invalid in another way is reported as not found.
 fn check_task(name: &str) -> Result<(), CheckError> {
     check_count("length of a task's name", name.len(), 1, MAX_NAME_BYTES)
 }

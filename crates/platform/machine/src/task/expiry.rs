@@ -1,5 +1,5 @@
-//! The background work of a queue: expires leases, delays and the starts in the rate limit's
-//! window, and rechecks keys after the limits have changed.
+//! The background work of a task queue: expires leases, ends delays, slides the rate limit's
+//! window, and rechecks which task keys are eligible after the queue's limits have changed.
 //!
 //! Wake entries do this work in bounded steps. A poll first runs one step for its own queues, so
 //! that a busy worker is not slowed down by late wake entries.
@@ -19,9 +19,9 @@ use crate::storage::key::{Key, last_number, second_last_number, text_of};
 struct Expiring {
     prefix: Key,
     len: u64,
-    /// How long after the time in its key an entry expires.
+    /// The time to add to the timestamp in an index entry's key, to get the entry's expiry time.
     after_ms: u64,
-    /// No entry expires before this.
+    /// A lower bound on the expiry time of all index entries, for the grace period after an outage.
     earliest_ms: u64,
     /// The current time, on the same clock as the times in the index.
     now_ms: u64,
@@ -65,8 +65,8 @@ impl TaskReader<'_> {
         }
     }
 
-    /// Returns when the first entry of `index` expires, but never a past time. A queue with a
-    /// backlog thus goes behind the other due queues, and cannot starve them.
+    /// Returns when the first entry of `index` expires, but no earlier than now. A queue with a
+    /// backlog is thus scheduled behind other due queues, and cannot starve them.
     fn next_expiry_ms(&self, index: &Expiring) -> Option<u64> {
         if index.len == 0 {
             return None;
@@ -76,8 +76,8 @@ impl TaskReader<'_> {
         Some(index.expiry_ms(&entry).max(index.now_ms))
     }
 
-    /// Reads the expired entries, up to the limit for one step. If the machine was deleted, all
-    /// entries count as expired.
+    /// Reads at most `max_tasks_per_step` expired entries of `index`. If the queue's machine was
+    /// deleted, all entries count as expired.
     fn expired(&self, id: QueueId, index: &Expiring) -> Vec<(Slice, Slice)> {
         if index.len == 0 {
             return Vec::new();
@@ -92,15 +92,15 @@ impl TaskReader<'_> {
 }
 
 impl TaskWriter<'_> {
-    /// Runs one step of the background work that touches no instance: key rechecks and rate
-    /// windows.
+    /// Runs one batch of the queue's background work that touches no instance: rechecks which task
+    /// keys are eligible, and drops old starts from the rate limit's window.
     pub(crate) fn update_keys(&mut self, id: QueueId) {
         self.recheck_keys(id);
         self.expire_starts(id);
     }
 
-    /// Makes a scheduled task ready. For a leased task, returns the failure with which the caller
-    /// must end the attempt.
+    /// Handles a task whose delay or lease has expired. A delayed task becomes ready. For a leased
+    /// task, returns the failure with which the caller must end the attempt.
     pub(crate) fn expire(&mut self, task: &Task) -> Option<Failure> {
         if let Phase::Scheduled { ready_ms } = task.phase {
             let phase = Phase::Ready { ready_ms, sequence: self.tasks.next_sequence() };

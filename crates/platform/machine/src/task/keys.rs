@@ -45,11 +45,11 @@ pub(crate) type QueueId = u64;
 /// or renewing a lease copies none of them.
 #[derive(Copy, Clone, Debug)]
 pub(super) enum Part {
-    /// The input as JSON. It is missing if its expression failed.
+    /// The task's input as JSON. It is missing if the input expression failed to evaluate.
     Input,
     /// The progress that a worker last reported, as JSON.
     Progress,
-    /// The JSON that a worker reported, if it could not be applied.
+    /// The output that a worker reported, as JSON. It is stored only if it could not be applied.
     Output,
     /// The last [`Failure`](super::Failure).
     Error,
@@ -63,7 +63,7 @@ impl Part {
 }
 
 /// Separates ready suspects (tasks that may have crashed a worker) from other ready tasks, so that
-/// a poll that may not start a suspect never has to skip over them.
+/// a poll that is not allowed to start a suspect never has to skip over them.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(super) enum Lane {
     Regular,
@@ -74,7 +74,7 @@ impl Lane {
     pub(super) const ALL: [Lane; 2] = [Lane::Regular, Lane::Suspects];
 }
 
-/// One value for each [`Lane`].
+/// One value for each [`Lane`]: one for regular tasks, and one for suspects.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct PerLane<T>([T; Lane::ALL.len()]);
 
@@ -100,7 +100,7 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// Returns bytes that sort as positions do.
+    /// Encodes the position for a table key, so that byte order equals the order of positions.
     pub(super) fn to_bytes(self) -> [u8; 16] {
         let priority = (self.priority.0 ^ i64::MAX).cast_unsigned();
         (u128::from(priority) << 64 | u128::from(self.sequence)).to_be_bytes()
@@ -135,8 +135,8 @@ pub(super) fn ready(queue: QueueId, lane: Lane, key: &str) -> Key {
     Key::new(READY).short_number(queue).bytes(&[lane as u8]).text(key)
 }
 
-/// The key prefix of a rotation. The lane is encoded in the kind byte, because one more byte would
-/// make the keys too long to be stored inline.
+/// Returns the table key prefix of a queue's rotation. Regular tasks and suspects differ in the
+/// first byte, because an extra byte for `lane` would make the keys too long to be stored inline.
 pub(super) fn rotation(queue: QueueId, lane: Lane) -> Key {
     let kind = match lane {
         Lane::Regular => ROTATION,
@@ -161,7 +161,7 @@ pub(super) fn by_worker(queue: QueueId, worker: &str) -> Key {
     Key::new(BY_WORKER).short_number(queue).text(worker)
 }
 
-/// Decodes the position at the end of a table key.
+/// Decodes the priority and the sequence number at the end of a table key.
 pub(super) fn position_of(key: &[u8]) -> Position {
     let priority = Reverse(second_last_number(key).cast_signed() ^ i64::MAX);
     Position { priority, sequence: last_number(key) }

@@ -54,7 +54,7 @@ impl TaskWriter<'_> {
         terms.expires_ms = self.tasks.lease_end_ms(old.queue, terms);
         terms.is_renewed_late = has_timed_out;
         let expires_in_ms = terms.expires_ms - now_ms;
-        // A suspect is cleared once its worker has survived it for one lease period.
+        // Clear `is_suspect` once the worker has run the task for a whole lease period.
         let is_cleared = terms.started_ms.saturating_add(terms.lease_ms) <= self.tasks.now_ms();
         new.is_suspect &= !is_cleared;
         let progress = renewal.progress.as_ref().map(|text| (Part::Progress, text.as_bytes()));
@@ -64,9 +64,9 @@ impl TaskWriter<'_> {
         RenewalResult { status, expires_in_ms }
     }
 
-    /// Moves an apparently expired task to its real expiry time in the index, if an outage has
-    /// extended its lease, and returns whether it did. This affects only a lease that is longer
-    /// than others in its queue and has not been renewed since the outage.
+    /// If an outage has extended the task's lease beyond its indexed expiry time, reindexes the
+    /// task at the new time and returns true. This is needed only for a lease that is longer than
+    /// others in its queue and has not been renewed since the outage.
     pub(crate) fn postpone_expiry(&mut self, old: &Task) -> bool {
         let Some(terms) = old.terms() else { return false };
         let end_ms = self.tasks.lease_end_ms(old.queue, terms);

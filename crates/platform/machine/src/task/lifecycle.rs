@@ -18,15 +18,13 @@ use crate::job::{Declaration, ItemKey};
 use crate::storage::broken_invariant;
 use crate::storage::record::to_slice;
 
-/// A task that is to be created.
 pub(crate) struct NewTask<'a> {
-    /// The epoch of the entry that creates the task.
+    /// The epoch (random id of the Raft term) of the log entry that creates the task.
     pub(crate) epoch: u64,
     pub(crate) instance: &'a Address,
     pub(crate) name: &'a str,
     /// The path of the invoking state.
     pub(crate) state: Arc<str>,
-    /// The wait before the task is ready.
     pub(crate) delay_ms: u64,
     pub(crate) item: ItemKey,
     pub(crate) declaration: Declaration,
@@ -46,7 +44,7 @@ impl Template<'_> {
     }
 }
 
-/// The key and the priority of a task, which its undo task inherits.
+/// The key and the priority of a task. The task that compensates for it in a saga inherits both.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Placement {
     key: Arc<str>,
@@ -58,8 +56,8 @@ impl Task {
         Placement { key: Arc::clone(&self.key), priority: self.priority }
     }
 
-    /// The task's outcome if it ended now. For a released task it is unknown, because the handler
-    /// may have begun the work.
+    /// Returns the outcome that the task would have if it ended now. If workers have only released
+    /// the task, the outcome is unknown, because a handler may have begun the work.
     pub(crate) fn outcome(&self) -> OutcomeKind {
         let was_released = self.effect == OutcomeKind::NotStarted && self.starts > 0;
         if was_released { OutcomeKind::Unknown } else { self.effect }
@@ -78,8 +76,8 @@ impl Arguments {
         Arguments { key, priority, input: Ok(input) }
     }
 
-    /// Evaluates the task's expressions. The key comes first, so that a task with a bad input still
-    /// blocks the later tasks of its key if they are `ordered`.
+    /// Evaluates the task's key, priority and input. The key is evaluated first, so that in an
+    /// `ordered` queue, a task whose input fails still blocks the later tasks of its key.
     pub(crate) fn evaluate(template: Template<'_>) -> Arguments {
         let task = template.declared.work.task().expect("the items are tasks");
         let key = match task.eval_key(&template.scope) {
@@ -97,15 +95,15 @@ impl Arguments {
         Arguments { key, priority: 0, input: Err(error.into()) }
     }
 
-    /// Fails if one of the expressions has failed.
+    /// Returns an error if the task's key, priority or input failed to evaluate.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         self.input.as_ref().map(drop).map_err(Failure::clone)
     }
 }
 
 impl TaskWriter<'_> {
-    /// Creates a task, and returns its number. If its arguments are invalid, it starts out as
-    /// failed.
+    /// Creates a task, and returns its number. If `arguments` failed to evaluate, the task is
+    /// created in the failed status.
     pub(crate) fn create(&mut self, new: NewTask<'_>, arguments: Arguments) -> u64 {
         let queue = self.tasks.find(&new.instance.machine, new.name);
         let mut task = Task {
@@ -154,14 +152,13 @@ impl TaskWriter<'_> {
         true
     }
 
-    /// Makes a failed task ready, with a fresh set of attempts.
+    /// Makes a failed task ready again, and resets its attempt count.
     pub(crate) fn retry(&mut self, old: &Task) {
         let phase = self.tasks.ready_in(0);
         let new = Task { phase, attempt: 0, is_suspect: false, ..old.clone() };
         self.write_task_with_parts(Some(old), new, [(Part::Output, &[][..])]);
     }
 
-    /// Adds a success to the statistics of the task's queue.
     pub(crate) fn count_completed(&mut self, task: &Task) {
         self.tasks.queue_mut(task.queue).statistics.completed += 1;
     }

@@ -96,7 +96,6 @@ pub use crate::error::{Failure, HandlerError, MAX_OUTPUT_BYTES};
 use crate::quota::Quota;
 use crate::storage::Storage;
 
-/// Reads tasks.
 #[derive(Copy, Clone)]
 pub(crate) struct TaskReader<'a> {
     tasks: &'a Tasks,
@@ -104,7 +103,7 @@ pub(crate) struct TaskReader<'a> {
     meter: &'a Meter,
 }
 
-/// Changes tasks. Its fields are all that this module can touch.
+/// Write access to tasks. It borrows only the parts of the state that this module may change.
 pub(crate) struct TaskWriter<'a> {
     tasks: &'a mut Tasks,
     storage: &'a mut Storage,

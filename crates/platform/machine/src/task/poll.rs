@@ -14,15 +14,16 @@ use super::{TaskReader, TaskWriter};
 use crate::error::PAGE_BYTES;
 
 /// A poll's cached view of one queue. Seeks dominate the cost of starting a task, so the poll reads
-/// the front of the rotation once, and keeps this copy up to date.
+/// the first entries of the queue's rotation once, and keeps that copy up to date.
 struct Source {
     queue: QueueId,
-    /// The sequence number of the queue's last start for this kind of poll. The lowest goes next.
+    /// The sequence number of the last task start in this queue. The poll serves the queue with the
+    /// lowest number next.
     last_start: u64,
     front: BTreeMap<Position, Arc<str>>,
-    /// The number of further starts for which `front` is sure to match the stored rotation.
+    /// How many more tasks can start before the cached keys in `front` must be read again.
     starts_left: usize,
-    /// The queue's `changed` after the last start. Any other change invalidates `front`.
+    /// The queue's change counter when `front` was last updated. A mismatch means `front` is stale.
     changed: u64,
     /// How many more tasks the poll may start from this queue, even if it has more free slots.
     allowance: u64,
@@ -35,13 +36,13 @@ pub(crate) struct Poll<'a> {
     epoch: u64,
     sources: Vec<Source>,
     leases: Vec<Lease>,
-    /// The size of the started tasks' inputs and progress in the response, in bytes.
+    /// The total size of the inputs and progress of the tasks that the poll has started, in bytes.
     bytes: usize,
 }
 
 /// The queue and the key in which a poll has found its next task.
 pub(crate) struct TaskLocation {
-    /// An index into the sources of the poll.
+    /// The index of the task's queue in `Poll::sources`.
     source: usize,
     key_state: KeyState,
 }
@@ -51,7 +52,7 @@ impl Poll<'_> {
         self.leases.len() == self.request.max as usize || self.bytes >= PAGE_BYTES
     }
 
-    /// Starts no further task from the queue of `location`.
+    /// Excludes the queue of `location` from the rest of this poll.
     pub(crate) fn skip_queue(&mut self, location: &TaskLocation) {
         self.sources.remove(location.source);
     }
@@ -87,7 +88,7 @@ impl TaskWriter<'_> {
                     TaskLocation { source, key_state },
                 ));
             }
-            // The key can start nothing, because the limits have changed. Update the rotation.
+            // The task key is no longer eligible, because limits have changed. Update the rotation.
             KeyWriter::new(self.reborrow(), id, &key).finish();
             poll.sources[source].changed = self.tasks.queue(id).changed;
             if self.meter.is_exhausted() {
@@ -137,7 +138,7 @@ impl TaskWriter<'_> {
 }
 
 impl TaskReader<'_> {
-    /// Sets up a poll. `allowances` maps each requested queue to the most tasks to start from it.
+    /// Creates the state of a poll. `allowances` limits how many tasks it may start per queue.
     pub(crate) fn begin_poll<'a>(
         &self,
         request: &'a LeaseRequest,
@@ -168,7 +169,7 @@ impl TaskReader<'_> {
         }
     }
 
-    /// Pops the next key in round-robin order from one source of a poll.
+    /// Pops the next task key in round-robin order from the queue at `poll.sources[source]`.
     fn next_key(&self, poll: &mut Poll<'_>, source: usize) -> Option<(Lane, Arc<str>)> {
         let share = (poll.request.max as usize - poll.leases.len()).div_ceil(poll.sources.len());
         let source = &mut poll.sources[source];
@@ -184,13 +185,13 @@ impl TaskReader<'_> {
             let front = self.rotation_front(source.queue, Lane::Regular, only, source.starts_left);
             source.front = front.into_iter().collect();
         }
-        // A suspect goes first within its priority, because it has few chances to start.
+        // Prefer a suspect to regular tasks of the same priority, since few polls can accept one.
         if self.has_suspect_for(source.queue, &poll.worker)
             && let Some((position, key)) =
                 self.rotation_front(source.queue, Lane::Suspects, only, 1).pop()
             && source.front.keys().next().is_none_or(|first| position.priority <= first.priority)
         {
-            // Invalidate `front`: the start may also remove this key from the regular rotation.
+            // Discard the cached keys: starting the suspect may make its key ineligible.
             source.starts_left = 0;
             return Some((Lane::Suspects, key));
         }

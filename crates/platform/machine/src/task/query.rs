@@ -19,8 +19,8 @@ use crate::events::Attempt;
 use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, second_last_number};
 
-/// The deepest nesting of progress and outputs that is shown. JSON parsers limit depth, so one
-/// deeper value would keep a client from reading any task in the response.
+/// The maximum nesting depth of task progress and output that queries return. JSON parsers limit
+/// depth, so one deeper value would keep a client from parsing the whole response.
 const MAX_SHOWN_DEPTH: usize = 64;
 /// The order in which tasks are listed: those that may need attention come before the backlog.
 const LISTED_STATUSES: [TaskStatus; 5] = [
@@ -34,17 +34,16 @@ const LISTED_STATUSES: [TaskStatus; 5] = [
 /// Change counters that tell a long poll when to query again. Compare them only for equality.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct TaskChanges {
-    /// Changes whenever the result of [`View::startable_tasks`](crate::View::startable_tasks) may.
+    /// Changes whenever [`View::startable_tasks`](crate::View::startable_tasks) may have changed.
     pub queues: u64,
-    /// Changes whenever the result of [`View::cancelled_leases`](crate::View::cancelled_leases)
-    /// may.
+    /// Changes whenever [`View::cancelled_leases`](crate::View::cancelled_leases) may have changed.
     pub cancellations: u64,
 }
 
-/// A key's position among the keys that wait for a slot in a queue. Earlier turns sort first.
+/// A task key's round-robin position among the keys that wait for a slot. Earlier ones sort first.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Turn {
-    /// Whether another key is first in the rotation. That key may have no worker polling for it.
+    /// Whether a different task key is first in the queue's rotation, even if no worker polls it.
     pub is_behind: bool,
     position: Position,
 }
@@ -52,7 +51,7 @@ pub struct Turn {
 /// A pagination cursor for the list of tasks.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct ListCursor {
-    /// An index into [`LISTED_STATUSES`].
+    /// The task status at which the listing resumes, as an index into [`LISTED_STATUSES`].
     status: u64,
     queue: QueueId,
     rank: u64,
@@ -72,7 +71,6 @@ impl ListCursor {
 }
 
 impl TaskReader<'_> {
-    /// Implements [`View::task_changes`](crate::View::task_changes).
     pub(crate) fn task_changes(&self, machine: &str) -> TaskChanges {
         let mut changes = TaskChanges::default();
         for (_, queue) in self.tasks.of_machine(machine) {
@@ -85,7 +83,6 @@ impl TaskReader<'_> {
         changes
     }
 
-    /// Implements [`View::turn`](crate::View::turn).
     pub(crate) fn turn(
         &self,
         machine: &str,
@@ -108,7 +105,6 @@ impl TaskReader<'_> {
         reading(|| Ok(request.tasks.iter().filter_map(turn_in).min()))
     }
 
-    /// Implements [`View::startable_tasks`](crate::View::startable_tasks).
     pub(crate) fn startable_tasks(
         &self,
         machine: &Machine,
@@ -136,7 +132,7 @@ impl TaskReader<'_> {
         })
     }
 
-    /// Whether a poll could start a suspect in addition to the other tasks of its key.
+    /// Whether `request` could start a suspect in addition to the regular tasks of the same key.
     fn can_add_suspect(&self, id: QueueId, request: &LeaseRequest) -> bool {
         if !self.has_suspect_for(id, &request.worker) {
             return false;
@@ -150,7 +146,6 @@ impl TaskReader<'_> {
                 || state.capacity(queue, Lane::Regular) < state.free_slots(queue))
     }
 
-    /// Implements [`View::has_suspect_for`](crate::View::has_suspect_for).
     pub(crate) fn machine_has_suspect_for(
         &self,
         machine: &str,
@@ -176,7 +171,6 @@ impl TaskReader<'_> {
         found
     }
 
-    /// Implements [`View::leased_tasks`](crate::View::leased_tasks).
     pub(crate) fn leased_tasks(
         &self,
         machine: &str,
@@ -207,7 +201,6 @@ impl TaskReader<'_> {
         reading(|| Ok(leases.iter().filter_map(describe).collect()))
     }
 
-    /// Implements [`View::cancelled_leases`](crate::View::cancelled_leases).
     pub(crate) fn cancelled_leases(
         &self,
         machine: &str,
@@ -222,7 +215,6 @@ impl TaskReader<'_> {
         reading(|| Ok(leases.take(api::MAX_RENEWALS).collect()))
     }
 
-    /// Implements [`View::task`](crate::View::task).
     pub(crate) fn task(&self, machine: &str, id: TaskId) -> Result<api::Task, QueryError> {
         reading(|| {
             let task = self.task_of(machine, id.number).filter(|task| task.id() == id);
@@ -237,7 +229,6 @@ impl TaskReader<'_> {
         })
     }
 
-    /// Implements [`View::list_tasks`](crate::View::list_tasks).
     pub(crate) fn list_tasks(
         &self,
         machine: &Machine,
@@ -293,7 +284,6 @@ impl TaskReader<'_> {
         })
     }
 
-    /// Implements [`View::task_queues`](crate::View::task_queues).
     pub(crate) fn task_queues<'a>(
         &self,
         machine: &str,
@@ -373,8 +363,8 @@ impl TaskReader<'_> {
         Some(input.unwrap_or_else(|_| broken_invariant("invalid input of a task")))
     }
 
-    /// Parses JSON that a worker sent and `apply` stored unvalidated. `None` if invalid or too
-    /// deep.
+    /// Parses a task's progress or output, which is stored as the worker sent it. Returns `None` if
+    /// it is missing, is invalid JSON, or is nested too deeply.
     fn json_part(&self, task: &Task, part: Part) -> Option<Value> {
         let value = serde_json::from_slice(&self.read_part(task, part)?).ok()?;
         (depth(&value) <= MAX_SHOWN_DEPTH).then_some(value)

@@ -25,32 +25,32 @@ use crate::storage::{SharedMap, SharedSet, Storage, broken_invariant};
 use crate::suspension::Suspensions;
 use crate::test_clock::TestClock;
 
-/// The metadata of tasks: all queues. A clone is cheap.
+/// The in-memory metadata of all task queues. Cheap to clone.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Tasks {
     #[serde(with = "crate::storage::record::map")]
     queues: SharedMap<QueueId, Queue>,
     #[serde(with = "crate::storage::record::map")]
     by_machine: SharedMap<Arc<str>, QueuesByName>,
-    /// The `due_ms` of each queue that has one.
+    /// The queues that need a wake entry, sorted by the time at which they are due.
     #[serde(skip)]
     due: SharedSet<(u64, QueueId)>,
     last_number: u64,
     last_sequence: u64,
     now_ms: u64,
-    /// How far `now_ms` is ahead of log time.
+    /// How far the task clock `now_ms` is ahead of log time, after a restore has set log time back.
     offset_ms: u64,
     pub(super) lease_clock: Option<LeaseClock>,
-    /// The epoch of the last entry. Each leader has its own.
+    /// The epoch of the last log entry. It differs for each leader, so a change means an election.
     epoch: u64,
-    /// The time of the first entry after the last election or freeze.
+    /// When the last outage (a leader election or a stall) ended. Leases are extended from then.
     outage_end_ms: u64,
     /// The sequence number at which a worker last acquired or gave up the lease of a suspect.
     pub(super) suspects_changed: u64,
     /// The machines whose new queues start out paused.
     paused_machines: Arc<BTreeSet<String>>,
-    /// The machines and ids of the instances for which the current command has made
-    /// a compensation step due. It is empty between commands.
+    /// The machine and id of each instance in which the current command has made a compensation
+    /// step ready to run. The list is empty between commands.
     #[serde(skip)]
     pub(crate) due_compensations: Vec<(Arc<str>, String)>,
 }
@@ -69,17 +69,17 @@ pub(super) struct Queue {
     pub(super) counts: TaskCounts,
     /// `counts` by the path of the invoking state. States without tasks are left out.
     pub(super) states: BTreeMap<Arc<str>, TaskCounts>,
-    /// The number of keys in each rotation.
+    /// The number of task keys that may start a task now, for regular tasks and for suspects.
     pub(super) eligible_keys: PerLane<usize>,
     /// A lower bound for the length of all current leases.
     pub(super) shortest_lease_ms: u64,
-    /// The last time at which its machine is known to have been suspended.
+    /// When the last suspension of the queue's machine ended. Leases are extended from then.
     suspended_ms: u64,
-    /// The number of starts that still count towards the rate limit.
+    /// The number of attempts that started within the rate limit's current window.
     pub(super) recent_starts: u64,
-    /// The sequence number of the last start by a poll for all keys.
+    /// The sequence number of the last task start by a poll that was not limited to one task key.
     pub(super) last_start: u64,
-    /// The table key at which to resume rechecking the keys, after the limits have changed.
+    /// After a change of limits, the table key at which the recheck of eligible task keys resumes.
     pub(super) recheck_from: Option<Vec<u8>>,
     /// A lower bound for the next expiry in the queue. It is not exact, because finding the next
     /// expiry whenever a lease ends would cost a seek for each task.
@@ -159,7 +159,7 @@ impl Settings {
 }
 
 impl Queue {
-    /// The limits in effect. A rate is overridden as a whole, because its counts share one period.
+    /// Returns the declared limits with the operator's overrides. A rate is overridden as a whole.
     pub(super) fn limits(&self) -> FlowLimits {
         let declared = self.settings.limits;
         let overrides = self.overrides;
@@ -209,14 +209,13 @@ impl Queue {
         }
     }
 
-    /// Whether the queue has no background work: nothing can expire, and no recheck is pending.
+    /// Whether the queue has no background work: nothing can expire, and no keys need rechecking.
     pub(super) fn is_at_rest(&self) -> bool {
         TIMED_STATUSES.iter().all(|status| self.counts.get(*status) == 0)
             && self.recent_starts == 0
             && self.recheck_from.is_none()
     }
 
-    /// Whether a wake entry will look at the queue.
     pub(super) fn is_scheduled(&self) -> bool {
         self.due_ms.is_some()
     }
@@ -228,14 +227,14 @@ impl Queue {
     }
 }
 
-/// How much of a limit is unused.
+/// Returns `limit - used`, but at least 0. Returns `u64::MAX` if there is no limit.
 pub(super) fn remaining(limit: Option<u32>, used: u64) -> u64 {
     limit.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(used))
 }
 
-/// Returns a probe time shortly before `due_ms`, or `due_ms` itself once the probe time is past.
+/// Returns when to wake for `due_ms`: first shortly before it, as a probe, and then at `due_ms`.
 ///
-/// A frozen cluster is detected only by a late wake entry. Without the probe, a freeze that ends
+/// A stalled cluster is detected only by a late wake entry. Without the probe, a stall that ends
 /// just as a lease expires would go unnoticed, and leave the worker no time to renew.
 pub(super) fn with_probe_ms(due_ms: u64, now_ms: u64, limits: &Limits) -> u64 {
     let probe_ms = due_ms.saturating_sub(limits.max_timer_lag_ms.unwrap_or(0).saturating_mul(2));
@@ -254,9 +253,9 @@ impl Tasks {
         storage.put(Feature::Tasks.key(), to_slice(self));
     }
 
-    /// The task clock, in milliseconds. It equals log time until a restore sets log time back (ADR
-    /// 72). It then continues from where it was, so that leases, delays and rates keep their
-    /// lengths.
+    /// Returns the time of the task clock, in milliseconds. It equals log time until a restore sets
+    /// log time back (ADR 72). The task clock never goes back, so that leases, delays and rate
+    /// windows keep their lengths.
     pub(super) fn now_ms(&self) -> u64 {
         self.now_ms
     }
@@ -279,12 +278,12 @@ impl Tasks {
         }
     }
 
-    /// The last time at which the workers of a queue may have been unable to report.
+    /// Returns when the queue's last outage ended: a leader election, a stall or a suspension.
     pub(super) fn outage_end_ms(&self, id: QueueId) -> u64 {
         self.outage_end_ms.max(self.queue(id).suspended_ms)
     }
 
-    /// The time that the task clock would show if the next entry had the timestamp `log_ms`.
+    /// Returns the time that would apply to tasks in a log entry with the timestamp `log_ms`.
     pub(super) fn time_at(&self, log_ms: u64) -> u64 {
         self.now_ms.max(log_ms.saturating_add(self.offset_ms))
     }
@@ -305,7 +304,7 @@ impl Tasks {
         self.last_sequence
     }
 
-    /// The phase of a task that may start after `delay_ms`.
+    /// Returns the status for a task that may start after `delay_ms`: scheduled, or ready if 0.
     pub(super) fn ready_in(&mut self, delay_ms: u64) -> Phase {
         if delay_ms > 0 {
             return Phase::Scheduled { ready_ms: self.now_ms.saturating_add(delay_ms) };
@@ -325,7 +324,6 @@ impl Tasks {
         queue
     }
 
-    /// The number of the newest task.
     pub(crate) fn last_number(&self) -> u64 {
         self.last_number
     }
@@ -335,8 +333,8 @@ impl Tasks {
         id.copied().ok_or_else(|| Reason::TaskNotFound { task: task.to_owned() })
     }
 
-    /// Whether tasks would escape an operator's pause or limits if `old` were renamed to `new`,
-    /// whose queue need not exist yet.
+    /// Whether renaming the task `old` to `new` would bypass a pause or limits that an operator has
+    /// set on the old queue. The new queue need not exist yet.
     pub(crate) fn would_bypass(&self, machine: &str, old: &str, new: &str) -> bool {
         let [old, new] =
             [old, new].map(|task| self.find(machine, task).ok().map(|id| self.queue(id)));
@@ -351,8 +349,8 @@ impl Tasks {
         self.find(machine, task).is_ok_and(|id| self.queue(id).counts != TaskCounts::default())
     }
 
-    /// Finds the queues of a poll. A worker may be newer than the definition, so this fails only if
-    /// none of the names is known.
+    /// Returns the queues of the task names that a worker polls for. Unknown names are ignored,
+    /// because the worker may be newer than the definition. Fails if all the names are unknown.
     pub(crate) fn find_any(
         &self,
         machine: &str,
@@ -463,8 +461,8 @@ impl Tasks {
         });
     }
 
-    /// Changes the settings or the overrides of a queue. If that affects which keys are eligible,
-    /// later entries recheck all keys.
+    /// Applies `change` to a queue's settings or overrides. If the limits or `ordered` change, this
+    /// schedules background work that rechecks which task keys may start a task.
     pub(super) fn configure(&mut self, id: QueueId, change: impl FnOnce(&mut Queue)) {
         let queue = self.queue_mut(id);
         let old_limits = queue.limits();
@@ -476,8 +474,8 @@ impl Tasks {
         }
     }
 
-    /// Marks the queues of a deleted machine as dropped. Later entries remove their cancelling
-    /// tasks and recent starts.
+    /// Marks the queues of a deleted machine as dropped. Background work later removes their
+    /// cancelling tasks and their rate limit entries.
     pub(crate) fn drop_machine(&mut self, machine: &str) {
         Arc::make_mut(&mut self.paused_machines).remove(machine);
         let Some(queues) = self.by_machine.get(machine).cloned() else { return };
@@ -493,7 +491,7 @@ impl Tasks {
         self.queues.remove_mut(&id);
     }
 
-    /// The log time at which a queue needs a wake entry.
+    /// Returns the earliest log time at which a queue of an unsuspended machine needs a wake entry.
     pub(crate) fn wake_at_ms(&self, suspensions: &Suspensions, limits: &Limits) -> Option<u64> {
         let (due_ms, _) =
             self.due.iter().find(|(_, id)| !suspensions.contains(&self.queue(*id).machine))?;
@@ -509,7 +507,7 @@ impl Tasks {
         }
     }
 
-    /// The queues that are due, starting with the most overdue.
+    /// Returns the queues whose background work is due, starting with the most overdue.
     pub(crate) fn due_queues(&self) -> impl Iterator<Item = QueueId> {
         self.due.iter().take_while(|(due_ms, _)| *due_ms <= self.now_ms).map(|(_, id)| *id)
     }

@@ -1,7 +1,7 @@
-//! Remembers the leases under which transactions have completed their tasks (ADR 102).
+//! *Receipts* record the leases of tasks that were completed by a transaction (ADR 102).
 //!
-//! Such a task is gone while its handler still runs, just as after a purge or a restore. The
-//! receipt lets a renewal or a report tell the worker which of the two has happened.
+//! Such a task is deleted while its handler still runs, as it would be by a purge or a restore. The
+//! receipt lets the reply to a renewal or a report say that the task was completed, not lost.
 //!
 //! The receipts are a direct-mapped cache, so they need no timer and no cleanup. If one has been
 //! overwritten, its lease counts as lost. That cancels the handler needlessly, but repeats no work.
@@ -14,8 +14,8 @@ use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 
-/// The number of cache slots. A receipt must survive until the next renewal, by default within 10
-/// s, so this suffices for about 25,000 tasks a second.
+/// The size of the cache of completed leases. An entry must survive until the worker's next renewal
+/// (by default, within 10 s), so this suffices for about 25,000 tasks a second.
 const SLOTS: u64 = 1 << 18;
 
 fn slot_of(lease: Lease) -> Key {

@@ -19,14 +19,14 @@ use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, text_of};
 use crate::storage::record::{decode, shared_text};
 
-/// The logical size of a task with its index entries, without its texts and parts.
+/// The fixed number of bytes that a task counts against the quota, in addition to its data.
 const TASK_BYTES: usize = 128;
 
 /// An open task. It is small, and a clone is cheap.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Task {
     pub(crate) number: u64,
-    /// The epoch of the entry that created it.
+    /// The epoch (random id of the Raft term) of the log entry that created the task.
     pub(super) epoch: u64,
     pub(super) queue: QueueId,
     #[serde(deserialize_with = "shared_text")]
@@ -39,8 +39,8 @@ pub(crate) struct Task {
     pub(super) key: Arc<str>,
     pub(super) priority: i64,
     pub(super) created_ms: u64,
-    /// The attempts that count towards the retry policy, including a running one. So it is at
-    /// least 1 while the task has a lease.
+    /// The number of attempts that count towards the retry limit, including a running attempt. It
+    /// is therefore at least 1 while the task has a lease.
     pub(super) attempt: u32,
     /// The number of leases granted for the task so far.
     pub(super) starts: u32,
@@ -51,11 +51,11 @@ pub(crate) struct Task {
     /// What is known about the side effects of all attempts. The value never decreases: a failure
     /// of the second attempt does not prove that a silent first one did nothing.
     pub(crate) effect: OutcomeKind,
-    /// The size of each [`Part`], or 0 if the task does not have it. Only a failed task can lack
-    /// its input or have an output, and it always has an error.
+    /// The size of each separately stored [`Part`] of the task, or 0 if it is absent. Only a failed
+    /// task can lack an input or have an output, and a failed task always has an error.
     pub(super) part_bytes: [usize; Part::ALL.len()],
     pub(crate) item: ItemKey,
-    /// The invocation that has computed its input, key and priority.
+    /// The invocation in the definition from which the task's input, key and priority came.
     pub(super) declaration: Declaration,
     pub(crate) appends: Appends,
 }
@@ -98,7 +98,7 @@ impl Phase {
         }
     }
 
-    /// The sort key among tasks of one status: the first expires next, or has waited the longest.
+    /// Returns the sort key among tasks of one status: by expiry time, or longest wait first.
     pub(super) fn rank(&self) -> u64 {
         match self {
             Phase::Scheduled { ready_ms } | Phase::Ready { ready_ms, .. } => *ready_ms,
@@ -108,7 +108,7 @@ impl Phase {
     }
 }
 
-/// The statuses that expire, at the time given by their [rank](Phase::rank).
+/// The task statuses that end at a deadline, which is given by [rank](Phase::rank).
 pub(crate) const TIMED_STATUSES: [TaskStatus; 3] =
     [TaskStatus::Cancelling, TaskStatus::Running, TaskStatus::Scheduled];
 
@@ -145,7 +145,7 @@ impl Task {
         self.phase.status()
     }
 
-    /// Whether the input could be evaluated.
+    /// Whether the task has an input. It has none if its expressions failed to evaluate.
     pub(crate) fn has_input(&self) -> bool {
         self.bytes_of(Part::Input) > 0
     }
@@ -171,7 +171,7 @@ impl TaskReader<'_> {
         self.storage.get(&keys::task(number)).map(|record| decode(&record))
     }
 
-    /// Reads a task that an index or an instance refers to.
+    /// Reads a task that must exist, because an index or an instance refers to it. Panics if not.
     pub(crate) fn indexed_task(&self, number: u64) -> Task {
         self.read_task(number).unwrap_or_else(|| broken_invariant("a task is missing"))
     }
@@ -210,7 +210,7 @@ impl TaskReader<'_> {
         self.read_part(task, Part::Error).map(|bytes| decode(&bytes))
     }
 
-    /// Describes a task for the history.
+    /// Builds the summary of an ended task that is stored in its instance's history.
     pub(crate) fn ended_task(
         &self,
         task: &Task,
@@ -225,7 +225,7 @@ impl TaskReader<'_> {
         self.read_part(task, Part::Input).map(|bytes| text_of(&bytes).to_owned())
     }
 
-    /// The JSON that a worker has reported, if it could not be applied.
+    /// Returns the JSON output that a worker reported, which is kept if it could not be applied.
     pub(crate) fn kept_output(&self, task: &Task) -> Option<String> {
         self.read_part(task, Part::Output).map(|bytes| text_of(&bytes).to_owned())
     }

@@ -14,10 +14,10 @@ pub enum TaskReply {
     Polled {
         /// The result of each report, in order.
         results: Vec<ReportResult>,
-        /// The attempts that have started. [`View::leased_tasks`](crate::View::leased_tasks) has
-        /// their inputs.
+        /// The leases of the attempts that the poll has started. Read their inputs with
+        /// [`View::leased_tasks`](crate::View::leased_tasks).
         leases: Vec<Lease>,
-        /// The log index of the command. The view must have applied it before the inputs are read.
+        /// The log index of the poll. Read the task inputs from a view that has applied this index.
         index: u64,
     },
     /// The reply to `Renew`: the result for each lease, in order.
@@ -43,7 +43,7 @@ pub struct RetryStep {
 pub struct ReportResult {
     /// The report's effect on the task.
     pub result: ReportStatus,
-    /// Why the task has failed, unless that is the error in the report itself.
+    /// Why the task failed, if the reason differs from the error that the worker reported.
     pub error: Option<Failure>,
 }
 

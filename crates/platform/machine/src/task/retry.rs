@@ -45,9 +45,9 @@ impl TaskWriter<'_> {
         step
     }
 
-    /// Retries one batch of the waiting tasks in `numbers`, and returns the number at which to
-    /// resume. Iterating by number visits each task once, even if it fails again between two
-    /// batches.
+    /// Immediately retries one batch of the waiting tasks whose numbers are in `numbers`. Returns
+    /// the number at which the next batch starts. Iterating by number visits each task once, even
+    /// if it fails again between two batches.
     pub(crate) fn retry_all(
         &mut self,
         machine: &str,

@@ -6,10 +6,10 @@
 //! rotation, so a poll reads only the front of it, however many keys and tasks wait.
 //!
 //! Seeks in the table dominate the cost of starting a task, and with many keys every start would
-//! need one. So the record of a key holds the front of its list, and only the rest has `READY`
-//! entries. One seek refills the front when it has run empty.
+//! need one. A key's record therefore holds its first ready tasks inline (the *front*), and only
+//! later tasks have `READY` entries. One seek refills the front when it is empty.
 //!
-//! Each [`Lane`] has its own lists and its own rotation. The limits of a key cover both.
+//! Regular tasks and suspects ([`Lane`]) have separate lists and rotations, but share limits.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -28,7 +28,7 @@ use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, text_of};
 use crate::storage::record::{decode, to_slice};
 
-/// What is stored for one key of a queue, for as long as it has open tasks or recent starts.
+/// The counts and ready tasks of one task key, stored while it has open tasks or recent starts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KeyState {
     open: u64,
@@ -42,7 +42,7 @@ pub(super) struct KeyState {
     lanes: PerLane<ReadyList>,
 }
 
-/// The ready tasks of one key in one lane.
+/// The ready tasks of one task key: either its regular tasks or its suspects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct ReadyList {
     len: usize,
@@ -58,14 +58,14 @@ struct ReadyTask {
     number: u64,
     /// The task's position among the tasks of its key.
     position: Position,
-    /// The key's sequence number in the rotation while this task is its first. It is stored per
-    /// task so that each priority has its own turn; otherwise a key's urgent tasks would starve its
-    /// others.
+    /// The sequence number that the task key has in the rotation while this task is its next one.
+    /// Storing it per task gives each priority its own turn; otherwise a key's urgent tasks would
+    /// starve its less urgent ones.
     turn: u64,
 }
 
-/// Serializes the front with fixed-width numbers. Every change to a task rewrites the front, and
-/// copying is faster than encoding varints.
+/// Serializes a task key's first ready tasks with fixed-width numbers. Every change to a task
+/// rewrites this list, and copying is faster than encoding varints.
 fn write_front<S: Serializer>(front: &VecDeque<ReadyTask>, out: S) -> Result<S::Ok, S::Error> {
     let encode = |&ReadyTask { number, position, turn }| {
         [number, position.priority.0.cast_unsigned(), position.sequence, turn].map(u64::to_le_bytes)
@@ -92,7 +92,7 @@ pub(super) struct Candidate {
 }
 
 impl KeyState {
-    /// The number of ready tasks in a lane that the per-key limits allow to start now.
+    /// Returns how many of the key's ready tasks in `lane` the per-key limits allow to start now.
     pub(super) fn capacity(&self, queue: &Queue, lane: Lane) -> u64 {
         (self.lanes[lane].len as u64).min(self.free_slots(queue))
     }
@@ -121,7 +121,7 @@ impl TaskReader<'_> {
         self.storage.get(&keys::key_states(queue).text(key)).map(|record| decode(&record))
     }
 
-    /// Reads the first `max` entries of the rotation, or only that of one key.
+    /// Reads the first `max` entries of a queue's rotation, or just the entry of the key `only`.
     pub(super) fn rotation_front(
         &self,
         queue: QueueId,
@@ -139,7 +139,7 @@ impl TaskReader<'_> {
         entries.map(|(entry, key)| (keys::position_of(&entry), text_of(&key).into())).collect()
     }
 
-    /// Finds the task that a key may start under the current limits.
+    /// Returns the next task of the task key `key`, or `None` if its limits let none start now.
     pub(super) fn candidate(
         &self,
         id: QueueId,
@@ -183,7 +183,7 @@ impl TaskReader<'_> {
         self.indexed_task(last_number(&entry))
     }
 
-    /// Recounts the keys and the rotation of a queue, given its `tasks`.
+    /// Checks a queue's per-key counts, ready lists and rotations against its `tasks`.
     pub(super) fn audit_keys(&self, id: QueueId, tasks: &[&Task], audit: &mut Audit) {
         let queue = self.tasks.queue(id);
         let starts = audit.records(self.storage, &keys::starts(id));
@@ -228,7 +228,7 @@ impl TaskReader<'_> {
     }
 }
 
-/// Changes the state of one key. [`finish`](Self::finish) stores it and updates the rotation.
+/// Changes the state of one task key. [`finish`](Self::finish) saves it and updates the rotation.
 #[must_use]
 pub(super) struct KeyWriter<'a> {
     writer: TaskWriter<'a>,
@@ -254,13 +254,13 @@ impl<'a> KeyWriter<'a> {
         let is_new = stored.is_none();
         let mut state = stored.unwrap_or_default();
         if is_new {
-            // A new key joins at the back. Otherwise one that keeps emptying would always be first.
+            // Put a new key last in the rotation, or a key that keeps emptying would stay first.
             state.last_start = writer.tasks.next_sequence();
         }
         KeyWriter { writer, queue, key, state, is_new }
     }
 
-    /// Updates the key for a task's change from `old` to `new`. `None` means not in this key.
+    /// Updates the key's counts and ready lists for a change of one task. `None` means no task.
     pub(super) fn update(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let open = |task: &Task| Slice::from(keys::open(task.queue, &task.key).number(task.number));
         match (old, new) {
@@ -317,7 +317,7 @@ impl<'a> KeyWriter<'a> {
         self.writer.storage.insert(entry, self.key.into());
     }
 
-    /// Removes the `START` entry of a start that no longer counts towards the rate.
+    /// Deletes the index entry of a task start that has left the rate limit's window.
     pub(super) fn forget_start(&mut self, entry: Slice) {
         self.state.recent_starts -= 1;
         self.writer.tasks.queue_mut(self.queue).recent_starts -= 1;
@@ -333,7 +333,7 @@ impl<'a> KeyWriter<'a> {
         let has_rest = *len > front.len();
         *len += 1;
         let index = front.partition_point(|other| other.position < task.position);
-        // A task that sorts after the whole front may also sort after some `READY` entries.
+        // A task that sorts after all of `front` goes to the table if later tasks may be there.
         let belongs_to_rest = has_rest && index == front.len();
         front.insert(index, task);
         if belongs_to_rest || front.len() > self.writer.storage.limits.max_tasks_in_key_record {
@@ -358,12 +358,12 @@ impl<'a> KeyWriter<'a> {
             && let Some(next) = self.state.lanes[lane].front.front_mut()
             && next.position.priority == position.priority
         {
-            // A start uses up the key's turn. A cancelled task hands its turn to the next task.
+            // After a start, the key goes last in the rotation. Otherwise it keeps its position.
             next.turn = if has_started { self.state.last_start } else { removed.turn };
         }
     }
 
-    /// Moves the tasks that follow `after` from their `READY` entries to the front.
+    /// Moves the key's next ready tasks, those behind `after`, from the table into its record.
     fn refill_front(&mut self, lane: Lane, after: Position) {
         let len =
             self.state.lanes[lane].len.min(self.writer.storage.limits.max_tasks_in_key_record);
@@ -377,8 +377,8 @@ impl<'a> KeyWriter<'a> {
         }
     }
 
-    /// Stores the key's state and updates the rotations. Returns the key's position in the regular
-    /// rotation, if it may start a task.
+    /// Saves the task key's state and updates its entries in the rotations. Returns its position in
+    /// the rotation for regular (non-suspect) tasks, or `None` if it may not start one.
     pub(super) fn finish(self) -> Option<Position> {
         let KeyWriter { writer, queue, key, mut state, is_new, .. } = self;
         writer.meter.charge(3 * INDEX_ENTRY_COST);

@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 use super::{Ending, Failure, Task, TaskWriter, Tasks, keys};
 use crate::storage::key::last_number;
 
-/// The appends of the attempt whose end has not been written yet. That is the running attempt, or
-/// one whose invalid output awaits a repair.
+/// Tracks the stream appends of a task attempt until its end is recorded in those streams. The
+/// attempt is either running, or has reported an invalid output that awaits a repair.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Appends {
-    /// The streams to which it has appended, each with the offset of its first item.
+    /// The streams that the attempt has appended to, each with the offset of its first item there.
     pub(crate) first_offsets: Vec<(String, u64)>,
-    /// The bytes that it has stored while the quota was exceeded.
+    /// The bytes that the attempt has appended while the storage quota was exceeded.
     pub(crate) used_allowance: u64,
-    /// Whether some of its items may be missing.
+    /// Whether some of the items that the attempt tried to append may be missing.
     pub(crate) is_incomplete: bool,
 }
 
@@ -39,8 +39,8 @@ impl Tasks {
 }
 
 impl TaskWriter<'_> {
-    /// Records an append that has stored `over_quota` bytes above the quota. Most appends change
-    /// nothing, and do not write the task.
+    /// Records that the task's attempt appended to `stream`, with `over_quota` bytes above the
+    /// quota. The task is rewritten only for its first append to a stream, or if `over_quota > 0`.
     pub(crate) fn note_append(&mut self, old: &Task, stream: &str, first: u64, over_quota: u64) {
         let is_first = old.first_offset_in(stream).is_none();
         if is_first || over_quota > 0 {

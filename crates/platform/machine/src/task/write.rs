@@ -18,7 +18,7 @@ impl Task {
         of_status.number(self.phase.rank()).number(self.number).into()
     }
 
-    /// Calls `visit` with each of the task's entries in the sparse indexes.
+    /// Calls `visit` with the task's keys in the indexes of cancellations, suspects and retries.
     pub(super) fn for_each_rare_entry(&self, machine: &str, mut visit: impl FnMut(Key)) {
         if let Phase::Cancelling(terms) = &self.phase {
             visit(keys::by_worker(self.queue, &terms.worker).number(self.number));
@@ -38,7 +38,7 @@ impl Task {
 }
 
 impl TaskWriter<'_> {
-    /// Like [`write_task`](Self::write_task), and also replaces `parts`. An empty one is removed.
+    /// Like [`write_task`](Self::write_task), but also writes `parts`. Empty bytes delete a part.
     pub(super) fn write_task_with_parts<'p>(
         &mut self,
         old: Option<&Task>,
@@ -69,8 +69,8 @@ impl TaskWriter<'_> {
         self.write_task_of_key(old, new, key_state);
     }
 
-    /// Like [`write_task`](Self::write_task), given what is stored for the task's key. Returns the
-    /// position of that key in the rotation.
+    /// Like [`write_task`](Self::write_task), for a caller that has already read the state of the
+    /// task's key. Returns the new position of that key in the rotation.
     pub(super) fn write_task_of_key(
         &mut self,
         old: Option<&Task>,

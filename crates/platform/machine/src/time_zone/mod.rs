@@ -23,7 +23,7 @@ use crate::storage::Storage;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{encode, to_slice};
 
-/// The most zones in one update, each of which can cost a copy of its rules. There are about 600.
+/// The maximum number of time zones in one update, to bound memory. A real release has about 600.
 const MAX_ZONES: usize = 2_000;
 
 /// One release of the [IANA time zone database](https://www.iana.org/time-zones).
@@ -46,8 +46,8 @@ pub struct TimeZones {
     zones: BTreeMap<String, Arc<Zone>>,
 }
 
-/// The encoding in commands and in the table. Most zones share their rules with others, so each
-/// set of rules is written once, with the names of its zones.
+/// The encoding of `TimeZones` in commands and in the table. Most zones share their rules with
+/// others, so each set of rules is written once, with the names of its zones.
 #[derive(Serialize, Deserialize)]
 struct Record<'a> {
     version: &'a str,
@@ -56,7 +56,6 @@ struct Record<'a> {
 }
 
 impl TimeZones {
-    /// No rules at all.
     pub(crate) fn none() -> &'static TimeZones {
         static NONE: TimeZones = TimeZones { version: String::new(), zones: BTreeMap::new() };
         &NONE
@@ -145,7 +144,7 @@ impl fmt::Debug for TimeZones {
     }
 }
 
-/// Stored as the bytes of `to_bytes`, which has each set of rules only once.
+/// Serializes the zones with `to_bytes`, which writes rules that several zones share only once.
 impl Serialize for TimeZones {
     fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         out.serialize_bytes(&self.to_bytes())

@@ -1,4 +1,4 @@
-//! Takes the steps of a `compensate` state, once `invocation` has made them due.
+//! Executes the steps of a `compensate` state that the `invocation` module has scheduled.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use crate::instance::{Apply, Instance, block_step, save_without_revision};
 use crate::invocation::{begin_undo, decide_transition, finish_compensation};
 use crate::job::Step;
 
-/// Runs the compensation steps that the current command has made due. Wake entries run those
-/// that exceed the budget.
+/// Runs the compensation steps that the current command has scheduled. Steps beyond the budget are
+/// left to wake entries.
 pub(crate) fn compensate_newly_due(apply: &mut Apply<'_>) {
     for (machine, id) in std::mem::take(&mut apply.db.tasks.due_compensations) {
         if apply.meter.is_exhausted() {
@@ -25,11 +25,12 @@ pub(crate) fn compensate_newly_due(apply: &mut Apply<'_>) {
         (apply.on_step)(Choice::Instance(name, InstanceChoice::CatchUp));
         load_current(apply, &machine, &id);
     }
-    // Drop the steps that became due meanwhile: `load_current` ran them, or a wake entry will.
+    // Forget the steps that the loop itself scheduled: they have run, or a wake entry runs them.
     apply.db.tasks.due_compensations.clear();
 }
 
-/// Begins to undo the next run, or takes `onDone` if there is none. Saves the instance.
+/// Runs one compensation step and saves the instance: starts to undo the next run, or takes the
+/// state's `onDone` if nothing is left to undo.
 pub(super) fn compensate(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
     instance.record.runs.compensation_due_ms = None;
     if begin_undo(apply, instance) {

@@ -1,6 +1,6 @@
-//! Offers the deferred events of an instance after a change of state.
+//! Delivers the deferred events of an instance again after a change of state.
 //!
-//! They are due like a timer of the instance, and are in the same index. So they are offered before
+//! The delivery is scheduled in the instance's timer index, so deferred events are handled before
 //! any later command or message.
 
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::instance::{
 use crate::invocation::is_unhandled;
 use crate::job::{Job, Message, Step};
 
-/// Offers the next deferred event, and saves the instance. The others stay due until all have
-/// been offered.
+/// Tries the next deferred event in the instance's current state, and saves the instance. Delivery
+/// stays due until every deferred event has been tried.
 pub(super) fn offer_deferred(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
     let Some(offer) = next_offer(apply, instance) else {
         instance.set_deferred_due_ms(None);
@@ -60,8 +60,8 @@ fn offer_event(apply: &mut Apply<'_>, instance: &mut Instance<'_>, offer: Offer)
     }
 }
 
-/// Runs [`Job::DropDeferred`] for a deleted instance: drops the events of callers, and returns
-/// messages to their senders.
+/// Runs [`Job::DropDeferred`] for a deleted instance: drops the deferred events that came from
+/// clients, and returns deferred messages to their senders as rejected.
 pub(crate) fn drop_deferred(apply: &mut Apply<'_>, receiver: &Address) {
     while let Some(message) = pop_deferred(apply, receiver.created) {
         if message.origin().is_some() && !message.is_cancellation() {
@@ -94,8 +94,8 @@ fn decide_deferred(apply: &Apply<'_>, instance: &Instance<'_>, message: &Message
     fire(&instance.definition, &eval, &trigger, &apply.db.payload_of(message), &Expect::default())
 }
 
-/// Offers a child the cancel event of its parent, and saves the child. The event stays deferred
-/// until a transition accepts it, or the parent no longer awaits the child.
+/// Tries the parent's cancel event in the child's current state, and saves the child. The event
+/// stays deferred until a transition accepts it, or the parent no longer awaits the child.
 fn offer_cancellation(apply: &mut Apply<'_>, child: &mut Instance<'_>, offer: &Offer) {
     let is_awaited = child.parent().is_some_and(|link| link.status == LinkStatus::Awaited);
     let decision = is_awaited.then(|| {

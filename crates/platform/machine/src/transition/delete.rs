@@ -53,8 +53,8 @@ pub(crate) fn check_deletable(
     Ok(())
 }
 
-/// Deletes an instance like [`delete_instance`], and erases what is left of it. One that
-/// was deleted earlier may still have events in the feed, so it need not exist.
+/// Deletes an instance like [`delete_instance`], and erases its events, tasks and incidents. Also
+/// succeeds if the instance was deleted earlier, because the feed may still have its events.
 pub(crate) fn purge_instance(
     apply: &mut Apply<'_>,
     machine: String,
@@ -95,7 +95,7 @@ pub(crate) fn write_purge(
     erase_incidents_later(apply, machine, Some(id));
 }
 
-/// Queues a job that erases the incidents of the deleted instances with `id`, or of a machine.
+/// Queues a job that erases the incidents of the instance `id`, or without an id of all `machine`.
 pub(crate) fn erase_incidents_later(apply: &mut Apply<'_>, machine: &str, id: Option<&str>) {
     if apply.db.blocked.has_incidents(machine) {
         let job =

@@ -1,5 +1,5 @@
-//! Changes the state of instances: decides a transition with `chart`, and writes all that follows
-//! from it.
+//! Changes the state of instances: selects a transition with the `chart` module, and writes the new
+//! revision with all its effects.
 //!
 //! | file | contents |
 //! |---|---|

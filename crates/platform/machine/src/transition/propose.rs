@@ -1,4 +1,4 @@
-//! Creates an instance, and moves it through a transition.
+//! Creates instances, and applies proposals to them.
 
 use quorate_api::proposal::Expect;
 use quorate_definition::Definition;
@@ -20,16 +20,15 @@ use crate::invocation::{unlogged_step, unproven_entries};
 /// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";
 
-/// Where a proposal comes from.
 #[derive(Copy, Clone, Debug)]
 pub(crate) enum Source<'a> {
     Caller,
     /// A step of a transaction.
     Transaction,
     Signed(Signature<'a>),
-    /// Another instance.
+    /// A message from another instance.
     Instance(&'a Origin),
-    /// A caller whose deferred event has become an incident, which an operator retries.
+    /// An operator's retry of a client's deferred event that had become an incident.
     Retry(Option<Signature<'a>>),
 }
 
@@ -38,14 +37,14 @@ impl<'a> Source<'a> {
         if let Source::Instance(origin) = self { Some(origin) } else { None }
     }
 
-    /// Whether the event may be deferred. A transaction or a precondition needs it to take effect
-    /// now.
+    /// Whether the proposed event may be deferred. An event in a transaction or with a precondition
+    /// must take effect immediately.
     fn may_defer(self, expect: &Expect) -> bool {
         !matches!(self, Source::Transaction) && *expect == Expect::default()
     }
 
-    /// Whether the cluster will retry the event. Such rejections are not recorded, to avoid
-    /// flooding.
+    /// Whether the cluster itself retries the event after a rejection for `reason`. Such rejections
+    /// are not recorded, because they would flood the history.
     fn tries_again_after(self, reason: &Reason) -> bool {
         matches!(self, Source::Instance(_) | Source::Retry(_)) && reason.is_transient()
     }
@@ -85,7 +84,7 @@ fn decide_creation(
         definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })
     };
     let state = new.import.map(|import| find(&import.state)).transpose()?;
-    // Skip the quota check for a child, because its run has already made it.
+    // Skip the quota check for a child, because it was done when the parent's run started the item.
     if new.parent.is_none() {
         apply.db.admit(if new.origin.is_some() { Demand::Receiver } else { Demand::NewData })?;
     }
@@ -124,7 +123,8 @@ fn decide_creation(
     Ok(change)
 }
 
-/// Applies a proposal. A rejected one leaves no new instance behind.
+/// Applies a proposal, first creating the instance if it is missing and `proposal.create` is set.
+/// If the proposal is rejected, the creation is rolled back.
 pub(crate) fn propose_or_create(
     apply: &mut Apply<'_>,
     proposal: &ProposeCommand,
@@ -162,7 +162,7 @@ fn create_and_propose(
     result
 }
 
-/// Applies a proposal to an existing instance. `has_created` says whether it has just created it.
+/// Applies a proposal to an existing instance. `has_created` is true if the proposal created it.
 fn apply_proposal(
     apply: &mut Apply<'_>,
     proposal: &ProposeCommand,
@@ -178,7 +178,7 @@ fn apply_proposal(
     if let Err(reason) = check_ready_for(instance, trigger, entry.timestamp_ms) {
         return Err(instance.reject(entry, reason));
     }
-    // Revision 0 stands for a missing instance, as version 0 does in etcd.
+    // An expected revision of 0 means "does not exist", as in etcd. A new instance satisfies it.
     let expect = &mut proposal.expect.clone();
     expect.revision.take_if(|revision| has_created && *revision == 0);
     let mut details = Details::default();
@@ -260,7 +260,6 @@ pub(crate) fn take_transition(
     Ok(committed)
 }
 
-/// Rejects a command because its instance, or even its machine, does not exist.
 pub(crate) fn not_found(apply: &Apply<'_>, machine: &str, id: &str) -> Box<Rejected> {
     if apply.db.catalog.get(machine).is_none() {
         return Rejected::machine_not_found(apply.entry, machine);

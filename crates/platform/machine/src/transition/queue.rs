@@ -1,4 +1,4 @@
-//! Gives the free slots of a limit to the instances that wait for it, in FIFO order.
+//! Gives the free slots of a state with a limit to the instances that wait for one, in FIFO order.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::instance::{
 };
 use crate::job::{Job, LimitKey, Step};
 
-/// Runs [`Job::ServeQueue`], as far as the budget allows.
+/// Runs [`Job::ServeQueue`]: admits waiting instances to the free slots, within the budget.
 pub(crate) fn serve_queue(apply: &mut Apply<'_>, machine: &Arc<str>, limit: LimitKey) {
     let head = |apply: &Apply<'_>| {
         apply.meter.charge(LOOKUP_COST);
@@ -41,8 +41,8 @@ pub(crate) fn serve_queue(apply: &mut Apply<'_>, machine: &Arc<str>, limit: Limi
     }
 }
 
-/// Takes the `always` transitions of an instance that are enabled now, and saves the instance. If
-/// they fail, the instance leaves its queues, so that it does not block the others.
+/// Takes the enabled `always` transitions of an instance, and saves it. If they fail, the instance
+/// leaves its wait queues, so that it does not block the instances behind it.
 pub(super) fn take_always(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
     let entry = apply.anonymous_entry();
     let apply = &mut apply.with_entry(&entry);

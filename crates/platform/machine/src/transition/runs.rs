@@ -1,5 +1,5 @@
-//! Executes the jobs of runs. `invocation` decides, and this file writes the transitions of parents
-//! and children.
+//! Executes the jobs that advance runs. The `invocation` module selects the transitions of parents
+//! and children, and this module writes them.
 
 use std::sync::Arc;
 
@@ -26,11 +26,11 @@ fn create_child(apply: &mut Apply<'_>, new: NewInstance<'_>) -> Result<(), Reaso
     create_instance(apply, new).map(drop).map_err(|rejected| rejected.reason)
 }
 
-/// Saves a run that has changed. If it has an outcome, its parent takes `onDone` or `onError`.
-/// Returns why the run is blocked, if the parent cannot do that.
+/// Saves a changed run. If the run has an outcome, its parent takes `onDone` or `onError`. If that
+/// transition fails, the run is blocked and the reason is returned.
 pub(crate) fn conclude_run(apply: &mut Apply<'_>, run: Run) -> Option<Reason> {
-    // If the run is an incident, only an operator may retry its outcome. Its items can still
-    // end.
+    // Only save a run that is an incident, because only an operator may retry it. It arrives here
+    // because its items can still end.
     if run.is_incident() {
         save_run(apply, run);
         return None;
@@ -48,12 +48,12 @@ fn take_outcome(apply: &mut Apply<'_>, run: Run) -> Option<Reason> {
     None
 }
 
-/// Runs [`Job::AdvanceRun`].
+/// Runs [`Job::AdvanceRun`]: catches up the parent, then starts, cancels or finishes the run.
 pub(crate) fn advance_run(apply: &mut Apply<'_>, key: RunKey, block: Option<BlockHandle>) {
     let Some(run) = Run::read(&apply.db.storage, key, apply.meter) else { return };
     (apply.on_step)(Choice::Instance(run.parent().name(), InstanceChoice::CatchUp));
     let caught_up = catch_up(apply, &run.parent().machine, &run.parent().id);
-    // A timer may just have closed the run.
+    // Read the run again, because catching up the parent may have fired a timer that closed it.
     let Some(mut run) = Run::read(&apply.db.storage, key, apply.meter) else { return };
     (apply.on_step)(Choice::Run(key.number, RunChoice::Advance));
     if run.begin_job(block)
@@ -109,7 +109,7 @@ pub(crate) fn report_child(
     true
 }
 
-/// Runs [`Job::CancelChild`].
+/// Runs [`Job::CancelChild`]: sends a child its cancel event, or abandons it if there is none.
 pub(crate) fn cancel_child(apply: &mut Apply<'_>, key: ItemKey) {
     let Some(cancellation) = cancellation_of(apply, key) else { return };
     (apply.on_step)(Choice::Run(key.run.number, RunChoice::CancelChild(key.index)));
@@ -124,8 +124,8 @@ fn ask_child_to_stop(
     cancellation: &Cancellation,
 ) -> Result<(), Reason> {
     let Cancellation { parent, machine, id, event, roles } = cancellation;
-    // If the child has ended or was deleted, its outcome is in flight, and the id may belong to
-    // another instance by now.
+    // Do nothing unless this item still awaits the child. A child that has ended or was deleted has
+    // already sent its outcome, and its id may have been reused.
     let is_awaited = |link: &ParentLink| link.item == key && link.status == LinkStatus::Awaited;
     let Some(mut child) =
         load_current(apply, machine, id).filter(|it| it.parent().is_some_and(is_awaited))
@@ -141,7 +141,7 @@ fn ask_child_to_stop(
         let details = Details { origin: Some(parent.clone().into()), ..Details::default() };
         defer_event(apply, &mut child, event, None, Some(roles), &details)?;
     }
-    // Catching up offers the event to the current state.
+    // Reload the child: catching up delivers the deferred cancel event.
     load_current(apply, machine, id);
     Ok(())
 }
@@ -167,13 +167,13 @@ pub(crate) fn continue_retry(apply: &mut Apply<'_>, key: ItemKey) {
         && is_retry_waiting(apply, key)
     {
         (apply.on_step)(Choice::Run(key.run.number, RunChoice::RetryItem(key.index)));
-        // Only a retry that repeats the work can have had to wait, so `rerun` was allowed.
+        // Pass `rerun: true`: a retry waits only if it was allowed to repeat the work.
         repair_item(apply, caught_up.with(key), &RepairAction::Retry { rerun: true })
             .expect("a failure becomes an incident");
     }
 }
 
-/// Applies a repair action to an item, and concludes its run.
+/// Applies a repair action to an item. If its run then has an outcome, the parent handles it.
 pub(crate) fn repair_item(
     apply: &mut Apply<'_>,
     key: CaughtUp<ItemKey>,

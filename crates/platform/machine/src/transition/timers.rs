@@ -23,26 +23,26 @@ use crate::invocation::has_undo_entries;
 use crate::job::Step;
 use crate::storage::key::text_of;
 
-/// The most timers that fire in a row. A timer can start another that is due immediately, so after
-/// this many, or after [`MACROSTEP_BUDGET`], new ones wait for at least [`LOOP_PAUSE_MS`].
+/// The maximum number of timers that one instance fires in a row. After this many, or after
+/// [`MACROSTEP_BUDGET`], new timers are delayed by [`LOOP_PAUSE_MS`] to break a possible loop.
 const MAX_TIMERS_IN_A_ROW: usize = 100;
 const LOOP_PAUSE_MS: u64 = 1_000;
 /// How long deletion by `retain` is postponed while an instance has cancelled work that still runs,
 /// or entries in its undo log.
 const RETAIN_PAUSE_MS: u64 = 60_000;
 
-/// Work of an instance that has no overdue timers or deferred events, so that the work cannot
-/// overtake them. Only [`catch_up`] creates one for an instance that exists.
+/// Wraps a run, item or task as proof that its instance has no overdue timers or deferred events
+/// that the work could overtake. For an existing instance, only [`catch_up`] creates the proof.
 #[derive(Copy, Clone)]
 pub(crate) struct CaughtUp<T>(T);
 
 impl CaughtUp<()> {
-    /// Stands for a deleted instance, of which nothing can be overdue.
+    /// The proof for a deleted instance, which has nothing to catch up on.
     pub(crate) const DELETED: CaughtUp<()> = CaughtUp(());
 }
 
 impl<T> CaughtUp<T> {
-    /// Attaches a run, an item or a task of the instance that has caught up.
+    /// Transfers the proof of having caught up to `work`, which must belong to the same instance.
     pub(crate) fn with<U>(self, work: U) -> CaughtUp<U> {
         CaughtUp(work)
     }
@@ -79,15 +79,15 @@ fn retry_of<'a>(instance: &'a Instance<'_>, step: Step) -> InstanceChoice<'a> {
     }
 }
 
-/// Fails if [`load_current`] has left overdue timers or deferred events to a later entry. They come
-/// first, so no other event may move the instance yet.
+/// Fails if the instance still has overdue timers or deferred events, because [`load_current`] ran
+/// out of budget. No other event may move the instance until they have run.
 pub(crate) fn check_caught_up(instance: &Instance<'_>, now_ms: u64) -> Result<(), Reason> {
     let due_ms = instance.due_ms();
     if due_ms.is_some_and(|due_ms| due_ms <= now_ms) { Err(Reason::CatchingUp) } else { Ok(()) }
 }
 
-/// Fails if the instance has not [caught up](check_caught_up), or if it has timed out and
-/// could not leave its state. An operator can force it out of that state in both cases.
+/// Fails if the instance has not [caught up](check_caught_up), or if its timeout has expired but
+/// the transition failed. A forced transition is exempt from both checks.
 pub(crate) fn check_ready_for(
     instance: &Instance<'_>,
     trigger: &Trigger,
@@ -152,8 +152,8 @@ fn fire_expired<'a>(apply: &mut Apply<'_>, mut instance: Instance<'a>) -> Option
     let mut is_loop = false;
     for fired in 1.. {
         let spent = meter.spent() - spent_before;
-        // Leave the rest to a later entry. A loop has paused at least one timer by now, so even
-        // an instance with repeating timers eventually catches up.
+        // Stop when the budget is spent, and leave the overdue work to a later log entry. New
+        // timers are delayed, so even an instance with repeating timers eventually catches up.
         if is_loop && spent > budget && check_caught_up(&instance, now_ms).is_err() {
             pause_new_timers(apply, &mut instance);
             break;
@@ -168,7 +168,7 @@ fn fire_expired<'a>(apply: &mut Apply<'_>, mut instance: Instance<'a>) -> Option
         let record = &mut instance.record;
         let timer = record.timers.first().copied().filter(|timer| timer.at_ms <= now_ms);
         let next_ms = timer.map_or(now_ms, |timer| timer.at_ms);
-        // A due compensation step is ordered among the timers by its time.
+        // Run a due compensation step first, unless a timer expired before it.
         if record.runs.compensation_due_ms.is_some_and(|due_ms| due_ms <= next_ms) {
             if is_loop {
                 record.runs.compensation_due_ms = now_ms.checked_add(LOOP_PAUSE_MS);
@@ -178,7 +178,8 @@ fn fire_expired<'a>(apply: &mut Apply<'_>, mut instance: Instance<'a>) -> Option
             }
             continue;
         }
-        // So are deferred events. They cannot loop, because nothing adds to them here.
+        // Deliver due deferred events, unless a timer expired before them. They cannot loop,
+        // because nothing defers new events here.
         let deferred_ms = instance.deferred_due_ms();
         if deferred_ms.is_some_and(|due_ms| timer.is_none() || due_ms <= next_ms) {
             offer_deferred(apply, &mut instance);
@@ -199,8 +200,8 @@ fn fire_expired<'a>(apply: &mut Apply<'_>, mut instance: Instance<'a>) -> Option
     Some(instance)
 }
 
-/// Postpones the timers that this entry has started. Only older timers and deferred events
-/// remain overdue, and each further entry reduces them.
+/// Delays the timers that the current log entry has started by `LOOP_PAUSE_MS`. Only older work
+/// then remains overdue, so the instance catches up in a finite number of entries.
 fn pause_new_timers(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
     let now_ms = apply.entry.timestamp_ms;
     let after_pause_ms = now_ms.saturating_add(LOOP_PAUSE_MS);
@@ -233,7 +234,7 @@ fn fire_timer(
     } else {
         timers::retry(&definition, &eval, due, &instance.record.timers)
     };
-    // Only another timeout may overtake a timeout that is blocked.
+    // While a failed timeout is blocked, only another timeout may take a transition.
     if !instance.is_timeout(Step::Timer(id)) && matches!(expiry.result, Ok(Some(_))) {
         expiry.result = instance.check_not_timed_out().and(expiry.result);
     }
@@ -259,7 +260,7 @@ fn fire_timer(
     write_transition(apply, instance, Cause::Timer(id), change, Details::default());
 }
 
-/// Blocks an expired timer that has failed, or unblocks one that now succeeds.
+/// Records an expired timer as blocked work if its transition failed, and unblocks it otherwise.
 fn settle_timer(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
@@ -298,7 +299,7 @@ pub(crate) fn fire_due_timers(apply: &mut Apply<'_>, machine: &str) {
     }
 }
 
-/// Runs [`Job::RetryStep`](crate::job::Job::RetryStep).
+/// Runs [`Job::RetryStep`](crate::job::Job::RetryStep): retries an instance's blocked transition.
 pub(crate) fn retry_step(apply: &mut Apply<'_>, address: &Address, block: BlockHandle) {
     (apply.on_step)(Choice::Instance(address.name(), InstanceChoice::CatchUp));
     let now_ms = apply.entry.timestamp_ms;
@@ -307,7 +308,7 @@ pub(crate) fn retry_step(apply: &mut Apply<'_>, address: &Address, block: BlockH
     else {
         return;
     };
-    // An overdue timer may just have left the state.
+    // Catching up may have fired a timer that left the state, which removes the blocked step.
     let Some(BlockedStep { step, timer, .. }) = instance.step_blocked_by(block) else { return };
     (apply.on_step)(Choice::Instance(address.name(), retry_of(instance, step)));
     match step {
@@ -322,7 +323,8 @@ pub(crate) fn retry_step(apply: &mut Apply<'_>, address: &Address, block: BlockH
     }
 }
 
-/// Discards a step that is an incident. Only a timer other than `timeout` can be discarded.
+/// Discards the incident of a failed automatic transition. Refuses unless the transition is that of
+/// a timer other than `timeout`.
 pub(crate) fn discard_step(
     apply: &mut Apply<'_>,
     address: &Address,

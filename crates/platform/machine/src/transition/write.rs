@@ -40,7 +40,6 @@ pub(super) fn write_creation<'a>(
     instance
 }
 
-/// Moves an instance through a transition.
 pub(crate) fn write_transition(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
@@ -80,7 +79,7 @@ pub(crate) fn write_transition(
     );
 }
 
-/// Takes the transition for an event that the cluster has raised.
+/// Writes an already selected transition for an internal event, such as a task's outcome.
 pub(crate) fn write_decided(apply: &mut Apply<'_>, instance: &mut Instance<'_>, decided: Decided) {
     let mut details = Details::of(apply.entry, Some(&decided.data));
     details.tasks.extend(decided.task);
@@ -138,17 +137,17 @@ fn write_revision(
     if revision.may_change_state() || is_releasing {
         instance.offer_deferred_at(apply.entry.timestamp_ms);
     }
-    // Jobs run in order, so this order matters: children are created before they receive
-    // messages, and a parent receives its child's messages before the outcome.
+    // Queue the jobs of runs, then messages, then the report to the parent. Jobs run in order, so
+    // children exist before they receive messages, and a child's messages precede its outcome.
     details.tasks.append(&mut update_runs(apply, instance, revision));
     messages.into_iter().for_each(|event| send_message(apply, instance, event));
-    // Append after `update_runs`, so that items follow the end records of cancelled attempts.
+    // Append to streams after `update_runs`, so new records follow the ends of cancelled attempts.
     write_appends(apply, instance, appends);
     update_parent(apply, instance, revision);
     save_revision(apply, instance, kind, details);
 }
 
-/// Unblocks the timers whose state was exited.
+/// Clears the blocked work of failed timers whose state the instance has exited.
 fn unblock_stopped_timers(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,

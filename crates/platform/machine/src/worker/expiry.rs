@@ -1,4 +1,4 @@
-//! Expires the leases and the delays of tasks.
+//! Ends task attempts whose lease has expired, and makes delayed tasks ready.
 
 use super::current_task;
 use super::report::end_attempt;
@@ -13,7 +13,7 @@ pub(crate) fn catch_up_queues(apply: &mut Apply<'_>, queues: impl IntoIterator<I
             continue;
         }
         let outer = apply.db.suspensions.begin_work(apply.db.tasks.machine_of_queue(id));
-        // Each kind of work handles at least one entry, so no kind can starve the others.
+        // Each kind of work below makes some progress even if the budget is spent, so none starves.
         apply.tasks_mut().update_keys(id);
         let anonymous = apply.anonymous_entry();
         for status in TIMED_STATUSES {
@@ -30,13 +30,13 @@ pub(crate) fn catch_up_queues(apply: &mut Apply<'_>, queues: impl IntoIterator<I
 }
 
 fn expire_task(apply: &mut Apply<'_>, number: u64) {
-    // The expiry of another task of the instance may have cancelled this one.
+    // The task may be gone: expiring another task of the same instance can cancel it.
     let Some(task) = apply.tasks().read_task(number) else { return };
     if apply.tasks_mut().postpone_expiry(&task) {
         return;
     }
     (apply.on_step)(Choice::Expire(number));
-    // If its instance must catch up first, the task stays due.
+    // If the task's instance cannot catch up in this entry, leave the task due for a later one.
     let Ok(Some(task)) = current_task(apply, task) else { return };
     if let Some(failure) = apply.tasks_mut().expire(&task) {
         end_attempt(

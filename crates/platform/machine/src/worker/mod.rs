@@ -20,11 +20,10 @@ use crate::invocation::follow_run;
 use crate::task::{Operation, Task, TaskCommand, TaskReply};
 use crate::transition::{CaughtUp, catch_up};
 
-/// The reply to a [`TaskCommand`].
 #[derive(Debug)]
 pub(crate) enum TaskApplied {
     Reply(TaskReply),
-    /// The command was a step of a transaction, whose reply is that of a proposal.
+    /// The reply to a task completion within a transaction, which has the form of a proposal's.
     Committed(Committed),
 }
 
@@ -59,8 +58,8 @@ pub(crate) fn apply_task_command(
             only.map(|only| TaskReply::Retried(apply.tasks_mut().retry_listed(machine, only, &ids)))
         }
         Operation::Renew(renewals) => {
-            // Workers cannot report during a suspension, so extend leases even past their
-            // timeout.
+            // Note the suspension, so that leases are extended even past their timeout: workers
+            // cannot report results while the machine is suspended.
             if apply.db.suspensions.contains(machine) {
                 apply.db.tasks.note_suspension(machine);
             }
@@ -84,9 +83,9 @@ fn task_meter(apply: &Apply<'_>) -> Meter {
     Meter::new(apply.db.limits().task_budget)
 }
 
-/// Fires the overdue timers of a task's instance, and returns the task as it is then. A state
-/// that has timed out must not start or finish its task just because wake entries are late.
-/// Fails if the instance needs a further entry to catch up.
+/// Catches up the instance of `task`, and returns the updated task unless it is gone. This keeps a
+/// state that has timed out from starting or finishing its task when wake entries are late. Fails
+/// if the instance needs another log entry to catch up.
 fn current_task(apply: &mut Apply<'_>, task: Task) -> Result<Option<CaughtUp<Task>>, Reason> {
     let machine = Arc::clone(apply.db.tasks.machine_of(&task));
     let may_change = apply.db.has_due_timer(&machine, apply.entry.timestamp_ms);

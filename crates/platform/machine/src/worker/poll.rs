@@ -1,4 +1,4 @@
-//! Applies a poll: ends attempts, and then starts new ones.
+//! Applies a worker's poll: first its reports of finished attempts, then its request for new tasks.
 
 use std::collections::BTreeMap;
 
@@ -23,9 +23,9 @@ pub(super) fn apply_poll(
     let names = request.map(|request| request.tasks.as_slice()).unwrap_or_default();
     let queues = apply.db.tasks.find_any(machine, names)?;
 
-    // A single-key poll bypasses the rotation, and with reports it also overtakes the waiting
-    // polls. It must leave them one slot, plus those that its reports free, or they would
-    // starve.
+    // A poll for a single key bypasses the round robin between keys, and if it carries reports it
+    // also overtakes waiting polls. To keep those from starving, such a poll must leave them one
+    // free slot, plus the slots that its reports free.
     let must_yield = !reports.is_empty() && request.is_some_and(|it| it.key.is_some());
     let allowance = |id: QueueId| {
         let free_slots = apply.db.tasks.free_slots(id);
@@ -41,7 +41,7 @@ pub(super) fn apply_poll(
         }
         results.push(apply_report(apply, machine, report));
     }
-    // Both calls can make tasks ready, which this poll can then start.
+    // Run due queue work and compensations first, so that this poll can start the resulting tasks.
     catch_up_queues(apply, queues);
     compensate_newly_due(apply);
 
@@ -66,7 +66,7 @@ fn start_tasks(
                 }
             }
             Ok(None) => {}
-            // The instance of the first task must catch up, and no other task may overtake it.
+            // Skip the queue: its first task's instance must catch up, and no task may overtake.
             Err(_) => poll.skip_queue(&location),
         }
         if poll.is_full() || apply.meter.is_exhausted() {

@@ -21,7 +21,7 @@ pub(super) fn apply_report(apply: &mut Apply<'_>, machine: &str, report: Report)
         Err(_) => return ReportStatus::Unprocessed.into(),
     };
     task.appends.is_incomplete |= report.append_failed;
-    // A timeout interrupts the handler, so a later error or release counts as the timeout.
+    // After a timeout, treat an error or a release as the timeout, which interrupted the handler.
     let has_timed_out = apply.db.tasks.has_timed_out(&task);
     match report.action {
         Action::Complete(output) => end_attempt(apply, &task, Ending::Completed(&output)),
@@ -66,7 +66,7 @@ pub(super) fn end_attempt(
     }
     let mut run = known_run(apply, task.item.run);
     let settled = settle_task(apply, &mut run, task, ending, attempts);
-    // If an invalid output has caused an incident, the repair writes the end.
+    // Mark the attempt as completed in its stream. After an incident, the repair does that.
     if settled.is_ok() && ending.without_success().is_none() {
         write_attempt_end(apply, task, AttemptEnd::Completed);
     }
@@ -80,8 +80,8 @@ pub(super) fn end_attempt(
     }
 }
 
-/// Completes a task as a step of a transaction. The other steps rely on its immediate effect,
-/// so it is rejected in cases where a report would be blocked.
+/// Completes a task as a step of a transaction. Where a normal report would become blocked work,
+/// the completion is rejected instead, because later steps rely on its immediate effect.
 pub(super) fn complete_or_reject(
     apply: &mut Apply<'_>,
     machine: &str,

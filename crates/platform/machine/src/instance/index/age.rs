@@ -1,4 +1,4 @@
-//! The instances of each state, by the time at which they entered it.
+//! The age index: the instances in each state, ordered by the time at which they entered it.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -19,7 +19,7 @@ use crate::instance::record::IndexPosition;
 use crate::storage::Storage;
 use crate::storage::key::{kind, text_of};
 
-/// The most entries that are buffered for reverse iteration.
+/// The maximum number of index entries that are buffered for reverse iteration.
 const MAX_WINDOW_LEN: usize = 64;
 
 /// When an instance entered its state: 48 bits of Unix time in milliseconds, and then 56 bits of
@@ -72,7 +72,7 @@ pub(super) fn update(storage: &mut Storage, counts: &mut Counts, change: &Reinde
 
 impl Database {
     /// Iterates over the instances in `leaves`, starting with the one that has been in its state
-    /// for the longest time. With `after`, starts after the instance that entered then.
+    /// the longest. `after` is an exclusive cursor for pagination.
     pub(crate) fn by_age<'a>(
         &'a self,
         population: Population<'a>,
@@ -119,13 +119,13 @@ impl Database {
     }
 }
 
-/// Merges the age indexes of several leaves. Yields when an instance entered its
-/// state, and its id.
+/// An iterator that merges the age indexes of several leaves. It yields the time at which each
+/// instance entered its state, and the instance's id.
 pub(crate) struct ByAge<'a> {
     storage: &'a Storage,
     machine: &'a Machine,
     meter: &'a Meter,
-    /// For each cursor that has not ended: its next event, or a lower bound if it is not open yet.
+    /// A min-heap of the cursors, keyed by their next entry, or by a lower bound until opened.
     order: BinaryHeap<Reverse<(Entered, usize)>>,
     /// One cursor per leaf. They are opened lazily, because opening one reads the disk.
     cursors: Vec<(Leaf, Option<Cursor<'a>>)>,
@@ -169,7 +169,7 @@ struct Backward<'a> {
     state: StateId,
     unread: std::ops::Range<u128>,
     width: u128,
-    /// The entries after `unread` that have not been returned, oldest first.
+    /// The buffered index entries that have not been returned yet, oldest first.
     window: Vec<(Entered, String)>,
 }
 

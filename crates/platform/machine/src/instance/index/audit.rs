@@ -11,7 +11,7 @@ use crate::storage::Storage;
 use crate::storage::audit::Audit;
 
 impl Database {
-    /// Checks all that is derived from the `records` of all instances, and returns those decoded.
+    /// Audits the indexes and counters against the instance `records`. Returns the instances.
     pub(crate) fn audit_instances<'a>(
         &self,
         records: &'a [(Slice, Slice)],

@@ -1,8 +1,7 @@
 //! Replaces the declared indexes of a machine when a new version changes them.
 //!
-//! The new generation is built in wake entries, in id order.
-//! Until it is complete, commands update both generations and queries use the old one,
-//! which is then removed in wake entries too.
+//! Wake entries build the new set of indexes (a *generation*) in id order. Until it is complete,
+//! commands update both generations and queries use the old one. Wake entries then remove the old.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,18 +19,18 @@ use crate::quota::Quota;
 use crate::storage::Storage;
 use crate::storage::audit::Audit;
 
-/// The budget for the first step of a build, which runs in the entry that adds the new version.
+/// The budget for the first batch of an index build, which runs in the entry that adds the version.
 const BUILD_BUDGET: usize = 50_000;
-/// How many entries are removed in the time that it takes to index one instance.
+/// How many index entries can be removed in the time that it takes to index one instance.
 const REMOVALS_PER_INSTANCE: usize = 4;
 
 /// The declared indexes of a machine.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::instance) struct Indexes {
-    /// The complete set, which queries use. `pending` is the one being built.
+    /// The fully built indexes, which queries use. `pending` holds the indexes being built.
     pub(super) active: Option<IndexSet>,
     pending: Option<IndexSet>,
-    /// The id of the last instance that the pending set covers.
+    /// The progress of the index build: the id of the last instance that was added to `pending`.
     built: Option<Arc<str>>,
 }
 
@@ -40,7 +39,7 @@ impl Indexes {
         self.pending.is_some()
     }
 
-    /// Replaces the entries of an instance in both generations.
+    /// Updates an instance's entries in the active indexes, and in those being built.
     pub(super) fn update(
         &mut self,
         storage: &mut Storage,
@@ -58,24 +57,24 @@ impl Indexes {
         }
     }
 
-    /// Returns the same indexes without any entry.
+    /// Returns a copy of the index metadata with zero sizes, from which an audit recounts them.
     pub(in crate::instance) fn emptied(&self) -> Indexes {
         let mut empty = self.clone();
         empty.active.iter_mut().chain(&mut empty.pending).for_each(|set| set.bytes = 0);
         empty
     }
 
-    /// The bytes that both generations count against the storage quota.
+    /// The bytes that the active and the pending indexes count against the storage quota.
     pub(in crate::instance) fn bytes(&self) -> u64 {
         self.active.iter().chain(&self.pending).map(|set| set.bytes).sum()
     }
 }
 
-/// The work on indexes that waits for a wake entry.
+/// The index builds and removals that are left to wake entries.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::instance) struct IndexWork {
     next_generation: u64,
-    /// The machines that may have a build in progress.
+    /// The machines that may have an index build in progress.
     builds: BTreeSet<Arc<str>>,
     obsolete: VecDeque<Generation>,
 }
@@ -93,13 +92,12 @@ impl Database {
         !self.instances.index_work.obsolete.is_empty()
     }
 
-    /// The machines that may have a build in progress.
     pub(crate) fn index_builds(&self) -> impl Iterator<Item = &Arc<str>> {
         self.instances.index_work.builds.iter()
     }
 
-    /// Starts a build if the newest version of a machine needs other indexes, and does its first
-    /// step.
+    /// Starts an index build if the newest version of a machine declares different `indexes`, and
+    /// indexes the first batch of instances.
     pub(in crate::instance) fn plan_indexes(&mut self, name: &str) {
         let latest = self.catalog.known(name).latest();
         let fields: Arc<[String]> =
@@ -133,7 +131,7 @@ impl Database {
         }
     }
 
-    /// Does one step of the build of a machine.
+    /// Indexes the next batch of instances, if the machine `name` has an index build in progress.
     pub(crate) fn build_indexes(&mut self, name: &str, meter: &Meter) {
         if self.is_building_indexes(name) {
             self.build_step(name, meter);
@@ -143,7 +141,7 @@ impl Database {
         }
     }
 
-    /// Does one step of removing obsolete entries.
+    /// Deletes one batch of the entries of indexes that were replaced or dropped.
     pub(in crate::instance) fn remove_obsolete_indexes(&mut self) {
         let Some(generation) = self.instances.index_work.obsolete.front() else { return };
         let max = self.limits().max_instances_per_build_step.saturating_mul(REMOVALS_PER_INSTANCE);
@@ -186,7 +184,7 @@ impl Database {
         self.retire(replaced.as_ref());
     }
 
-    /// Queues a set's entries for removal by wake entries, and frees their quota immediately.
+    /// Queues obsolete indexes for removal by wake entries, and frees their quota immediately.
     fn retire(&mut self, set: Option<&IndexSet>) {
         if let Some(&IndexSet { generation, bytes: bytes @ 1.., .. }) = set {
             self.quota.resize(bytes, 0);

@@ -1,9 +1,9 @@
 //! The instances of each machine, in the order in which their timers are due.
 //!
-//! The node asks for the earliest deadline after every batch of entries. To answer without a seek
-//! for each machine, a cache has a lower bound for each. Deleting the earliest deadline of a
-//! machine only marks its bound as inexact, and the seek follows when the answer depends on it. The
-//! cache is local to a node, and changes no result.
+//! The node asks for the earliest deadline after every batch of entries. To avoid a seek per
+//! machine, a cache holds a lower bound for each machine's deadlines. Deleting the earliest
+//! deadline only marks the bound as inexact, and the seek happens when a query depends on it. The
+//! cache is local to a node, and does not affect any result.
 
 #![expect(
     clippy::disallowed_types,
@@ -58,7 +58,7 @@ fn deadlines(
 }
 
 impl Bounds {
-    /// Replaces the bound of a machine. `None` means that it has no deadline.
+    /// Replaces the cached lower bound for a machine's deadlines. `None` means that it has none.
     fn set(&mut self, name: Arc<str>, bound: Option<LowerBound>) {
         if let Some(old) = self.by_machine.get(&name) {
             self.by_time.remove_mut(&(old.at_ms, Arc::clone(&name)));
@@ -85,18 +85,18 @@ impl Bounds {
 }
 
 impl DeadlineCache {
-    /// Adds a machine that was just loaded, with the weakest lower bound.
+    /// Adds a machine that was just loaded. Its earliest deadline is looked up on first use.
     pub(in crate::instance) fn add_unknown(&mut self, machine: &Machine) {
         let bound = LowerBound { machine: machine.id(), at_ms: 0, is_exact: false };
         self.lock().set(machine.latest().shared_name(), Some(bound));
     }
 
-    /// Removes the bound of a deleted machine, whose name may be reused.
+    /// Removes the cached deadline of a deleted machine, because its name may be reused.
     pub(in crate::instance) fn forget(&mut self, name: &str) {
         self.lock().set(name.into(), None);
     }
 
-    /// Updates the index and the cache.
+    /// Updates the deadline index and its cache after a change to an instance.
     pub(super) fn update(&mut self, storage: &mut Storage, change: &Reindexing<'_>) {
         let entry =
             |instance: Indexed<'_>| Some((instance.position.due_ms?, instance.position.event));
@@ -124,7 +124,7 @@ impl DeadlineCache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Bounds> {
-        // Poisoning is harmless, because a failed read unwinds before it changes a bound.
+        // Ignore lock poisoning: a failed table read unwinds before it changes the cache.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -16,7 +16,7 @@ use crate::storage::key::{Key, kind};
 use crate::storage::record::{encode, to_slice};
 use crate::storage::values::flatten;
 
-/// A longer value is replaced by its hash.
+/// The maximum size of a field value in an index key. A longer value is replaced by its hash.
 const MAX_VALUE_BYTES: u8 = 40;
 
 /// Identifies one set of indexes, which is built and removed as a whole. Never reused.
@@ -25,18 +25,18 @@ pub(super) struct Generation(pub(super) u64);
 
 impl Generation {
     pub(super) fn prefix(self) -> Key {
-        // Use a short varint, because keys that differ in their first bytes compare fastest.
+        // Encode the number as a varint: keys that differ in their first bytes compare fastest.
         Key::new(kind::INDEX).bytes(&to_slice(&self.0))
     }
 
-    /// The key prefix of all instances with one value and state.
+    /// The key prefix of the index entries for one field value (encoded in `filter`) and state.
     pub(super) fn range(self, filter: &[u8], state: &str) -> Key {
         self.prefix().bytes(filter).text(state)
     }
 }
 
-/// Encodes a value for comparing it for equality. A whole double is encoded as the integer that it
-/// equals, because a filter can compare the two, and a field can change its type between versions.
+/// Encodes a field value for equality lookups. A double without a fraction is encoded as an
+/// integer, because a filter can compare the two types, and a field's type can change by version.
 pub(super) fn value(value: &Data) -> Vec<u8> {
     let mut bytes = vec![0];
     let whole = if let Data::Double(number) = value { number.to_exact_int() } else { None };

@@ -36,7 +36,7 @@ struct Indexed<'a> {
 }
 
 impl<'a> Indexed<'a> {
-    /// The instance as it is now.
+    /// The indexed parts of `instance`, including its unsaved changes.
     fn current(instance: &'a Instance<'_>) -> Indexed<'a> {
         Indexed {
             definition: &instance.definition,
@@ -56,8 +56,8 @@ impl<'a> Indexed<'a> {
     }
 }
 
-/// A change to the index entries of one instance. `None` stands for an instance that does not
-/// exist.
+/// A change to the index entries of one instance. `old` is `None` for a creation, and `new` is
+/// `None` for a deletion.
 #[derive(Copy, Clone)]
 struct Reindexing<'a> {
     machine: MachineId,

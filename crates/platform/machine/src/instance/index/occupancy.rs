@@ -19,9 +19,9 @@ pub(super) fn limit_key(
     LimitKey { state: definition.shared_state(state), per_value: per_value.map(keys::value) }
 }
 
-/// Returns the key of a limit among the keys of one `kind`. It is no prefix of another limit's key.
+/// Returns the table key of a state's limit within `kind`. No such key is a prefix of another.
 pub(super) fn table_key(kind: u8, machine: MachineId, limit: &LimitKey) -> Key {
-    // No encoded value starts with this byte.
+    // A limit without `per` uses the byte 0xFF, with which no encoded value starts.
     let value = limit.per_value.as_deref().unwrap_or(&[u8::MAX]);
     Key::new(kind).bytes(&machine.to_be_bytes()).text(&limit.state).bytes(value)
 }
@@ -34,7 +34,7 @@ pub(super) fn keyed_limits(instance: Indexed<'_>) -> impl Iterator<Item = LimitK
         .filter_map(|(state, _, per)| Some(limit_key(definition, state, Some(&context[per?]))))
 }
 
-/// Returns the keys of the counts that include an instance.
+/// Returns the table keys of the `limit.per` counters that include `instance`.
 fn count_keys(machine: MachineId, instance: Option<Indexed<'_>>) -> Vec<Key> {
     let limits = instance.into_iter().flat_map(keyed_limits);
     limits.map(|limit| table_key(kind::OCCUPANCY, machine, &limit)).collect()

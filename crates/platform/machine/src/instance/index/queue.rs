@@ -3,7 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `WAITER` machine, limit, ticket | a [`Waiter`] |
-//! | `QUEUE_HEAD` machine, limit | a copy of the first one, which saves a scan over deleted keys |
+//! | `QUEUE_HEAD` machine, limit | a copy of the first waiter, to avoid scanning deleted keys |
 //!
 //! A [`Job::ServeQueue`] is pending whenever a queue's head has a free slot. Nothing is polled.
 
@@ -24,28 +24,28 @@ use crate::storage::audit::Audit;
 use crate::storage::key::kind;
 use crate::storage::record::{decode, to_slice};
 
-/// What the record of an instance holds about the queues in which it waits.
+/// The part of an instance's record that lists the state limits for which it waits for a slot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Queued {
-    /// Orders the instances in all queues. No two instances have the same ticket.
+    /// The instance's FIFO sequence number in all its wait queues. It is unique among instances.
     ticket: u64,
-    /// The log time at which the instance received the ticket.
+    /// The log time at which the instance started to wait for a slot.
     since_ms: u64,
-    /// The limits, each with its `max` in the version of the instance. There is at least one.
+    /// The state limits that the instance waits for, each with its `max`. Never empty.
     pub(in crate::instance) limits: Vec<(LimitKey, u64)>,
 }
 
-/// An instance in one queue.
+/// An entry in the wait queue of a state's limit.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Waiter {
     ticket: u64,
     pub(crate) id: String,
-    /// The `max` of the limit in the version of the instance.
+    /// The `max` of the state's limit, as the waiting instance's version declares it.
     max: u64,
 }
 
 impl Instance<'_> {
-    /// Returns the position of the instance in the queues of limits, if it waits in any.
+    /// Returns the instance's FIFO sequence number, if it waits for a slot in a state with a limit.
     pub(crate) fn ticket(&self) -> Option<u64> {
         self.record.relations().queued.as_ref().map(|queued| queued.ticket)
     }
@@ -94,7 +94,7 @@ fn next_after(
     Some(decode(&record))
 }
 
-/// Returns the head of the queue of a limit, if the limit has a free slot for it.
+/// Returns the first instance in the wait queue of `limit`, if there is a free slot for it.
 pub(crate) fn admissible_head(
     db: &Database,
     machine: &Machine,
@@ -103,7 +103,7 @@ pub(crate) fn admissible_head(
     head(&db.storage, machine.id(), limit).filter(|head| occupants(db, machine, limit) < head.max)
 }
 
-/// Adds an instance to its queues.
+/// Adds an instance to the wait queue of each state limit that its record lists.
 pub(super) fn insert(storage: &mut Storage, instance: &Instance<'_>) {
     let Some(Queued { ticket, limits, .. }) = &instance.record.relations().queued else { return };
     let machine = instance.machine_id;
@@ -129,8 +129,8 @@ fn remove(storage: &mut Storage, machine: MachineId, Queued { ticket, limits, ..
     }
 }
 
-/// Moves an instance to the queues of the `awaited` limits, and out of all others. This changes its
-/// record without saving it.
+/// Moves an instance into the wait queues of the `awaited` limits, and out of all other wait
+/// queues. The caller must save the instance.
 pub(crate) fn set_queues(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
@@ -166,14 +166,14 @@ pub(crate) fn set_queues(
     }
 }
 
-/// Returns the limits in which an instance frees a slot when it is next saved, or else deleted. The
-/// result is empty if no instance of its machine waits.
+/// Returns the state limits in which `instance` frees a slot by its pending save or deletion. The
+/// result is empty if no instance of its machine waits for a slot.
 pub(crate) fn vacated_limits(
     db: &Database,
     instance: &Instance<'_>,
     is_deleted: bool,
 ) -> Vec<LimitKey> {
-    // Include every state, because another version may declare a limit without `per` for it.
+    // Include states without a limit, because another version may declare a limit for them.
     fn occupied(instance: Indexed<'_>) -> impl Iterator<Item = LimitKey> {
         let states = instance.definition.ancestors(instance.position.state);
         let plain = states.map(move |state| limit_key(instance.definition, state, None));
@@ -188,7 +188,7 @@ pub(crate) fn vacated_limits(
     occupied(old).filter(|limit| !kept.contains(limit)).collect()
 }
 
-/// Schedules the queue of a limit in the machine of `instance`, if its head has a free slot.
+/// Schedules a job to serve the wait queue of `limit`, if its first waiter has a free slot.
 pub(crate) fn wake_queue(apply: &mut Apply<'_>, instance: &Instance<'_>, limit: LimitKey) {
     apply.meter.charge(LOOKUP_COST);
     let machine = apply.db.catalog.known(instance.definition.name());
@@ -197,7 +197,7 @@ pub(crate) fn wake_queue(apply: &mut Apply<'_>, instance: &Instance<'_>, limit: 
     }
 }
 
-/// Describes the queues in which an instance waits.
+/// Lists the state limits for which an instance waits, for the API.
 pub(crate) fn describe_queues(instance: &Instance<'_>) -> Vec<api::WaitingWork> {
     let Some(queued) = &instance.record.relations().queued else { return Vec::new() };
     let describe = |(limit, max): &(LimitKey, u64)| api::WaitingWork {

@@ -1,5 +1,4 @@
-//! The entries for one list of `indexes`: how a change to an instance changes them, and how they
-//! are searched.
+//! Updates and searches the entries of the `indexes` that a machine declares.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -26,12 +25,12 @@ pub(super) struct IndexSet {
     pub(super) generation: Generation,
     /// The indexed fields. They are stored by name, so that one set covers all versions.
     pub(super) fields: Arc<[String]>,
-    /// The bytes that the entries count against the storage quota.
+    /// The bytes that the index entries count against the storage quota.
     pub(super) bytes: u64,
 }
 
 impl IndexSet {
-    /// Returns the filter for the first of these equalities that is on an indexed field.
+    /// Encodes the first of `equalities` that is on an indexed field, as part of an index key.
     fn filter(&self, equalities: &[(&str, Data)]) -> Option<Vec<u8>> {
         equalities.iter().find_map(|(name, value)| {
             let (number, _) = (0..).zip(&*self.fields).find(|(_, field)| field == name)?;
@@ -39,7 +38,6 @@ impl IndexSet {
         })
     }
 
-    /// Replaces the entries of an instance.
     pub(super) fn update(
         &mut self,
         storage: &mut Storage,
@@ -64,8 +62,7 @@ impl IndexSet {
         quota.resize(old_bytes, self.bytes);
     }
 
-    /// Returns an instance's index keys. A field that its version lacks, or that is no scalar, has
-    /// none.
+    /// Returns an instance's index keys: one for each indexed field that it has as a scalar.
     fn keys(&self, id: &str, instance: Indexed<'_>, meter: &Meter) -> Vec<Key> {
         meter.charge(LOOKUP_COST);
         let state = instance.definition.state_name(instance.position.state);
@@ -84,9 +81,8 @@ impl IndexSet {
 }
 
 impl Database {
-    /// Iterates in id order over the instances that satisfy the first of the `equalities` that is
-    /// on an indexed field, and yields each with its state. Returns `None` if there is no such
-    /// equality.
+    /// Looks up the first of `equalities` that is on an indexed field, and yields the id and state
+    /// of each matching instance, in id order. Returns `None` if no index applies.
     pub(crate) fn find_equal<'a>(
         &'a self,
         population: Population<'a>,

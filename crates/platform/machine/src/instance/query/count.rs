@@ -1,4 +1,4 @@
-//! Counts instances: all from the counters, or those that satisfy a condition by a scan.
+//! Counts instances by state: from the in-memory counters, or by a scan if there is a condition.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,14 @@ use super::list::{Filter, MAX_LIST_SCAN, Selection};
 use crate::error::QueryError;
 use crate::instance::Database;
 
-/// A count in progress; see [`View::count_step`](crate::View::count_step).
+/// The progress of an incremental count; see [`View::count_step`](crate::View::count_step).
 #[derive(Clone, Debug)]
 pub struct Tally {
     filter: Filter,
     after: Option<String>,
     /// The instances that were found so far, by state.
     pub count: Count,
-    /// Whether all instances have been looked at.
+    /// Whether the scan has finished, so that `count` is final.
     pub is_complete: bool,
 }
 
@@ -80,7 +80,7 @@ impl Database {
         let meter = &Meter::new(MAX_LIST_SCAN);
         let mut selection = Selection::new(population, filter, meter)?;
         let mut add = |leaf: &str| add_to_count(count, leaf, 1);
-        // If the index decides the whole condition, no instance has to be read.
+        // If the condition is a single equality, try to count from an index alone.
         let decisive = if selection.is_equality { &selection.equalities[..] } else { &[] };
         if let Some(found) = self.find_equal(population, decisive, None, after.as_deref()) {
             let mut found = found.peekable();

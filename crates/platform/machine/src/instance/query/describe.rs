@@ -1,4 +1,4 @@
-//! Completes a rejection with the details that `apply` leaves out.
+//! Adds the details to a rejection that are left out when a command is applied, such as hints.
 
 use quorate_api::outcome::Rejection;
 use quorate_definition::meter::Meter;
@@ -42,13 +42,13 @@ impl Database {
         }
         let name = reason.unknown_name()?;
         let similar = if let Reason::UnknownTimeZone { .. } = reason {
-            // Search all zone names without a limit, because users cannot add to them.
+            // Search all time zone names without a limit, because users cannot add to them.
             did_you_mean(name, self.zones.names())
         } else {
             let known = self.known_names(reason, definition)?;
             did_you_mean(name, known.take(MAX_SUGGESTION_CANDIDATES))
         }?;
-        // Do not suggest the name itself, which may have been defined since the rejection.
+        // Do not suggest the unknown name itself, which may have been defined since the rejection.
         (similar != name).then(|| format!("{reason}; did you mean {similar:?}?"))
     }
 

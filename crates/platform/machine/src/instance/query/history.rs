@@ -1,4 +1,4 @@
-//! The histories of instances.
+//! Queries for the histories of instances.
 
 use quorate_api::feed::LogPosition;
 use quorate_api::history::HistoryPage;

@@ -17,7 +17,7 @@ pub const MAX_LIST_SCAN: usize = 100_000;
 
 /// The cost of reading an instance through an index, rather than sequentially by id.
 const RANDOM_READ_COST: usize = 8;
-/// The work that a page may spend on sorting the instances with a prefix by age.
+/// The budget that one page may spend on sorting the instances with an id prefix by age.
 const SORT_BUDGET: usize = 10_000;
 /// A page ends when its contexts reach this size as JSON, in bytes.
 const PAGE_CONTEXT_BYTES: usize = 1 << 20;
@@ -42,13 +42,13 @@ pub struct Filter {
     pub with_context: bool,
 }
 
-/// A filter in parsed form, with the budget of one page.
+/// A list query's filter in parsed form, with the meter that limits the work for one page.
 pub(super) struct Selection<'a> {
     prefix: &'a str,
     state: Option<&'a str>,
     condition: Condition<'a>,
     pub(super) equalities: Vec<(&'a str, Data)>,
-    /// Whether the condition is nothing but one equality.
+    /// Whether the filter's condition is a single `field == value` comparison.
     pub(super) is_equality: bool,
     meter: &'a Meter,
 }
@@ -134,8 +134,8 @@ impl Database {
         Ok((rows, next))
     }
 
-    /// Passes the matching instances to `accept`, until it returns false or the budget is spent.
-    /// Returns the cursor for the next page.
+    /// Passes the matching instances to `accept` in id order, until it returns false or the budget
+    /// is spent. Returns the cursor for the next page.
     pub(super) fn select_by_id(
         &self,
         population: Population<'_>,
@@ -149,8 +149,8 @@ impl Database {
         self.scan_by_id(population, (prefix, state), &equalities, after, meter, offer)
     }
 
-    /// Passes instances to `visit` in id order, until it returns false. These include all that have
-    /// the prefix, the state and the equalities. Returns the last id if more instances follow.
+    /// Passes instances to `visit` in id order until it returns false, and returns the last id if
+    /// more follow. `visit` must filter: it may also see instances that do not match.
     pub(crate) fn scan_by_id(
         &self,
         population: Population<'_>,
@@ -179,7 +179,7 @@ impl Database {
         all.next().map(|_| id_of(&last).to_owned())
     }
 
-    /// Like `select_by_id`, for the instances that entered their state at or before `before_ms`.
+    /// Passes `accept` the matches that entered their state by `before_ms`, oldest first.
     fn select_by_age(
         &self,
         population: Population<'_>,
@@ -190,7 +190,7 @@ impl Database {
     ) -> Option<String> {
         let leaves = population.occupied(selection.state);
         let after = after.and_then(|cursor| cursor.parse().ok()).map(Entered);
-        // Do not charge for opening the indexes, or a page might end before its first instance.
+        // Charge index seeks to a throwaway meter, or a page might end before its first instance.
         let seeks = Meter::default();
         let mut next = None;
         let few = self.few_by_age(population, selection.prefix);
@@ -210,7 +210,7 @@ impl Database {
         None
     }
 
-    /// Like `select_by_age`, in the opposite order.
+    /// Passes `accept` the matches that entered their state by `before_ms`, newest first.
     fn select_newest(
         &self,
         population: Population<'_>,
@@ -235,7 +235,7 @@ impl Database {
         found.next().map(|_| last.0.to_string())
     }
 
-    /// Sorts the instances with a prefix by age. Returns `None` if there are too many.
+    /// Sorts the instances with an id prefix by age. `None` if `prefix` is empty or has too many.
     fn few_by_age(
         &self,
         population: Population<'_>,

@@ -24,7 +24,6 @@ use crate::catalog::Machine;
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
 
 impl Database {
-    /// Reads an instance for a query.
     pub(crate) fn find<'a>(&self, machine: &str, id: &'a str) -> Result<Instance<'a>, QueryError> {
         self.load(self.catalog.find(machine)?, id, &Meter::default()).ok_or_else(|| {
             QueryError::InstanceNotFound { machine: machine.to_owned(), id: id.to_owned() }

@@ -36,7 +36,7 @@ impl Database {
         let records = head.read_records(&self.storage, offset, limit)?;
 
         let cursor = match start {
-            // Keep the old cursor: one with a later index would be invalidated by more restores.
+            // On an empty page, return the caller's cursor: a restore may invalidate a newer one.
             StreamStart::After(cursor) if records.is_empty() => cursor,
             StreamStart::After(_) | StreamStart::Oldest | StreamStart::Offset(_) => StreamCursor {
                 epoch: self.events.position(LogPosition { index: head.index, sub: 0 }).epoch,
@@ -50,7 +50,7 @@ impl Database {
         Ok(StreamPage { records, cursor, more, first_offset, next_offset, length, end })
     }
 
-    /// Returns the head of a stream, or an empty one if nothing was appended to it.
+    /// Validates the cursor in `start`, and returns the stream's metadata (empty if never written).
     fn find_head(
         &self,
         instance: &InstanceHeader,
@@ -81,7 +81,7 @@ impl Database {
 }
 
 impl InstanceHeader {
-    /// The end of the instance's streams, if it is in a final state.
+    /// Returns the end-of-stream marker for readers, if the instance is in a final state.
     fn stream_end(&self) -> Option<StreamEnd> {
         let InstanceHeader { definition, state, .. } = self;
         let error = match &definition.node(*state).result {

@@ -1,5 +1,5 @@
-//! The instances in each state and the age of the oldest, for metrics and statistics. The work of
-//! these queries is bounded, whatever users define.
+//! Reports the number of instances in each state and the age of the oldest one, for metrics and
+//! statistics. The work of these queries is bounded, regardless of what users define.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,12 +26,12 @@ pub struct StateUsage {
     pub state: Arc<str>,
     /// The number of instances.
     pub instances: u64,
-    /// When the oldest of them entered the state, in milliseconds since the Unix epoch. `None` if
-    /// there is none, if the state is final, or if it was not looked up.
+    /// When the oldest instance entered the state, in milliseconds since the Unix epoch. `None` if
+    /// the state is empty or final, or if the lookup was skipped to bound the query's work.
     pub oldest_since_ms: Option<u64>,
 }
 
-/// The instances with one path, in all versions.
+/// The instances in the states with the same path, summed over all versions of a machine.
 #[derive(Default)]
 struct PathUsage {
     instances: u64,
@@ -126,7 +126,7 @@ impl Database {
     }
 }
 
-/// The leaves of the newest version and the occupied ones of older versions, by path.
+/// Counts instances by state path, for the newest version's leaves and non-empty older leaves.
 fn states_in_use(population: Population<'_>) -> BTreeMap<Arc<str>, PathUsage> {
     let mut states = BTreeMap::<_, PathUsage>::new();
     for leaf in population.occupied(None) {

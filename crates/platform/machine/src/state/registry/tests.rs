@@ -9,7 +9,6 @@ use crate::storage::key::{Key, text_of};
 use crate::upgrade::StoreMigration;
 use crate::{Command, Format, Limits, ProposeCommand, Registry, Reply, Trigger, parse};
 
-/// Applies a command, and returns its reply and its cost.
 fn apply(registry: &mut Registry, command: Command) -> (Reply, usize) {
     let context = Context::new(EntryId::new(1, 1), 1_000);
     let meter = Meter::default();
@@ -49,8 +48,8 @@ fn propose(event: &str) -> Command {
     })
 }
 
-/// Sixteen levels are left and entered until the chain is too long, for 16 transitions of each
-/// of 32 overdue timers, and then for the proposal.
+/// Worst case for cost: a loop of transitions exits and enters 16 nested states until it hits the
+/// microstep limit, for each of 16 transitions of 32 overdue timers, and then for the proposal.
 #[test]
 fn the_cost_of_a_chart_that_never_rests_is_bounded() {
     let timers = r#"after = { 0 = { target = "Deep" }, 1h = {} }"#;
@@ -74,7 +73,7 @@ fn the_cost_of_a_chart_that_never_rests_is_bounded() {
     assert!(cost < 6 * crate::cost::MACROSTEP_BUDGET, "{cost}");
 }
 
-/// Nodes of different releases must stop a batch, or reject a command, at the same point.
+/// Pins the costs of commands, because all releases must exhaust a budget at the same point.
 #[test]
 fn costs_are_stable() {
     let registry = &mut Registry::new();
@@ -140,7 +139,7 @@ fn a_store_migration_runs_in_steps_once_the_cluster_has_its_level() {
     let mut first = new_binary();
     first.restore(&mut &snapshot_of(&old)[..]).unwrap();
 
-    // While an old node may be in the cluster, nothing changes, and that node can read the state.
+    // At feature level 1 the migration does not start, so an old binary can still read the state.
     first.apply(&entry(1, 1), propose("go"));
     assert_eq!(first.wake_at_ms(), None);
     old.restore(&mut &snapshot_of(&first)[..]).unwrap();
@@ -153,7 +152,7 @@ fn a_store_migration_runs_in_steps_once_the_cluster_has_its_level() {
     let refusal = old.restore(&mut &half_way[..]).unwrap_err();
     assert_eq!(refusal.to_string(), "migration 1 of the store requires a newer binary");
 
-    // A node that restarts half way ends with the same state as one that does not.
+    // A node that restarts mid-migration ends with the same state as a node that keeps running.
     let mut second = new_binary();
     second.restore(&mut &half_way[..]).unwrap();
     for registry in [&mut first, &mut second] {

@@ -60,8 +60,8 @@ impl View {
         let mut blocks = audit_runs(storage, instances, &tasks, &jobs, audit);
         blocks.extend(instances.iter().flat_map(Instance::blocked_steps).map(|step| step.block));
 
-        // Whether a run, an item or an instance holds a handle to this blocked job. The other jobs
-        // are self-contained.
+        // Whether a blocked job must be referenced by an invocation run, an item or an instance.
+        // Nothing refers to blocked jobs of the other kinds.
         let has_owner = |it: &&Blocked| {
             matches!(
                 it.job,
@@ -74,8 +74,8 @@ impl View {
         audit.compare("block handles of runs, items and instances", blocks, owned);
     }
 
-    /// Returns the keys in the table, apart from those that are never deleted. None should be left
-    /// once everything has been deleted and compacted. Like [`audit`](Self::audit), it is meant for
+    /// Returns the keys in the table, except for the kinds that are never deleted. The list should
+    /// be empty once all data is deleted and compacted. Like [`audit`](Self::audit), this is for
     /// tests.
     ///
     /// # Panics

@@ -12,7 +12,7 @@ use crate::events::{Address, EventId};
 use crate::instance::{Apply, Database, Instance, LinkStatus, describe_queues};
 use crate::repair::describe_with_input;
 
-/// The maximum number of incidents, and of waiting work, in the description of an instance.
+/// The maximum number of incidents, and also of waiting jobs, in the description of an instance.
 const MAX_DESCRIBED: usize = 20;
 
 fn read_cursor(cursor: Option<&str>) -> Result<u64, QueryError> {
@@ -26,7 +26,7 @@ impl View {
         self.db.blocked.counts().collect()
     }
 
-    /// Returns at most `limit` incidents of a machine. `cursor` is that of the previous page.
+    /// Returns at most `limit` incidents of a machine. `cursor` comes from the previous page.
     ///
     /// ```
     /// let registry = quorate_machine::Registry::new();
@@ -62,7 +62,7 @@ impl View {
             let apply = &mut Apply::new(db, entry, meter, &|_| {});
             let mut incidents = Vec::new();
             for incident in shown {
-                // End the page early if computing large inputs has used up the budget.
+                // End the page early if evaluating the incidents' inputs has used up the budget.
                 if meter.is_exhausted() {
                     next = Some(incident.block.number);
                     break;
@@ -85,7 +85,7 @@ impl View {
     /// Returns a page of at most `limit` waiting jobs of a machine, starting at `cursor`.
     ///
     /// # Errors
-    /// If the machine neither exists nor has such work, the cursor is invalid, or the store fails.
+    /// If the machine is unknown and has no waiting jobs, `cursor` is invalid, or the store fails.
     pub fn waiting_work(
         &self,
         machine: &str,
@@ -130,7 +130,7 @@ impl View {
         described.waiting.extend(describe_queues(instance));
         described.incidents =
             own(Status::Incident, incidents_from).map(Blocked::describe_incident).collect();
-        // Only an instance with such runs can have children, whose incidents are shown too.
+        // Add the incidents of descendants. Only an instance with invocation runs can have any.
         if !instance.record.runs.latest.is_empty() || instance.record.runs.stopping > 0 {
             described.incidents.extend(self.incidents_below(address.created, incidents_from));
         }
@@ -148,7 +148,7 @@ impl View {
         attached.take(MAX_DESCRIBED).map(Blocked::describe_incident).collect()
     }
 
-    /// Whether an instance, or one between it and `ancestor`, has been abandoned or purged.
+    /// Whether the instance at `address`, or a parent below `ancestor`, was abandoned or purged.
     fn is_detached(&self, address: &Address, ancestor: EventId, meter: &Meter) -> bool {
         if address.created == ancestor {
             return false;

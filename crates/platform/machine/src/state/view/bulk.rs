@@ -26,9 +26,9 @@ impl View {
         self.scheduler.bulk_jobs.all().find(|job| job.id == id)
     }
 
-    /// Runs one step of the job that `command` would start, on a copy of the state. `earlier` is
-    /// the result of the previous step, and `now_ms` the Unix time that machines see. The reply is
-    /// a [`Reply::Job`] or a rejection.
+    /// Runs one step of the bulk job that `command` would start, on a copy of the state. `earlier`
+    /// is the result of the previous step, and `now_ms` is the current Unix time for machines. The
+    /// reply is a [`Reply::Job`] or a rejection.
     ///
     /// ```
     /// use quorate_machine::{Command, MigrateCommand, Registry, Reply};

@@ -7,23 +7,23 @@ use crate::error::{QueryError, reading};
 use crate::events::{FeedEvent, FeedPage, Purge, is_purged_after};
 
 impl View {
-    /// The position of the newest event. `None` until the first command is applied.
+    /// Returns the feed position of the newest event, or `None` before the first command.
     pub fn feed_end(&self) -> Option<Position> {
         self.db.feed().end()
     }
 
-    /// The oldest position from which a reader with this filter can continue. `None` until the
-    /// first command is applied.
+    /// Returns the oldest feed position from which a reader with this filter can resume, or `None`
+    /// before the first command.
     pub fn feed_start(&self, filter: &EventFilter) -> Option<Position> {
         self.feed_end().map(|_| self.position(self.db.feed().start(filter)))
     }
 
-    /// Adds the epoch to a position that this view has reached.
+    /// Converts a log position to a feed position, by adding the epoch (random id) of its term.
     pub fn position(&self, log: LogPosition) -> Position {
         self.db.events.position(log)
     }
 
-    /// Checks that a position from a client belongs to the history of this view.
+    /// Checks that a feed position from a client refers to a log entry that this view has applied.
     ///
     /// # Errors
     /// [`QueryError::UnknownPosition`]. This error is conclusive only if the view comes from a
@@ -33,8 +33,8 @@ impl View {
         if is_known { Ok(()) } else { Err(QueryError::UnknownPosition) }
     }
 
-    /// Checks that the machine and the state in a feed filter exist. For a state without a machine,
-    /// only machines whose name satisfies `is_visible` count.
+    /// Checks that the machine and the state in a feed filter exist. If the filter names a state
+    /// but no machine, the state must exist in a machine whose name satisfies `is_visible`.
     ///
     /// # Errors
     /// If the machine or the state does not exist.
@@ -66,9 +66,9 @@ impl View {
     /// `after`, oldest first. They are read from its history, so the work does not depend on other
     /// instances.
     ///
-    /// Returns `None` if that cannot give all changes under this id: the instance is deleted, its
-    /// history does not reach back that far, or they exceed a page of `limit` events. Use
-    /// [`View::feed_after`] then.
+    /// Returns `None` if the history cannot supply all these events: the instance is deleted, its
+    /// history does not reach back to `after`, or the events exceed a page of `limit`. In that
+    /// case, use [`View::feed_after`].
     ///
     /// # Errors
     /// If the store fails.
@@ -82,7 +82,7 @@ impl View {
         reading(|| Ok(self.db.revisions_after(machine, id, after, limit)))
     }
 
-    /// Returns the newest `limit` events that match the filter and of which the machine
+    /// Returns the newest `limit` events that match the filter and whose machine satisfies
     /// `is_visible`, oldest first. There may be fewer, because only the end of the feed is scanned.
     ///
     /// # Errors
@@ -102,7 +102,7 @@ impl View {
     /// `time_ms` (Unix time). `None` until the first command is applied.
     ///
     /// # Errors
-    /// [`QueryError::Gone`] if the feed has evicted such an event, and [`QueryError::Storage`].
+    /// [`QueryError::Gone`] if the feed has evicted a requested event, and [`QueryError::Storage`].
     pub fn feed_position_at(
         &self,
         time_ms: u64,
@@ -113,7 +113,7 @@ impl View {
         Ok(self.feed_end().map(|_| self.position(position)))
     }
 
-    /// Whether an event that was read earlier has been purged since, within the last week.
+    /// Returns whether `event` has been purged since it was read. Purges are remembered for a week.
     ///
     /// # Errors
     /// If the store fails.
@@ -127,7 +127,7 @@ impl View {
         self.db.events.purges.count
     }
 
-    /// Returns at most `limit` purges, from the one with the number `from`. Each is listed for a
+    /// Returns at most `limit` purges, starting with purge number `from`. Purges are kept for a
     /// week.
     ///
     /// # Errors

@@ -46,8 +46,8 @@ impl View {
     /// returns the value of `after` for the next page. A page may be shorter than `limit`, because
     /// one call scans at most [`MAX_LIST_SCAN`](crate::MAX_LIST_SCAN) instances, and fewer if they
     /// are large, the condition is expensive or the order is by age. In id order, an equality on an
-    /// indexed field limits the scan to the instances that satisfy it. So does a prefix, in age
-    /// order only if few ids have it.
+    /// indexed field narrows the scan to the matching instances. An id prefix also narrows the
+    /// scan, but in age order only if few ids have that prefix.
     ///
     /// # Errors
     /// If the machine or the state does not exist, the condition is not valid, or the store fails.
@@ -78,9 +78,9 @@ impl View {
     }
 
     /// Returns the first page of the history of each instance that matches the state and the
-    /// condition of `filter`, sorted by id. The list ends once it has `limit` records or 4 MiB of
-    /// data, or like that of [`View::list`]. If more instances may follow, also returns the value
-    /// of `after` for the next call.
+    /// condition of `filter`, sorted by id. The list ends at `limit` records, at 4 MiB of data, or
+    /// at the scan limit of [`View::list`]. If more instances may follow, also returns the value of
+    /// `after` for the next call.
     ///
     /// # Errors
     /// If the machine or the state does not exist, the condition is not valid, or the store fails.
@@ -102,8 +102,8 @@ impl View {
         self.db.count(machine)
     }
 
-    /// Starts to count the instances that satisfy `condition`, an expression such as
-    /// `ctx.customer == "c7"`. `now_ms` is the value of `now` in it.
+    /// Begins an incremental count of the instances that satisfy `condition`, an expression such as
+    /// `ctx.customer == "c7"`. `now_ms` is the value of `now` in that expression.
     ///
     /// # Errors
     /// If the machine does not exist.
@@ -116,8 +116,8 @@ impl View {
         self.db.tally(machine, condition, now_ms)
     }
 
-    /// Continues a count, with as much work as one page of [`View::list`] may take. The result is
-    /// exact if all steps run on the view that started it.
+    /// Continues the count in `tally`, scanning as much as one page of [`View::list`]. The result
+    /// is exact if every step runs on the view that created `tally`.
     ///
     /// ```
     /// let view = quorate_machine::Registry::new().view();

@@ -51,11 +51,12 @@ pub struct View {
 }
 
 impl View {
-    /// Returns a view of the same state that never reads the disk. A query that would have to fails
-    /// with a [`QueryError::Storage`] of the kind [`WouldBlock`](std::io::ErrorKind::WouldBlock).
+    /// Returns a view of the same state that never reads the disk. A query that needs the disk
+    /// fails with a [`QueryError::Storage`] of the kind
+    /// [`WouldBlock`](std::io::ErrorKind::WouldBlock).
     ///
-    /// Recently changed instances are in memory. With this, an async task can try to read one
-    /// without the detour through another thread.
+    /// Recently changed instances are cached in memory, so an async task can try this view first,
+    /// and move the query to a blocking thread only if that fails.
     ///
     /// ```
     /// let view = quorate_machine::Registry::new().view();
@@ -115,7 +116,7 @@ impl View {
     /// Returns the instances in each state, and the counts and durations of the transitions.
     /// `now_ms` is returned as `time_ms`.
     ///
-    /// Reads one instance for each state that has some and is not final.
+    /// This reads one instance from each non-final state that has instances.
     ///
     /// ```
     /// let statistics = quorate_machine::Registry::new().statistics("lifecycle", 0)?;
@@ -129,13 +130,13 @@ impl View {
         reading(|| self.db.machine_statistics(machine, now_ms))
     }
 
-    /// Returns the totals from which rates are computed.
+    /// Returns the total numbers of transitions and rejections, from which callers compute rates.
     pub fn activity(&self) -> Activity {
         self.db.statistics.activity()
     }
 
     /// Returns the counts of transitions, timer failures and rejections, for metrics. At most
-    /// [`MAX_SERIES`](crate::MAX_SERIES) have all their names, and the others are summed up.
+    /// [`MAX_SERIES`](crate::MAX_SERIES) series are fully labeled; the excess is aggregated.
     pub fn counters(&self) -> Vec<(Series, u64)> {
         self.db.statistics.series(&self.db.catalog)
     }
@@ -144,7 +145,7 @@ impl View {
     /// beyond [`MAX_SERIES_PER_MACHINE`](crate::MAX_SERIES_PER_MACHINE) and
     /// [`MAX_SERIES`](crate::MAX_SERIES) are summed up.
     ///
-    /// Reads one instance for each state that has some and is not final.
+    /// This reads one instance from each non-final state that has instances.
     ///
     /// # Errors
     /// If the store fails.
@@ -155,14 +156,14 @@ impl View {
     /// Converts a rejection for a client, adding a "did you mean" hint, the error in a `where`
     /// expression, and any missing list of allowed events.
     ///
-    /// Needed only if [`Rejected::needs_lookup`]. A stale registry will do: what it does not know
-    /// is left out.
+    /// This is needed only if [`Rejected::needs_lookup`]. The view may be stale: details that it
+    /// cannot look up are omitted.
     pub fn describe(&self, rejected: Rejected) -> Rejection {
         self.db.describe(rejected)
     }
 
-    /// Whether the cluster is paused after a restore. No timer, task, message or retention then
-    /// runs, and proposals are rejected.
+    /// Returns whether the cluster is paused after a restore from a backup. While it is paused, no
+    /// timers, tasks, messages or retention run, and proposals are rejected.
     pub fn is_paused(&self) -> bool {
         self.db.suspensions.is_cluster_paused
     }
@@ -178,8 +179,8 @@ impl View {
         self.db.storage_usage()
     }
 
-    /// Returns the size of the event log's full blocks before compression, in bytes. It includes
-    /// events that neither the feed nor a history needs, until they are removed.
+    /// Returns the size of the event log's completed storage blocks before compression, in bytes.
+    /// This includes events that the feed and the histories no longer need, until they are removed.
     pub fn event_log_bytes(&self) -> u64 {
         self.db.events.stored_bytes()
     }

@@ -21,7 +21,7 @@ const BLOCKED_KINDS: [(Status, &str); 2] =
 /// The counts of in-flight messages from or to one machine.
 #[derive(Default)]
 struct Messages {
-    /// Keyed by the event that created the sender.
+    /// The message count of each sending instance, which is identified by its creation event.
     by_sender: BTreeMap<EventId, u64>,
     by_receiver: BTreeMap<String, u64>,
     total: u64,
@@ -64,8 +64,8 @@ impl View {
         })
     }
 
-    /// Counts an instance's open work by kind. Once the budget is spent, every kind is still
-    /// reported, but its count may be too low.
+    /// Counts an instance's open work by kind. If the budget of `meter` runs out, every kind of
+    /// work is still reported, but the counts may be too low.
     fn work_of(
         &self,
         instance: &Instance<'_>,
@@ -148,8 +148,8 @@ impl View {
         messages
     }
 
-    /// Returns the machines that have jobs which could concern `machine`. A deleted machine may
-    /// have sent messages to any other.
+    /// Returns the machines whose queued or waiting jobs may be messages from or to `machine`.
+    /// Deleted machines are included, because their definitions can no longer be checked.
     fn busy_senders(&self, machine: &str) -> BTreeSet<String> {
         let queued = self.db.jobs.machines().map(ToString::to_string);
         let waiting = self.db.blocked.counts().filter(|it| it.waiting > 0).map(|it| it.machine);

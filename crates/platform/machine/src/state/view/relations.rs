@@ -13,14 +13,14 @@ use crate::error::{QueryError, reading};
 use crate::invocation::list_items;
 
 impl View {
-    /// Returns the versions in use of the other machines that invoke `machine` or send it messages.
+    /// Returns the in-use definitions of other machines that invoke `machine` or send it messages.
     pub fn dependents(&self, machine: &str) -> Vec<Arc<Definition>> {
         dependents(&self.db, machine)
     }
 
-    /// A dry run of `command` by `actor`. Returns the reply that it would receive, with 0 as its
-    /// index and term, and a plan that says nothing about the machines that the caller may not
-    /// read. The plan is empty if a single definition or a limit rules the command out.
+    /// Dry-runs the deployment `command` as `actor`. Returns the reply that it would receive (with
+    /// index and term 0), and a plan that omits the machines for which `may_read` is false. The
+    /// plan is empty if the command fails because of a single definition or a limit.
     pub fn plan_deployment(
         &self,
         command: &DefineCommand,
@@ -30,8 +30,8 @@ impl View {
         plan_deployment(&self.db, command, actor.map(principal_of), may_read)
     }
 
-    /// Returns at most `limit` of the children and tasks that an instance's invocations have
-    /// started, or only those of the run `invocation`. `cursor` is that of the previous page.
+    /// Returns at most `limit` children and tasks that an instance's invocations have started.
+    /// `invocation` selects a single run by its number. `cursor` comes from the previous page.
     ///
     /// # Errors
     /// If the machine or the instance does not exist, the cursor is not valid, or the store fails.
@@ -51,8 +51,8 @@ impl View {
         reading(|| Ok(list_items(&self.db, &self.db.find(machine, id)?, invocation, from, limit)))
     }
 
-    /// Returns each machine that has queued jobs, with their number. Jobs deliver messages, and
-    /// start, cancel and remove the items of invocations.
+    /// Returns each machine that has queued jobs, with the number of jobs. Jobs deliver messages,
+    /// and start, cancel and remove the tasks and children of invocations.
     pub fn queued_jobs(&self) -> Vec<(String, u64)> {
         self.db
             .jobs

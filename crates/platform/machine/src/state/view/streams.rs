@@ -7,8 +7,8 @@ use crate::error::{QueryError, reading};
 use crate::stream::StreamStart;
 
 impl View {
-    /// Returns consecutive records of a stream: at most `limit`, which is clamped to 1 to 1,000,
-    /// and fewer if they exceed 1 MiB.
+    /// Returns consecutive records of a stream, from `start`. A page has at most `limit` records
+    /// (clamped to between 1 and 1,000), and fewer if they exceed 1 MiB.
     ///
     /// # Errors
     /// If the machine, the instance or the stream does not exist; if the start has expired, is

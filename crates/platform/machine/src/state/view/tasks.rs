@@ -13,20 +13,20 @@ impl View {
         query(self.db.tasks.reader(&self.db.storage, &Meter::default()))
     }
 
-    /// Returns the names of the machines of which any version has a task, sorted.
+    /// Returns the sorted names of the machines that declare a task in any of their versions.
     pub fn machines_with_tasks(&self) -> impl Iterator<Item = &str> {
         self.db.tasks.machines()
     }
 
-    /// Returns a value that changes with the tasks of a machine, without reading the disk. Time
-    /// changes tasks only through wake entries, so a waiting request needs no clock.
+    /// Returns counters that change whenever a machine's tasks do, without reading the disk. Expiry
+    /// happens in wake entries, which also change the counters, so a long poll needs no timer.
     pub fn task_changes(&self, machine: &str) -> TaskChanges {
         self.read_tasks(|tasks| tasks.task_changes(machine))
     }
 
-    /// Returns the round-robin position of a single-key poll, if it could start a task now and
-    /// would use a slot of a queue-wide limit. With several such queues, it is the earliest
-    /// position.
+    /// Returns the round-robin position of the task key that `request` polls for, so that polls can
+    /// compete fairly for a queue-wide limit. Returns `None` unless the key can start a task in a
+    /// queue with such a limit. If several queues qualify, returns the earliest position.
     ///
     /// # Errors
     /// If the store fails.
@@ -39,8 +39,8 @@ impl View {
         self.db.tasks.find(machine, task).is_ok()
     }
 
-    /// Returns whether the machine has a ready suspect, and the worker holds none. This is all that
-    /// [`startable_tasks`](Self::startable_tasks) reads about a worker.
+    /// Returns whether the machine has a suspect task that is ready, and `worker` holds no suspect.
+    /// [`startable_tasks`](Self::startable_tasks) depends on the worker only through this value.
     ///
     /// # Errors
     /// If the store fails.
@@ -62,9 +62,9 @@ impl View {
         Ok(if self.db.suspensions.contains(machine) { 0 } else { count })
     }
 
-    /// Returns what a worker needs to run the tasks of a poll's reply, in the same order. Those
-    /// whose lease had ended by the last entry are left out. The remaining times count from the log
-    /// time `now_ms`. They can be 0, because the next entry may extend the leases after an outage.
+    /// Returns what a worker needs to run the task of each lease, in the order of `leases`. Leases
+    /// that have ended are omitted. Remaining times are relative to the log time `now_ms`. They can
+    /// be 0 for a lease that is still valid, because the next entry may extend it after an outage.
     ///
     /// # Errors
     /// If the store fails.
@@ -74,8 +74,8 @@ impl View {
         leases: &[Lease],
         now_ms: u64,
     ) -> Result<Vec<LeasedTask>, QueryError> {
-        // A paused cluster hands out no tasks, even if a retried poll from before the backup
-        // receives its cached reply.
+        // Return no tasks while the cluster is paused after a restore. A retried poll from before
+        // the backup could otherwise obtain tasks through its cached reply.
         if self.is_paused() {
             return Ok(Vec::new());
         }
@@ -125,9 +125,9 @@ impl View {
         })
     }
 
-    /// Returns a page of open tasks, without their inputs: the failed ones first, and then those
-    /// that are cancelling, running, scheduled and ready. A page of large tasks may be shorter than
-    /// `limit`. A task that changes between two pages can be missed or repeated.
+    /// Returns a page of open tasks without their inputs, ordered by status: failed, cancelling,
+    /// running, scheduled, ready. A page of large tasks may be shorter than `limit`. A task that
+    /// changes between two pages can be missed or repeated.
     ///
     /// # Errors
     /// If the machine or the task does not exist, the cursor is invalid, or the store fails.

@@ -14,7 +14,7 @@ use crate::chart::read_object;
 use crate::error::{QueryError, reading};
 use crate::invocation::final_result;
 
-/// The `output` of a final state, or else its `error`.
+/// The result of an instance that has reached a final state: that state's `output` or `error`.
 pub type FinalOutcome = Result<Map<String, Value>, TaskError>;
 
 impl View {
@@ -26,8 +26,8 @@ impl View {
         reading(|| Ok(self.db.find(machine, id)?.is_deferred(&self.db.storage, sequence)))
     }
 
-    /// Returns whether an instance with this version can come to rest in `state`, now or after a
-    /// migration.
+    /// Returns whether an instance of this version can be in `state` at the end of a macrostep, now
+    /// or after a migration to a newer version.
     ///
     /// # Errors
     /// If the machine does not exist.

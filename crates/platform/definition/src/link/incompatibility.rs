@@ -21,7 +21,7 @@ pub enum Contact {
     Task(Arc<str>),
     /// The instances of both versions share the declaration of this stream.
     Stream(Arc<str>),
-    /// The instances of the first version migrate to the second.
+    /// The instances of the first version migrate to the second, and share its limits until then.
     Migration,
 }
 

@@ -22,11 +22,13 @@
 //! ```
 
 mod incompatibility;
+mod limits;
 mod pair;
 mod tasks;
 mod unknown;
 
 pub use self::incompatibility::{Cause, Contact, Effect, Incompatibility};
+pub use self::limits::changed_limits;
 pub use self::pair::{Pair, missing, renamed_outputs, withdrawn_fields};
 pub use self::tasks::{compare_tasks, renamed_ordered_tasks, replaced_tasks};
 pub use self::unknown::{Versions, without_newer_fields};

@@ -1,6 +1,7 @@
 //! Compares the tasks of two versions of a machine. A task's name is its contract with the workers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::incompatibility::{Contact, Effect, Incompatibility};
 use crate::expr::field::Field;
@@ -18,7 +19,7 @@ const RENAME_HINT: &str = "this could break running workers; give the changed ta
 /// [`Effect::MayFail`], and the input fields that the tasks of `old` lack, as [`Effect::LeftOut`].
 /// The result is incomplete if `meter` is exhausted.
 pub fn compare_tasks(old: &Definition, new: &Definition, meter: &Meter) -> Vec<Incompatibility> {
-    let mut incompatibilities = Vec::new();
+    let mut incompatibilities = dropped_undo_tasks(old, new, meter);
     meter.charge(new.tasks().len());
     for task in new.tasks() {
         let Some(before) = old.task(&task.name).filter(|_| !meter.is_exhausted()) else { continue };
@@ -73,6 +74,22 @@ fn warning(task: &Task, message: String, hint: &str) -> Incompatibility {
         effect: Effect::MayFail,
         ..Incompatibility::new(&join("tasks", &task.name), contact, message, hint)
     }
+}
+
+/// Finds the undo tasks that `new` lacks. Their handlers look unused, but the entries that `old`
+/// has logged still need them, even after a migration.
+fn dropped_undo_tasks(old: &Definition, new: &Definition, meter: &Meter) -> Vec<Incompatibility> {
+    meter.charge(old.invocations().len());
+    let undo_tasks = old.invocations().iter().filter_map(|it| it.undo.as_ref());
+    let dropped: BTreeMap<_, _> =
+        undo_tasks.filter(|it| new.task(&it.name).is_none()).map(|it| (&it.name, it)).collect();
+    let describe = |(name, task): (_, &Arc<Task>)| {
+        let message = format!("{name:?} is dropped, but still undoes the steps of the old version");
+        let hint =
+            "keep its handler until those steps are committed or undone, even after a migration";
+        warning(task, message, hint)
+    };
+    dropped.into_iter().map(describe).collect()
 }
 
 /// Finds a field that disappears while another appears. If both can be omitted, then `comparison` has

@@ -100,11 +100,13 @@ pub(super) fn findings(
                 checker.check_streams(*new);
             }
             let routes = [machine, after.known(name)].map(Routes::new);
-            for old in usage.versions(machine, |_| true).into_iter().filter(InUse::has_tasks) {
+            let in_use = usage.versions(machine, |_| true);
+            let has_unfinished = in_use.iter().any(|it| it.unfinished > 0);
+            for old in in_use.into_iter().filter(InUse::has_tasks) {
                 checker.check_routes(db, &routes, old, *new);
                 checker.check_tasks(old, machine.latest(), *new);
                 if old.is_latest {
-                    checker.check_queues(db, old, *new);
+                    checker.check_queues(db, old, *new, has_unfinished);
                 }
             }
         }
@@ -326,7 +328,9 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn check_queues(&mut self, db: &Database, old: InUse<'_>, new: InUse<'_>) {
+    /// Checks the queues of tasks and limits, which all versions share. Limits matter only if the
+    /// machine `has_instances` that are unfinished.
+    fn check_queues(&mut self, db: &Database, old: InUse<'_>, new: InUse<'_>, has_instances: bool) {
         let bypasses = |dropped: &str, added: &str| {
             self.meter.charge(LOOKUP_COST);
             db.tasks.would_bypass(new.definition.name(), dropped, added)
@@ -340,6 +344,10 @@ impl<'a> Checker<'a> {
             bypasses,
             self.meter,
         ));
+        if has_instances {
+            let limits = link::changed_limits(old.definition, new.definition, self.meter);
+            incompatibilities.extend(limits);
+        }
         for incompatibility in incompatibilities {
             self.findings.push(Finding {
                 severity: if incompatibility.effect == Effect::Fails {

@@ -403,6 +403,53 @@ fn a_renamed_field_or_a_changed_key_of_a_task_is_a_warning() {
     }
 }
 
+/// Returns machines in which the instance `m/1` holds the only slot of the state `B`.
+fn with_occupied_limit() -> Machines {
+    let mut machines = Machines::new(&[("m", "states.A.always = 'B'\nstates.B.limit.max = 1")]);
+    machines.create("m/1", json!({}));
+    machines
+}
+
+#[test]
+fn renaming_a_limited_state_is_a_break() {
+    let renamed = "migrate.states.B = 'C'\nstates.A.always = 'C'\nstates.C.limit.max = 1";
+    let plan = with_occupied_limit().refuses(&[("m", 2, renamed)]);
+    assert!(plan.breaks[0].message.contains("would not count the instances in \"B\""), "{plan:?}");
+}
+
+#[test]
+fn changing_the_field_of_a_limit_is_a_break() {
+    let per_tenant = "context.tenant = { type = 'int', default = 0 }
+        states.A.always = 'B'
+        states.B.limit = { max = 1, per = 'ctx.tenant' }";
+    with_occupied_limit().refuses(&[("m", 2, per_tenant)]);
+}
+
+#[test]
+fn removing_a_limit_is_a_warning() {
+    let plan = with_occupied_limit().deploys(&[("m", 2, "states.A.always = 'B'\nstates.B = {}")]);
+    assert!(plan.warnings[0].hint.starts_with("migrate them"), "{plan:?}");
+}
+
+#[test]
+fn a_limit_can_change_freely_without_instances() {
+    let mut machines = Machines::new(&[("m", "states.A.always = 'B'\nstates.B.limit.max = 1")]);
+    let plan = machines.deploys(&[("m", 2, "states.A.always = 'C'\nstates.C.limit.max = 2")]);
+    assert_eq!(plan.warnings, []);
+}
+
+#[test]
+fn renaming_an_undo_task_is_a_warning() {
+    let saga = |undo: &str| {
+        format!(
+            "states.A.invoke = {{ task = 'charge', undo = '{undo}', onDone = 'B' }}
+             states.B = {{ compensate = true, onDone = 'A' }}"
+        )
+    };
+    let plan = Machines::new(&[("m", &saga("refund"))]).deploys(&[("m", 2, &saga("repay"))]);
+    assert!(plan.warnings[0].message.contains("\"refund\" is dropped"), "{plan:?}");
+}
+
 #[test]
 fn a_known_incompatibility_is_new_at_a_further_place() {
     let chart = |places: &[&str]| {

@@ -34,6 +34,7 @@
 //! | `worker` | polls, reports, and leases that expire |
 //! | `append` | writes to a stream without a transition |
 //! | `messaging` | delivers messages |
+//! | `executor` | runs one job |
 //! | `repair` | retries, resolves and discards incidents |
 //! | `migration` | moves an instance to a newer version |
 //! | `bulk` | jobs that change many instances, incidents or tasks |
@@ -53,6 +54,8 @@
 //! | job | a queued piece of background work, such as a message to deliver. Not a *bulk job* |
 //! | blocked work | work that has failed: it is *waiting* for a retry, or it is an *incident* |
 //! | catch up | to run an instance's overdue timers and deferred events, before anything newer |
+//! | housekeeping | the background work that belongs to no machine, such as the retention of the feed |
+//! | epoch | a random id of a leader's term. It tells apart log indexes that repeat after a restore |
 //! | audit | a check in tests that the records, indexes and counters agree |
 //!
 //! The definition language is in [`quorate_definition`]. Its main items are re-exported here.
@@ -68,6 +71,7 @@ mod cost;
 mod deployment;
 mod error;
 mod events;
+mod executor;
 mod instance;
 mod invocation;
 mod job;

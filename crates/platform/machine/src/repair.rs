@@ -9,10 +9,10 @@ use crate::blocked::{Blocked, Status};
 use crate::choice::Choice;
 use crate::cost::SEEK_COST;
 use crate::error::{CheckError, Failure, Reason, check_json, check_machine, malformed};
+use crate::executor::run_job;
 use crate::instance::{Apply, publish_notices};
 use crate::invocation::{RepairAction, input_of};
 use crate::job::Job;
-use crate::scheduler::run_job;
 use crate::transition::{catch_up, discard_step, repair_item, repair_run};
 
 /// Starts a bulk job that repairs incidents of one machine.

@@ -3,7 +3,7 @@
 //! A job is written together with the change that causes it, and removed in the entry that runs it.
 //! Both are steps of the state machine, so a job runs exactly once.
 //!
-//! This module only stores jobs. `scheduler` runs them, and `blocked` keeps those that cannot run.
+//! This module only stores jobs. `executor` runs them, and `blocked` keeps those that cannot run.
 
 mod message;
 mod open_work;
@@ -43,7 +43,10 @@ pub(crate) enum Job {
     Drain(Channel),
     /// Discards the incidents numbered up to `last` of the purged instance `id`, or of the whole
     /// deleted machine if `id` is `None`.
-    EraseIncidents { id: Option<Arc<str>>, last: u64 },
+    EraseIncidents {
+        id: Option<Arc<str>>,
+        last: u64,
+    },
     /// Releases this run and the older runs of its invocation after their undo log was emptied.
     DropUndoLog(RunKey),
     /// Gives the free slots of a state with a limit to the instances that have waited longest.

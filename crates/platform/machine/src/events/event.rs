@@ -29,10 +29,6 @@ pub(crate) struct Event<'a> {
     pub(super) sub: u32,
     term: u64,
     pub(super) time_ms: u64,
-    /// The number of earlier events in the feed.
-    pub(super) number: u64,
-    /// The number of earlier events of the same machine.
-    pub(super) number_in_machine: u64,
     pub(crate) machine: &'a str,
     /// The id of the instance, or empty if the event is about the machine itself.
     pub(crate) id: &'a str,
@@ -175,8 +171,6 @@ impl<'a> Event<'a> {
             sub: 0,
             term: entry.entry.term.0,
             time_ms: entry.timestamp_ms,
-            number: 0,
-            number_in_machine: 0,
             machine: definition.name(),
             id: "",
             version: definition.version(),

@@ -25,8 +25,6 @@ pub(super) struct Feed {
     pub(super) end: LogPosition,
     /// The position at which the feed starts for a machine that has no entry in `machines`.
     pub(super) start: FeedStart,
-    /// The number of events ever appended to the feed, including evicted ones.
-    pub(super) len: u64,
     /// The size of the events that are not evicted, in bytes.
     pub(super) bytes: u64,
     /// The feed metadata of each machine. The key is the name, because events outlive their
@@ -53,8 +51,6 @@ pub(super) struct MachineFeed {
     pub(super) start: FeedStart,
     /// The position of the machine's newest event.
     pub(super) end: LogPosition,
-    /// The number of events that the machine has ever had, including evicted ones.
-    pub(super) len: u64,
     /// A summary of the machine's events in the newest block, which is not yet full.
     open: Option<Segment>,
     /// The size of the machine's unevicted events in full blocks, in bytes.
@@ -161,15 +157,11 @@ impl Feed {
             return self.append(event, open_block, write);
         };
         event.sub = if self.end.index == event.index { self.end.sub + 1 } else { 0 };
-        event.number = self.len;
-        event.number_in_machine = machine.len;
         let size = write(event);
 
         self.end = event.position();
-        self.len += 1;
         self.bytes += size.bytes;
         machine.end = event.position();
-        machine.len += 1;
         let segment = machine.open.get_or_insert_with(|| {
             Arc::make_mut(&mut self.open).push(event.machine.into());
             Segment::default()

@@ -525,7 +525,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "407527784c1fb2dc0f4ae2faa1dc21b89f5b74ada27fa5eb9d70c2761a9231c7",
+        "a22e2a8f2c680a1461b3fe7569e50136635f3ea717c9256c9d67f0c23338238f",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

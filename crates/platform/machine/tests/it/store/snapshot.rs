@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "c03e44cb1c9bb83243a8d3c983ce5fc48a8e7148915c1c76f72fa7cdbc4dfbeb",
+        "8a3273f78fc2df6a11281fba4fdb9b52d16e2305d2fe3fe1c817c146453800ea",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

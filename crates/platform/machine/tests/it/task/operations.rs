@@ -273,7 +273,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "08e65ef2266ec833c3f1c839e62c76673b325c6c41c0f3ebb8ca1abb942933fc",
+        "8060d91e538c5c1e2a12c0e82e79dc064704dcb54946d7b118e72b2cae1ccf3c",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -154,8 +154,8 @@ impl<'a> Migrating<'a> {
                     (from, to) => from == to,
                 }
         };
-        // As a fallback, match same-named timers of the old and the new leaf, whatever their paths,
-        // unless the old timer already matches one in another state.
+        // A timer of the leaf also survives a migration to a leaf with another path, if that has a
+        // timer of the same name. A timer of that name in the same state as before takes precedence.
         let moves_with_leaf = |before: &Timer, after: &Timer| {
             before.name == after.name
                 && (before.state, after.state) == (Some(self.state), Some(leaf))

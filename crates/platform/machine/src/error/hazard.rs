@@ -43,7 +43,7 @@ pub enum Hazard {
     },
     /// In the new version, the instance is past an invocation with `undo` that its undo log lacks.
     #[error(
-        "the instance is past {invocation:?}, whose effects are not in its undo log; let it end on its version, or force it"
+        "the instance is past {invocation:?}, whose effects are not in its undo log; if that is a new name, declare it in `migrate.invocations`; otherwise let the instance end on its version, or force it"
     )]
     Unlogged {
         /// The name of the invocation in the new version.

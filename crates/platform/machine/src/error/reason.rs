@@ -249,7 +249,7 @@ pub enum Reason {
     WouldDefer,
     /// The instance has more overdue timers and deferred events than one entry can handle.
     CatchingUp,
-    /// The work must wait for the tasks or children of an invocation, which it must not overtake.
+    /// A message must wait until its sender has created all children, as one may be its receiver.
     AwaitsInvocation {
         /// The name of the invocation.
         invocation: String,

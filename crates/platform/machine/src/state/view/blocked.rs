@@ -148,7 +148,8 @@ impl View {
         attached.take(MAX_DESCRIBED).map(Blocked::describe_incident).collect()
     }
 
-    /// Whether the instance at `address`, or a parent below `ancestor`, was abandoned or purged.
+    /// Whether the child instance at `address` no longer reports to the instance that the event
+    /// `ancestor` has created, because it or an instance between them was abandoned or purged.
     fn is_detached(&self, address: &Address, ancestor: EventId, meter: &Meter) -> bool {
         if address.created == ancestor {
             return false;

@@ -114,21 +114,21 @@ def test_skip_undo_overrides_the_protection_of_the_undo_log(client: Client) -> N
         "Undoing": {"compensate": True, "onDone": "Failed"},
         "Failed": {"type": "final"},
     }
-    header = {"format": 1, "machine": "trip", "version": 1, "initial": "Booking"}
-    client.apply("trip", {**header, "states": states})
-    client.create("trip", "1")
-    assert client.poll_tasks("trip", "w", ["book"])["tasks"]
+    header = {"format": 1, "machine": "booking", "version": 1, "initial": "Booking"}
+    client.apply("booking", {**header, "states": states})
+    client.create("booking", "1")
+    assert client.poll_tasks("booking", "w", ["book"])["tasks"]
 
     with pytest.raises(quorate.ConflictError):
-        client.propose("trip", "1", to="Failed", force="a test")
-    client.propose("trip", "1", to="Failed", force="a test", skip_undo=True)
+        client.propose("booking", "1", to="Failed", force="a test")
+    client.propose("booking", "1", to="Failed", force="a test", skip_undo=True)
     with pytest.raises(quorate.ConflictError):
-        client.delete("trip", "1")
-    client.delete("trip", "1", skip_undo=True)
+        client.delete("booking", "1")
+    client.delete("booking", "1", skip_undo=True)
     with pytest.raises(quorate.ConflictError):
-        client.create("trip", "2", state="Reserved")
-    client.create_and_wait("trip", "2", state="Reserved", created_ms=7, skip_undo=True, wait=0)
-    assert client.get("trip", "2")["created_ms"] == 7
+        client.create("booking", "2", state="Reserved")
+    client.create_and_wait("booking", "2", state="Reserved", created_ms=7, skip_undo=True, wait=0)
+    assert client.get("booking", "2")["created_ms"] == 7
 
 
 def use_machines(client: Client) -> None:

@@ -361,10 +361,10 @@ fn rejections_with_expired_replies_stay_in_the_file() {
     let address = dev.endpoints.trim_start_matches("http://");
     let session = report["session"].as_str().expect("its session");
     let mut stream = TcpStream::connect(address).expect("the node listens");
-    // Each row has two requests, and each request 65,536 sequence numbers.
+    // Each row has two sequence numbers: one for its creation, and one for its proposal.
     let request = format!(
         "POST /v1/machines/lifecycle/instances HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
-         quorate-request: {session}:1000000:262144\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}"
+         quorate-request: {session}:100:4\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{{}}"
     );
     stream.write_all(request.as_bytes()).expect("it reads");
     let mut response = String::new();

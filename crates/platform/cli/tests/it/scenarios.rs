@@ -143,6 +143,7 @@ fn the_same_steps_serve_as_a_scenario_and_for_check_run() {
         { event = "fix" },
         { append = "log", items = ["a", "b"], task = "fix", expect.tasks.fix = "running" },
         { complete = "fix", expect = { incidents.fix = "output_invalid", streams.log = ["a", "b"] } },
+        { retry = "fix", rerun = true },
     ]"#;
     let dir = tempfile::tempdir().expect("a directory");
     test(dir.path(), &format!("[[scenario]]\nname = 's'\nsteps = {steps}")).check(0, &[]);

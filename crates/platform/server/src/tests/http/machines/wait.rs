@@ -115,7 +115,7 @@ on.break = "Broken"
 on = { ask = "defer", hurry = "defer", answer = "Answered" }
 [states]
 Answered.always = "Listening"
-Broken = { on.poke = {}, invoke = { task = "repair", input.share = "1 / ctx.n", onDone = "Closed" } }
+Broken = { on.poke.assign.n = "ctx.n", invoke = { task = "repair", input.share = "1 / ctx.n", onDone = "Closed" } }
 Closed = { type = "final", output.questions = "ctx.n", retain = "1ms" }
 Banned = { type = "final", error = "banned" }
 "#;

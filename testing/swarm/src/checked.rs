@@ -235,7 +235,9 @@ impl Checked {
         if let Some(twin) = &mut self.twin {
             twin.checked.wake(self.last.clone())?;
         }
-        self.twin.take_if(|twin| twin.has_paused_elsewhere(&self.pauses));
+        self.twin.take_if(|twin| {
+            twin.has_paused_elsewhere(&self.pauses) || twin.has_run_out_of_budget(&self.registry)
+        });
         Ok(())
     }
 

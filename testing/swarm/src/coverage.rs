@@ -194,9 +194,11 @@ impl Coverage {
         self.modelled.extend(model.counters().keys());
     }
 
-    /// Returns the counters of the model that no run has hit.
-    pub fn model_gaps(&self) -> Vec<&'static str> {
-        model::coverage::COUNTERS.iter().copied().filter(|it| !self.modelled.contains(it)).collect()
+    /// Returns the counters of the model and of the ledger that no run has hit.
+    pub fn missing_counters(&self) -> Vec<&'static str> {
+        let of_model = model::coverage::COUNTERS.iter().filter(|it| !self.modelled.contains(*it));
+        let of_ledger = Counter::VARIANTS.iter().filter(|it| !self.checked.contains_key(it));
+        of_model.copied().chain(of_ledger.map(Into::into)).collect()
     }
 
     /// Describes how often the ledger has checked each kind of work.
@@ -212,9 +214,8 @@ impl Coverage {
     /// Describes each pair that was never hit, each kind of command that was never accepted, each kind of
     /// work that the ledger or the model has never checked, and each rare edit or case of a deployment.
     pub fn gaps(&self) -> Vec<String> {
-        let unchecked = Counter::VARIANTS.iter().filter(|it| !self.checked.contains_key(it));
-        let mut gaps: Vec<_> = unchecked.map(|it| format!("the ledger never saw {it:?}")).collect();
-        gaps.extend(self.model_gaps().into_iter().map(|it| format!("no run has hit {it:?}")));
+        let missing = self.missing_counters().into_iter();
+        let mut gaps: Vec<_> = missing.map(|it| format!("no run has hit {it:?}")).collect();
         gaps.extend(describe_rare(&self.edits).chain(describe_rare(&self.cases)));
         for kind in Kind::VARIANTS {
             let missed =

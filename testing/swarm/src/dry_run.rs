@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use quorate_api::bulk::BulkKind;
 use quorate_api::deployment::{Deployment, DeploymentResult};
-use quorate_machine::{BulkJob, Command, DefineOutcome, Defined, Registry, Reply, View};
+use quorate_machine::{
+    BulkJob, Command, DefineOutcome, Defined, Registry, RejectionCode, Reply, View,
+};
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
 
@@ -22,6 +24,14 @@ pub(crate) struct Applied<'a> {
     pub(crate) entry: &'a Context,
     pub(crate) command: &'a Command,
     pub(crate) reply: &'a Reply,
+}
+
+/// Removes the stored size from the failures of a job. It depends on the log's indexes and terms,
+/// which a dry run does not know.
+fn without_sizes(job: &BulkJob) -> (BulkJob, Vec<(&str, &str)>) {
+    let mut job_without = job.clone();
+    job_without.failures.retain(|(_, it)| it.code() != RejectionCode::QuotaExceeded.as_str());
+    (job_without, job.failures.iter().map(|(id, it)| (id.as_str(), it.code())).collect())
 }
 
 impl Applied<'_> {
@@ -50,7 +60,8 @@ impl Applied<'_> {
             (_, Reply::Job(job)) => {
                 if !job.is_running() {
                     let planned = BulkJob { id: job.id, ..self.plan_job(job.started_ms)? };
-                    ensure!(planned == **job, EXACT, "the job differs: {job:?}, not {planned:?}");
+                    let is_equal = without_sizes(&planned) == without_sizes(job);
+                    ensure!(is_equal, EXACT, "the job differs: {job:?}, not {planned:?}");
                     if !job.groups.is_empty() {
                         ledger.count_case(Case::DryRunCompared);
                     }

@@ -16,10 +16,10 @@ pub fn explain(failure: Failure, measure: Measure) -> String {
     shrinker.try_setup(|setup| setup.has_model = false);
     // Simpler definitions can make further steps unnecessary, and the other way round.
     loop {
-        let len = shrinker.failure.steps.len();
+        let size = shrinker.size();
         shrinker.remove_steps();
         MACHINES.into_iter().for_each(|machine| shrinker.simplify_machine(machine));
-        if shrinker.failure.steps.len() == len {
+        if shrinker.size() == size {
             break;
         }
     }
@@ -33,6 +33,12 @@ struct Shrinker {
 }
 
 impl Shrinker {
+    /// The number of steps, and the length of all definitions in bytes.
+    fn size(&self) -> (usize, usize) {
+        let versions = self.failure.setup.machines.values().flatten();
+        (self.failure.steps.len(), versions.map(|it| it.source.to_string().len()).sum())
+    }
+
     /// Adopts a simpler run if it fails in the same way.
     fn try_run(&mut self, setup: Setup, steps: Vec<Step>) -> bool {
         let failure = self.runner.replay(setup, steps);

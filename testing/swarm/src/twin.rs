@@ -66,7 +66,11 @@ impl Variant {
         });
         // The twin numbers its own versions, and a `forEach` cannot continue a single task.
         setup.machines.values_mut().for_each(|versions| versions.truncate(1));
-        setup.mix.retain(|kind| *kind != Kind::Migrate);
+    }
+
+    /// Whether clients may send migrations. The twin's versions would differ otherwise.
+    pub(crate) fn allows_migrations(self) -> bool {
+        self == Variant::Restart
     }
 
     fn rewrite(self, table: &mut Value) {
@@ -189,6 +193,17 @@ impl Twin {
             .find(|(own, other)| own != other);
         self.variant != Variant::Restart
             && difference.is_some_and(|(own, other)| own.abs_diff(other) <= own.div_ceil(4))
+    }
+
+    /// Whether a loop may have used up the budget of the last wake entry. Costs differ a little, so
+    /// the registries may have stopped at different jobs, and can no longer be compared.
+    pub(crate) fn has_run_out_of_budget(&self, first: &Registry) -> bool {
+        let now_ms = self.checked.last.timestamp_ms;
+        let has_looped = first.feed_end().is_some_and(|end| u64::from(end.log.sub) >= LOOP_LEN);
+        let has_work = |it: &Registry| it.wake_at_ms().is_some_and(|at_ms| at_ms <= now_ms);
+        self.variant != Variant::Restart
+            && has_looped
+            && (has_work(first) || has_work(&self.checked.registry))
     }
 
     /// Compares the registries, and then restarts or migrates the twin. Call this between two entries.

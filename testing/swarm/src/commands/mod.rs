@@ -215,6 +215,9 @@ impl Clients {
         if matches!(intent.kind, Kind::Define | Kind::Migrate) && rng.chance(per_mille) {
             intent.aim_at_release(view, rng);
         }
+        if intent.kind == Kind::Migrate && setup.twin.is_some_and(|it| !it.allows_migrations()) {
+            intent.kind = Kind::ProposeEvent;
+        }
         intent.kind = needed_kind(setup, view, intent.machine, rng).unwrap_or(intent.kind);
         self.previous = Some(intent.clone());
         intent

@@ -12,6 +12,7 @@ use crate::definitions::chart::TASKS;
 use crate::definitions::data::DECLINED;
 use crate::definitions::generate::flow_limits;
 use crate::model::WORKERS;
+use crate::setup::Feature;
 
 impl Draft<'_> {
     pub(super) fn task_command(&self, operation: Operation) -> Command {
@@ -56,12 +57,17 @@ impl Draft<'_> {
             tasks.dedup();
         }
         tasks.extend(self.maybe(50, |_| "unknown".to_owned()));
-        let request = LeaseRequest {
+        let mut request = LeaseRequest {
             worker: self.one_of(&WORKERS).to_owned(),
             tasks,
             max: self.one_of(&[1, 1, 2, 8]),
             key: self.maybe(100, |it| it.one_of(&["", "0", "owner 0", "owner 1"]).to_owned()),
         };
+        // A worker for one key must not take the last slot, if its own report frees that.
+        if !reports.is_empty() && self.setup.has(Feature::FlowControl) && self.rng.chance(400) {
+            let key = self.subject.tasks().next().and_then(|task| task.key.clone());
+            request.key = Some(key.unwrap_or_default());
+        }
         let request = (reports.is_empty() || self.rng.chance(400)).then_some(request);
         self.task_command(Operation::Poll { reports, request })
     }

@@ -496,7 +496,11 @@ impl Generator<'_> {
         if invocations > 1 || (invocations == 1 && self.rng.chance(100)) {
             state.on_done = spending(self.transitions(chart, None));
         }
-        if self.uses(Feature::EventlessTransitions, if live.is_empty() { 250 } else { 30 }) {
+        if path == ROOT && self.uses(Feature::EventlessTransitions, 100) {
+            let guard = Some(Guard::Equals(Field::Tries, MAX_TRIES));
+            let target = Some(DONE.to_owned());
+            state.always.push(Transition { target, guard, ..self.transition(chart, None) });
+        } else if self.uses(Feature::EventlessTransitions, if live.is_empty() { 250 } else { 30 }) {
             state.always = self.transitions(chart, None);
             // One that changes nothing but the context would rarely come to an end.
             state.always.retain(|it| it.target.as_ref().is_some_and(|to| !is_within(to, path)));

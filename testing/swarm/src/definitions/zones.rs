@@ -11,8 +11,8 @@ use super::data::{Context, Field};
 
 const ZONES: u64 = 12;
 
-/// In each zone, a minute begins at a multiple of this time.
-pub(crate) const STEP_MS: u64 = 60_000 / ZONES;
+/// A minute begins, or a new release makes the clocks skip one, only at a multiple of this time.
+pub(crate) const STEP_MS: u64 = 1_000;
 
 /// How many seconds the clocks of a zone are behind UTC.
 fn lag_seconds(zone: u64) -> u64 {

@@ -113,8 +113,10 @@ impl Ledger {
                     None
                 };
                 self.follow_revision(view, address, record, target)?;
-                if matches!(record.kind, HistoryKind::Created { .. }) {
-                    imports_of(steps, address).for_each(|it| self.note_import(address, it));
+                // A transaction can create an id again after the retention of its import has ended.
+                if let HistoryKind::Created { to } = &record.kind {
+                    let imports = imports_of(steps, address).filter(|it| to.starts_with(&it.state));
+                    imports.for_each(|it| self.note_import(address, it));
                 }
             }
         }

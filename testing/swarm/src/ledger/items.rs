@@ -186,7 +186,7 @@ impl Ledger {
         task.lease = None;
         task.has_succeeded |= has_succeeded;
         task.is_done = has_succeeded;
-        task.attempts -= u32::from(status == ReportStatus::Released);
+        task.attempts = task.attempts.saturating_sub((status == ReportStatus::Released).into());
         let task = &self.tasks[&lease.number];
         let run = &self.runs[task.run];
         ensure!(

@@ -22,6 +22,12 @@ impl Ledger {
 
     pub(crate) fn before_wake(&mut self, view: &View) -> Check {
         let command = self.job.as_ref().map(|job| job.command.clone());
+        // If a retried task loses its lease in this entry, its incident returns under the earlier
+        // id, and a running job can retry it again.
+        if let Some(Command::Repair(_)) = command {
+            let leased = self.tasks.values_mut().filter(|task| task.lease.is_some());
+            leased.for_each(|task| task.attempts = 0);
+        }
         command.map_or(Ok(()), |command| self.before_job_step(view, &command))
     }
 

@@ -314,6 +314,7 @@ impl Ledger {
             self.deferred.has_time_gone_back = true;
             for account in self.instances.values_mut() {
                 account.streams.note_time_reset();
+                account.timers.note_time_reset();
             }
         }
         self.now_ms = entry.timestamp_ms;

@@ -34,6 +34,11 @@ impl Timers {
         }
     }
 
+    /// Forgets the deadlines of repeating timers, which continue from the time of a restore.
+    pub(super) fn note_time_reset(&mut self) {
+        self.0.values_mut().filter(|it| it.repeats).for_each(|timer| timer.earliest_ms = 0);
+    }
+
     /// Forgets the deadlines of an imported instance, which count from a time in the past.
     pub(super) fn backdate(&mut self) {
         self.0.values_mut().for_each(|timer| timer.earliest_ms = 0);

@@ -203,8 +203,11 @@ impl Ledger {
         let is_scheduled = registry.wake_at_ms().is_some_and(|at_ms| at_ms <= later.timestamp_ms);
         let mut copy = registry.clone();
         copy.apply(&later, crate::checked::catch_up(instance));
+        // An earlier timer can use up a small budget, which pauses the step once more.
         let has_stepped = copy.instance(address.0, &address.1).map_or(true, |it| {
-            it.revision > instance.revision || has_work(&it, &Backlog::read(&copy))
+            it.revision > instance.revision
+                || it.timers != instance.timers
+                || has_work(&it, &Backlog::read(&copy))
         });
         ensure!(is_scheduled && has_stepped, PROGRESS, "an instance is idle: {instance:?}");
         Ok(())

@@ -47,7 +47,7 @@ impl Deferred {
         self.due_ms.is_some() || self.has_cancellation()
     }
 
-    fn has_cancellation(&self) -> bool {
+    pub(super) fn has_cancellation(&self) -> bool {
         self.events.iter().any(|it| it.message.is_none())
     }
 

@@ -228,7 +228,8 @@ impl Model {
             context: it.context,
             since_ms: it.since_ms,
             timers: it.scheduled().into_iter().filter_map(timer).collect(),
-            deferred: it.deferred.names(),
+            // The API lists only the oldest deferred events.
+            deferred: it.deferred.names().into_iter().take(100).collect(),
             queues: it.queue_summaries(),
             awaited_by: it.awaited_by(),
             stream: self.stream_summary(it),

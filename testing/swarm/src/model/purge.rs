@@ -15,7 +15,9 @@ impl Model {
 
     /// Whether the registry may wake at this time, to compact or to forget a purge.
     pub(super) fn is_purge_deadline(&self, time_ms: u64) -> bool {
+        // A compaction follows a day after the registry has deleted what a purge has left behind.
         self.purge_deadlines_ms.contains(&time_ms)
+            || (self.has_purged() && time_ms <= self.now_ms + DAY_MS)
     }
 
     /// The registry forgets a purge some time after a week, so that not even the id is left.
@@ -69,7 +71,7 @@ impl Model {
         let purge = Change::purge(key, revision.unwrap_or(0));
         self.events.retain(|event| !purge.hides(event));
         self.events.push(purge);
-        self.purge_deadlines_ms.extend([1, 7].map(|days| self.now_ms + days * DAY_MS));
+        self.purge_deadlines_ms.insert(self.now_ms + 7 * DAY_MS);
         self.count(PURGED, true);
     }
 

@@ -53,44 +53,45 @@ fn machines_match_the_model_in_the_simulator() {
 
 /// Seeds that hit the rarest counters. If a change makes them miss, the test only takes longer,
 /// and its output shows which seeds to list instead.
-const RARE_SEEDS: [u64; 0] = [];
+const RARE_SEEDS: [u64; 8] = [42, 52, 72, 82, 100, 108, 156, 198];
 /// Where the search for the missing counters gives up.
-const MAX_SEED: u64 = 400;
+const MAX_SEED: u64 = 2_000;
 
 #[test]
-fn every_counter_of_the_model_is_hit() {
+fn every_counter_of_the_model_and_the_ledger_is_hit() {
     let mut runner = Runner::new(|work| {
         work();
         Cost::default()
     });
     for seed in RARE_SEEDS.into_iter().chain(1..=MAX_SEED) {
-        let missing = runner.coverage.model_gaps();
+        let missing = runner.coverage.missing_counters();
         if missing.is_empty() {
             return;
         }
         println!("missing before seed {seed}: {missing:?}");
-        let result = runner.run(seed, Setup::draw(seed, Scope::Modelled));
+        let scope = if seed % 2 == 0 { Scope::Modelled } else { Scope::Small };
+        let result = runner.run(seed, Setup::draw(seed, scope));
         result.unwrap_or_else(|failure| panic!("seed {seed}: {}", failure.violation));
     }
-    assert_eq!(runner.coverage.model_gaps(), [""; 0]);
+    assert_eq!(runner.coverage.missing_counters(), [""; 0]);
 }
 
 #[test]
 fn a_failure_shrinks_to_what_it_needs() {
-    // With this measure, compiling any definition is too expensive.
+    // With this measure, the first command of a run is too expensive: it loads the time zones.
     fn exaggerate(work: &mut dyn FnMut()) -> Cost {
         let allocations = allocation_counter::measure(work).count_total;
         Cost { peak_bytes: if allocations > 100 { u64::MAX } else { 0 }, allocated_bytes: 0 }
     }
     let failure = Runner::new(exaggerate).run(1, Setup::draw(1, Scope::Small)).unwrap_err();
     let text = shrink::explain(*failure, exaggerate);
-    let [.., definition, step, violation] = text.lines().collect::<Vec<_>>()[..] else {
+    let [.., definition, step, _, violation] = text.lines().collect::<Vec<_>>()[..] else {
         panic!("{text}")
     };
     assert!(
-        text.lines().count() <= 4
+        text.lines().count() <= 5
             && definition.len() < 500
-            && step.contains("Define")
+            && step.contains("UpdateTimeZones")
             && violation.contains("bounded"),
         "{text}"
     );

@@ -122,6 +122,9 @@ impl Model {
                 Status::Abandoned,
                 Some(Ending::failure(Effect::Unknown, code)),
             );
+            if child.deferred.has_cancellation() {
+                child.release_deferred(self.now_ms);
+            }
         }
     }
 

@@ -38,7 +38,7 @@ impl Model {
             }
             (RepairAction::Retry { .. }, Some(task)) => {
                 if run.undo.is_none() && self.input(id).is_none() {
-                    return self.raise_on_item(id, item.effect, error_code::INPUT_INVALID);
+                    return;
                 }
                 self.retry_task(task.number);
                 self.item_mut(id).has_kept_output = false;

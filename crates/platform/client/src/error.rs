@@ -128,7 +128,7 @@ pub enum ClientError {
     },
     /// The write of a [`WriteAndWait`](crate::request::WriteAndWait) was applied, but the wait has
     /// failed. To go on, repeat the call with the same key, or wait
-    /// [`since`](crate::request::Wait::since) the etag of the write.
+    /// [`after`](crate::request::Wait::after) the write.
     #[error("the write was applied, but the wait has failed: {error}")]
     #[non_exhaustive]
     WaitFailed {

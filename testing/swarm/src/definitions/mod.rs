@@ -2,10 +2,10 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | [`chart`], [`data`], [`zones`] | a definition as plain data, which the reference model interprets |
-//! | [`generate`] | draws a chart, and edits it from one version to the next |
-//! | [`extras`], [`large`] | add to the JSON of a chart what the model ignores or does not know |
-//! | [`journal`] | makes a definition record what the ledger needs to know |
+//! | `chart`, `data`, `zones` | a definition as plain data, which the reference model interprets |
+//! | `generate` | draws a chart, and edits it from one version to the next |
+//! | `extras`, `large` | add to the JSON of a chart what the model ignores or does not know |
+//! | `journal` | makes a definition record what the ledger needs to know |
 //!
 //! All machines share their names for events, tasks and fields, so any of them can invoke any
 //! other, or send it a message. In the JSON here, `null` stands for a key that is left out.

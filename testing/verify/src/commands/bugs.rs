@@ -4,11 +4,19 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use quorate_verify::bugs::{self, BugPatch, Checker};
+use wait_timeout::ChildExt;
 
 use super::parallel::in_order;
+
+/// The search gives up on a seed after this long. A few seeds take a hundred times as long as the
+/// others, and would dominate both the search and, once recorded, every later run.
+const MAX_SEED_TIME: Duration = Duration::from_secs(10);
+/// The limit for a recorded seed and for the model checker, which only ends a run that hangs.
+const MAX_RUN_TIME: Duration = Duration::from_secs(1_800);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -65,7 +73,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         };
         let mut is_caught = seed.is_some();
         if let Some((options, check)) = &patch.explorer {
-            let is_found = fails_with(&binary, &format!("explore {options}"), check)?;
+            let is_found = fails_with(&binary, &format!("explore {options}"), check, MAX_RUN_TIME)?;
             result += if is_found {
                 ", and by the model checker"
             } else {
@@ -158,20 +166,20 @@ fn build(workspace: &Path, target: &Path, checker: Checker) -> anyhow::Result<Pa
 /// Tries the recorded seeds, and then others, because any change to the protocol or the workload
 /// changes the run of every seed.
 fn find_seed(binary: &Path, patch: &BugPatch, max_seed: u64) -> anyhow::Result<Option<u64>> {
-    let catches = |seed| {
+    let catches = |seed, limit| {
         let arguments = match patch.checker {
             Checker::Simulator => format!("sweep --no-corpus --seeds 1 --from {seed}"),
             Checker::Swarm => format!("--no-model --keep-going --from {seed}"),
             Checker::Store => return crash_test_fails_with(binary, seed, &patch.check),
         };
-        fails_with(binary, &arguments, &patch.check)
+        fails_with(binary, &arguments, &patch.check, limit)
     };
     for seed in &patch.seeds {
-        if catches(*seed)? {
+        if catches(*seed, MAX_RUN_TIME)? {
             return Ok(Some(*seed));
         }
     }
-    let attempt = |index| Ok(catches(index + 1)?.then_some(index + 1));
+    let attempt = |index| Ok(catches(index + 1, MAX_SEED_TIME)?.then_some(index + 1));
     in_order(super::available_threads().get(), max_seed, |_| false, attempt, Result::transpose)
         .transpose()
 }
@@ -185,21 +193,35 @@ fn crash_test_fails_with(binary: &Path, seed: u64, check: &str) -> anyhow::Resul
     Ok(!output.status.success() && String::from_utf8_lossy(&output.stdout).contains(check))
 }
 
-/// Whether the command reports a violation or a panic whose message contains `check`.
-fn fails_with(binary: &Path, arguments: &str, check: &str) -> anyhow::Result<bool> {
-    let output = Command::new(binary).args(arguments.split_whitespace()).output()?;
-    let code = output.status.code();
-    ensure!(code != Some(2), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
-    let stdout = String::from_utf8_lossy(&output.stdout);
+/// Whether the command reports, within `limit`, a violation or a panic whose message contains `check`.
+fn fails_with(
+    binary: &Path,
+    arguments: &str,
+    check: &str,
+    limit: Duration,
+) -> anyhow::Result<bool> {
+    let log = tempfile::NamedTempFile::new()?;
+    let mut command = Command::new(binary);
+    command.args(arguments.split_whitespace());
+    let mut child =
+        command.stdout(log.as_file().try_clone()?).stderr(log.as_file().try_clone()?).spawn()?;
+    let Some(status) = child.wait_timeout(limit)? else {
+        child.kill()?;
+        child.wait()?;
+        return Ok(false);
+    };
+    let code = status.code();
+    let output = fs::read_to_string(log.path())?;
+    ensure!(code != Some(2), "{arguments}: {output}");
     // The simulator has an exit code for each kind of failure, and `quorate-swarm` exits with 1.
     let has_failed = matches!(code, Some(1 | 10..=12));
-    if has_failed && !stdout.contains(check) {
-        let failure = stdout.lines().find(|line| {
+    if has_failed && !output.contains(check) {
+        let failure = output.lines().find(|line| {
             ["safety: ", "liveness: ", "panic: ", " failed after "]
                 .iter()
                 .any(|kind| line.contains(kind))
         });
         eprintln!("  another check failed first: {:.200}", failure.unwrap_or_default());
     }
-    Ok(has_failed && stdout.contains(check))
+    Ok(has_failed && output.contains(check))
 }

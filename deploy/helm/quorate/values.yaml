@@ -8,7 +8,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The ids of the nodes. To grow the cluster, add ids above all that it has ever had.
+# The ids of the nodes. To grow the cluster, add ids that it has never had.
 nodes: [1, 2, 3]
 # The node on which `quorate cluster init` creates the cluster; all others join it. Set it to 0 once
 # the cluster exists, so that this node too asks the others if it loses its volume.

@@ -1,8 +1,8 @@
-//! A replicated counter. In three terminals, with ID set to 1, 2 and 3, run
-//! `cargo run -p counter -- ID 5 127.0.0.1:7581,127.0.0.1:7582,127.0.0.1:7583`.
+//! A replicated counter. In three terminals, with N set to 1, 2 and 3, run
+//! `cargo run -p counter -- 127.0.0.1:758N 5 127.0.0.1:7581,127.0.0.1:7582,127.0.0.1:7583`.
 use std::{error::Error, io};
 
-use quorate::{Context, Json, Node, NodeId, Snapshot, StateMachine};
+use quorate::{Context, Json, Node, Snapshot, StateMachine};
 
 struct Counter(u64);
 
@@ -32,12 +32,12 @@ impl StateMachine for Counter {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().collect();
-    let [_, id, number, peers] = &args[..] else {
-        return Err("usage: counter ID NUMBER PEER1,PEER2,PEER3".into());
+    let [_, address, number, peers] = &args[..] else {
+        return Err("usage: counter ADDRESS NUMBER ADDRESS1,ADDRESS2,ADDRESS3".into());
     };
-    let node = Node::builder(format!("counter-data/n{id}"))
-        .id(id.parse()?)
-        .peers((1..).map(NodeId::new).zip(peers.split(',')))
+    let node = Node::builder(format!("counter-data/{address}"))
+        .address(address)
+        .peers(peers.split(','))
         .start(Counter(0))
         .await?;
     node.ready().await?; // A new cluster forms once all three nodes are running.
@@ -45,7 +45,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // Durable on two of the three nodes, and applied exactly once.
     println!("after the addition: {}", node.propose(Json(Add(number.parse()?))).await?);
     // Linearizable, on any node.
-    println!("read on node {id}: {}", node.read(|counter| counter.0).await?);
+    println!("read on {}: {}", node.id(), node.read(|counter| counter.0).await?);
 
     tokio::signal::ctrl_c().await?;
     Ok(node.stop().await?)

@@ -279,9 +279,9 @@ impl Cluster {
         let peer = free_address()?;
         let api = free_address()?;
         let text = format!(
-            "[node]\ndata_dir = \"{}\"\n\n[cluster]\njoin = \"{}\"\n\n[listen]\napi = \"{api}\"\npeer = \"{peer}\"\ninsecure = {}\n\n{}\n",
+            "[node]\ndata_dir = \"{}\"\n\n[cluster]\ntoken = \"e2e\"\njoin = \"{}\"\n\n[listen]\napi = \"{api}\"\npeer = \"{peer}\"\ninsecure = {}\n\n{}\n",
             self.data_dir(node).display(),
-            self.api(seed),
+            self.addresses[seed].0,
             self.net.is_some(),
             self.options.settings
         );

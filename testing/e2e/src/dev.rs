@@ -16,6 +16,8 @@ pub struct Dev {
     pub daemon: Daemon,
     /// The API addresses of the nodes, separated by commas.
     pub endpoints: String,
+    /// The peer addresses of the nodes, separated by commas.
+    pub peers: String,
     /// The URL of the web console.
     pub console: String,
 }
@@ -34,8 +36,9 @@ impl Dev {
         command.args(["--api-port", "0", "-o", "jsonl", "--data-dir"]).arg(dir);
         let daemon = Daemon::spawn(command)?;
         let nodes: Vec<Value> = serde_json::from_str(&daemon.wait_for_line(r#""console":"#)?)?;
-        let endpoints: Vec<&str> = nodes.iter().filter_map(|node| node["api"].as_str()).collect();
+        let list =
+            |key| nodes.iter().filter_map(|node| node[key].as_str()).collect::<Vec<_>>().join(",");
         let console = nodes[0]["console"].as_str().context("no console")?.to_owned();
-        Ok(Dev { daemon, endpoints: endpoints.join(","), console })
+        Ok(Dev { daemon, endpoints: list("api"), peers: list("peer"), console })
     }
 }

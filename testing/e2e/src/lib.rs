@@ -24,7 +24,7 @@ use anyhow::{Result, ensure};
 pub use crate::binary::{NODE_ENV, cli, command, data, quorate};
 pub use crate::cluster::{Cluster, ClusterOptions, Network};
 pub use crate::ports::{free_address, free_addresses, process_host};
-pub use crate::server::Server;
+pub use crate::server::{Server, recovered_token};
 
 /// The limit on every wait. It only ends tests that hang, so it is generous enough for slow hosts.
 pub const TIMEOUT: Duration = Duration::from_secs(180);

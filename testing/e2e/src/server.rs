@@ -1,5 +1,6 @@
 //! A single `quorate server`, for tests that choose its command line.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -17,7 +18,7 @@ pub struct Server {
     /// The `host:port` for peers.
     pub peer: String,
     /// The data directory, unless the caller has chosen one.
-    _dir: Option<TempDir>,
+    dir: Option<TempDir>,
 }
 
 impl Server {
@@ -27,7 +28,7 @@ impl Server {
         let line = daemon.wait_for_line("quorate server: clients ")?;
         let addresses = line.split_once("://").and_then(|(_, rest)| rest.split_once(", peers "));
         let (api, peer) = addresses.with_context(|| format!("no addresses in `{line}`"))?;
-        Ok(Server { daemon, api: api.to_owned(), peer: peer.to_owned(), _dir: None })
+        Ok(Server { daemon, api: api.to_owned(), peer: peer.to_owned(), dir: None })
     }
 
     /// Like [`restore_paused`](Self::restore_paused), and then resumes the cluster.
@@ -63,11 +64,13 @@ impl Server {
         Server::start_ready(node.envs(env.iter().cloned()), dir)
     }
 
-    /// Adds a node to the cluster of this one, and waits until it is ready.
+    /// Adds a node to the cluster of this restored one, and waits until it is ready.
     pub fn join(&self) -> Result<Server> {
         let dir = tempfile::tempdir()?;
+        let restored = self.dir.as_ref().context("the server was not restored")?.path();
         let mut node = command()?;
-        node.args(["server", "--join", &self.api, "--data-dir"]).arg(dir.path());
+        node.args(["server", "--join", &self.peer, "--data-dir"]).arg(dir.path());
+        node.arg("--set").arg(recovered_token(restored)?);
         Server::start_ready(&mut node, dir)
     }
 
@@ -75,6 +78,14 @@ impl Server {
         node.args(["--listen-api", &free_address()?, "--listen-peer", &free_address()?]);
         let mut server = Server::spawn(node)?;
         server.daemon.wait_until(|| http::is_ok(&server.api, "/readyz"))?;
-        Ok(Server { _dir: Some(dir), ..server })
+        Ok(Server { dir: Some(dir), ..server })
     }
+}
+
+/// Returns the argument of `--set` that gives a node the token of the cluster that was restored or
+/// recovered into `dir`.
+pub fn recovered_token(dir: &Path) -> Result<String> {
+    let settings = std::fs::read_to_string(dir.join("recovered.toml"))?;
+    let token = settings.lines().find_map(|line| line.strip_prefix("token = "));
+    Ok(format!("cluster.token={}", token.context("no token")?.trim_matches('"')))
 }

@@ -5,11 +5,13 @@
 use bytes::{Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use quorate_replica::wire;
-use quorate_transport::{Frame, FrameReader, HandshakeResponse, Hello};
+use quorate_transport::{Frame, FrameReader, HandshakeResponse, Hello, Inquiry, InquiryReply};
 
 fuzz_target!(|data: &[u8]| {
     let _ = Hello::decode(data);
     let _ = HandshakeResponse::decode(data);
+    let _ = Inquiry::decode(data);
+    let _ = InquiryReply::decode(data);
     let [kind, read_len, body @ ..] = data else { return };
     let read_len = usize::from(*read_len) + 1;
     read_frames(body, read_len);

@@ -1,45 +1,42 @@
 //! [`NodeBuilder`]: who a node is and how it finds its cluster.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::net::TcpListener;
 use std::path::PathBuf;
 
 use quorate_raft::membership::MAX_MEMBERS;
-use quorate_raft::types::{ClusterId, NodeId};
+use quorate_raft::types::NodeId;
 use quorate_replica::state_machine::StateMachine;
-use quorate_tls::Tls;
+use quorate_tls::{Holder, Tls};
 
 use crate::config::Config;
 use crate::error::{ConfigError, StartError};
+use crate::net::address_book::is_dialable;
 use crate::node::Node;
 use crate::recovery::RECOVERED_TOKEN_PREFIX;
 use crate::runtime;
 
 /// Configures and starts a [`Node`]. Created by [`Node::builder`].
 ///
+/// Every node starts in the same way: with its own [address](Self::address), and the same list of
+/// [peers](Self::peers). The listed nodes form the cluster, and any other node joins it. From then
+/// on, the data directory remembers the node's id and its cluster.
+///
 /// # Examples
 ///
-/// Start one node of a cluster of three. Every host runs the same code with its own id:
-///
 /// ```
-/// use quorate::{Node, NodeId};
+/// use quorate::Node;
 /// # use quorate::testing::Counter;
 ///
 /// # #[tokio::main]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let data_dir = tempfile::tempdir()?;
-/// let peers = [
-///     (NodeId::new(1), "db1.example:7481"),
-///     (NodeId::new(2), "db2.example:7481"),
-///     (NodeId::new(3), "db3.example:7481"),
-/// ];
 /// let node = Node::builder(data_dir.path())
-///     .id(NodeId::new(1))
-///     .cluster_token("counters")
-///     .peers(peers)
-/// #   .peers(peers.map(|(id, _)| (id, "127.0.0.1:0")))
+///     .address("db1.example:7481")
+///     .peers(["db1.example:7481", "db2.example:7481", "db3.example:7481"])
+/// #   .peers(["db1.example:7481", "127.0.0.1:1", "127.0.0.1:2"])
+/// #   .listen("127.0.0.1:0")
 ///     .start(Counter::default())
 ///     .await?;
 ///
@@ -58,18 +55,43 @@ pub struct NodeBuilder<S> {
 /// The part of a [`NodeBuilder`] that does not depend on the state machine.
 pub(crate) struct NodeOptions {
     pub(crate) data_dir: PathBuf,
-    pub(crate) id: NodeId,
+    id: Option<NodeId>,
     pub(crate) cluster_token: String,
-    peers: Vec<(NodeId, String)>,
-    pub(crate) join: Option<ClusterId>,
+    pub(crate) peers: Vec<Peer>,
     init: Option<bool>,
     /// Taken when the node binds its socket.
     pub(crate) listen: Listen,
     pub(crate) api_address: Option<String>,
-    pub(crate) advertise: Option<String>,
+    pub(crate) address: Option<String>,
     pub(crate) tls: Option<Tls>,
     pub(crate) config: Config,
     pub(crate) skipped_entries: Vec<String>,
+}
+
+/// An entry of [`NodeBuilder::peers`]. Convert it from an address (`host:port`), or from a pair of a
+/// [`NodeId`] and an address.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Peer {
+    pub(crate) id: Option<NodeId>,
+    pub(crate) address: String,
+}
+
+impl From<String> for Peer {
+    fn from(address: String) -> Peer {
+        Peer { id: None, address }
+    }
+}
+
+impl<A: AsRef<str> + ?Sized> From<&A> for Peer {
+    fn from(address: &A) -> Peer {
+        Peer::from(address.as_ref().to_owned())
+    }
+}
+
+impl<A: Into<String>> From<(NodeId, A)> for Peer {
+    fn from((id, address): (NodeId, A)) -> Peer {
+        Peer { id: Some(id), address: address.into() }
+    }
 }
 
 /// Where to listen for peers.
@@ -77,7 +99,7 @@ pub(crate) struct NodeOptions {
 pub(crate) enum Listen {
     Address(String),
     Socket(TcpListener),
-    /// This node's own address in the list of peers.
+    /// This node's own address.
     #[default]
     Default,
 }
@@ -95,21 +117,17 @@ pub(crate) enum InitPolicy {
     Never,
 }
 
-/// The address of a node that has no list of peers.
-pub(crate) const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
-
 impl<S: StateMachine> NodeBuilder<S> {
     pub(crate) fn new(data_dir: PathBuf) -> NodeBuilder<S> {
         let options = NodeOptions {
             data_dir,
-            id: NodeId::new(1),
+            id: None,
             cluster_token: "quorate".to_owned(),
             peers: Vec::new(),
-            join: None,
             init: None,
             listen: Listen::Default,
             api_address: None,
-            advertise: None,
+            address: None,
             tls: None,
             config: Config::default(),
             skipped_entries: Vec::new(),
@@ -117,33 +135,68 @@ impl<S: StateMachine> NodeBuilder<S> {
         NodeBuilder { options, machine: PhantomData }
     }
 
-    /// Sets the id of this node. Defaults to 1.
-    pub fn id(mut self, id: NodeId) -> Self {
-        self.options.id = id;
+    /// Sets the address (`host:port`) at which the other nodes reach this one, spelled as in the list
+    /// of [peers](Self::peers). Port 0 stands for the port on which the node listens.
+    ///
+    /// The default is the address of the [listening socket](Self::listen). A list with ids takes
+    /// precedence. A member may restart with a new address, which it then announces to the others.
+    pub fn address(mut self, address: impl Into<String>) -> Self {
+        self.options.address = Some(address.into());
         self
     }
 
-    /// Sets the token that all initial members share. Defaults to `"quorate"`.
+    /// Lists the addresses (`host:port`) of the initial members, in the same order on every node.
+    /// Without a list, the node forms a cluster of one. Host names are resolved on each connection
+    /// attempt.
     ///
-    /// A node only forms or adopts a cluster that has the same token, which keeps nodes from
-    /// joining the wrong cluster by accident. The token does not authenticate peers; use
-    /// [`tls`](Self::tls) for that. Tokens that start with `recovered-` are reserved for
-    /// [`recovery`](crate::recovery).
+    /// A new cluster forms once *all* listed nodes are running, and they get the ids 1, 2, 3 and so
+    /// on. To choose other ids, list pairs of an id and an address.
+    ///
+    /// Once the cluster exists, a node with an empty data directory joins it through any listed
+    /// member. It takes the place of the member that has its address, as after a lost disk or
+    /// [`Node::add_member`]; otherwise it is added, and votes once it has caught up. A node that is
+    /// not in the list can join only if the members were started with [`init`](Self::init).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::{Node, testing::Counter};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let dirs = [tempfile::tempdir()?, tempfile::tempdir()?];
+    /// let first = Node::builder(dirs[0].path()).init(true).start(Counter::default()).await?;
+    /// let second = Node::builder(dirs[1].path())
+    ///     .address("127.0.0.1:0")
+    ///     .peers([first.status().peer_address])
+    ///     .start(Counter::default())
+    ///     .await?;
+    /// assert_eq!((second.id().get(), second.cluster_id()), (2, first.cluster_id()));
+    /// # second.shutdown_now().await?;
+    /// # first.shutdown_now().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn peers(mut self, peers: impl IntoIterator<Item = impl Into<Peer>>) -> Self {
+        self.options.peers = peers.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets the id of this node, which few applications need. By default, the id comes from the
+    /// node's [certificate](Self::tls), its data directory, its entry in the list of
+    /// [peers](Self::peers), or the cluster that it joins. The start fails if they disagree.
+    pub fn id(mut self, id: NodeId) -> Self {
+        self.options.id = Some(id);
+        self
+    }
+
+    /// Sets the token that all nodes share. Defaults to `"quorate"`.
+    ///
+    /// A node only forms or joins a cluster that has the same token, which keeps it out of the
+    /// wrong cluster. The token does not authenticate peers; use [`tls`](Self::tls) for that, and a
+    /// node that joins then needs only its certificate. Tokens that start with `recovered-` are
+    /// reserved for [`recovery`](crate::recovery).
     pub fn cluster_token(mut self, token: impl Into<String>) -> Self {
         self.options.cluster_token = token.into();
-        self
-    }
-
-    /// Lists the initial members, including this node, with their peer addresses (`host:port`).
-    /// Without a list, the node forms a cluster of one.
-    ///
-    /// Every initial member needs the same ids. Host names are resolved on each connection attempt.
-    ///
-    /// A new cluster forms once *all* of these nodes are running. From then on a majority is
-    /// enough, and a node that loses its data directory rejoins automatically. To add members
-    /// later, also call [`init`](Self::init).
-    pub fn peers<A: Into<String>>(mut self, peers: impl IntoIterator<Item = (NodeId, A)>) -> Self {
-        self.options.peers = peers.into_iter().map(|(id, address)| (id, address.into())).collect();
         self
     }
 
@@ -156,8 +209,8 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// `false` it never guesses: it waits until it finds its cluster, or is contacted by it.
     ///
     /// Without this call, a new cluster forms whenever all [initial members](Self::peers) are
-    /// empty. That is safe only while there are no other members, so [`Node::add_member`] is then
-    /// refused. A node with the token of a [restored or recovered](crate::recovery) cluster never
+    /// empty. That is safe only while there are no other members, so only listed nodes can then
+    /// join. A node with the token of a [restored or recovered](crate::recovery) cluster never
     /// forms a new one, whatever is passed here.
     ///
     /// # Examples
@@ -182,18 +235,8 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Joins a running cluster to which this node was added with [`Node::add_member`], which has an
-    /// example. Call this on every start, not only the first.
-    ///
-    /// The node needs no list of peers, because the first member that connects to it sends one. It
-    /// does not vote until it has caught up, so it may reuse the id of a member that lost its disk.
-    pub fn join(mut self, cluster: ClusterId) -> Self {
-        self.options.join = Some(cluster);
-        self
-    }
-
     /// Sets the address to bind for peer connections, such as `0.0.0.0:7481`. Defaults to this
-    /// node's address in [`peers`](Self::peers), or to a free port on the loopback interface.
+    /// node's [address](Self::address), or without peers to a free port on the loopback interface.
     pub fn listen(mut self, address: impl Into<String>) -> Self {
         self.options.listen = Listen::Address(address.into());
         self
@@ -202,15 +245,6 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// Accepts peer connections on a socket that is already bound, instead of binding one.
     pub fn listener(mut self, listener: TcpListener) -> Self {
         self.options.listen = Listen::Socket(listener);
-        self
-    }
-
-    /// Sets the address (`host:port`) that a joined node announces to its peers. Use it when the
-    /// node has moved since [`Node::add_member`].
-    ///
-    /// A node that is listed in [`peers`](Self::peers) announces that address instead.
-    pub fn advertise(mut self, address: impl Into<String>) -> Self {
-        self.options.advertise = Some(address.into());
         self
     }
 
@@ -260,66 +294,72 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// `machine` is the initial state, and must be the same on every node and on every start. The
     /// node brings it up to date from the latest snapshot and the log.
     ///
-    /// Returns without waiting for a leader; see [`Node::ready`].
+    /// Returns without waiting for a leader; see [`Node::ready`]. Only a node that joins waits here,
+    /// without a timeout, until the cluster has admitted it. It logs what it is waiting for, and
+    /// dropping the future ends the wait.
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, the address cannot be bound, or the data directory
-    /// cannot be used. See [`StartError`].
+    /// Fails if the configuration is invalid, the address cannot be bound, the data directory
+    /// cannot be used or contradicts the id or the peers, or the cluster refuses the node. See [`StartError`].
     pub async fn start(self, machine: S) -> Result<Node<S>, StartError> {
         runtime::start::start(self.options, machine).await
     }
 }
 
 impl NodeOptions {
-    pub(crate) fn init_policy(&self) -> InitPolicy {
+    /// `is_listed` says whether the settings make this node an initial member.
+    pub(crate) fn init_policy(&self, is_listed: bool) -> InitPolicy {
         // The token is all that a restored node still knows after it has lost its disk.
         if self.cluster_token.starts_with(RECOVERED_TOKEN_PREFIX) {
             return InitPolicy::Never;
         }
         match self.init {
             Some(true) => InitPolicy::AtStart,
-            None if self.join.is_none() => InitPolicy::Implicit,
+            None if is_listed => InitPolicy::Implicit,
             Some(false) | None => InitPolicy::OnRequest,
         }
     }
 
-    /// Returns this node's address in the list of peers, or [`ANY_LOCAL_PORT`].
-    pub(crate) fn own_address(&self) -> &str {
-        let own = self.peers.iter().find(|(id, _)| *id == self.id && self.join.is_none());
-        own.map_or(ANY_LOCAL_PORT, |(_, address)| address)
+    /// Returns the id from [`NodeBuilder::id`] or from the certificate.
+    pub(crate) fn given_id(&self) -> Result<Option<NodeId>, ConfigError> {
+        let Some(tls) = &self.tls else { return Ok(self.id) };
+        let certified = match tls.name().holder {
+            Holder::Node(id) => NodeId::checked(id),
+            Holder::Client(_) => None,
+        };
+        let id = self.id.or(certified).unwrap_or(NodeId::new(1));
+        tls.check_node(id.get()).map_err(|error| ConfigError::new("tls", error))?;
+        Ok(Some(id))
     }
 
-    /// Checks the options, and returns the initial members with their addresses. A node that joins
-    /// a cluster has none.
-    pub(crate) fn validate(&self) -> Result<BTreeMap<NodeId, String>, ConfigError> {
+    /// Checks the options that do not depend on the data directory.
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         self.config.validate()?;
-        if let Some(tls) = &self.tls {
-            tls.check_node(self.id.get()).map_err(|error| ConfigError::new("tls", error))?;
-        }
-        let mut members = BTreeMap::new();
-        if self.join.is_some() {
-            return Ok(members);
-        }
-        if self.peers.is_empty() {
-            members.insert(self.id, ANY_LOCAL_PORT.to_owned());
-        }
         let invalid = |message: String| Err(ConfigError::new("peers", message));
-        for (id, address) in &self.peers {
-            if members.insert(*id, address.clone()).is_some() {
-                return invalid(format!("two members have the id {}", id.get()));
+        if self.peers.len() > MAX_MEMBERS {
+            let len = self.peers.len();
+            return invalid(format!("{len} members exceed the limit of {MAX_MEMBERS}"));
+        }
+        for (position, Peer { id, address }) in self.peers.iter().enumerate() {
+            let earlier = &self.peers[..position];
+            if id.is_some() != self.peers[0].id.is_some() {
+                return invalid("either all peers have an id, or none".to_owned());
+            }
+            match id {
+                Some(id) if earlier.iter().any(|other| other.id == Some(*id)) => {
+                    return invalid(format!("two members have the id {}", id.get()));
+                }
+                None if !is_dialable(address) => {
+                    return invalid(format!("no node can connect to {address:?}: list host:port"));
+                }
+                None if earlier.iter().any(|other| other.address == *address) => {
+                    return invalid(format!("{address} is listed twice"));
+                }
+                Some(_) | None => {}
             }
         }
-        if members.len() > MAX_MEMBERS {
-            return invalid(format!("{} members exceed the limit of {MAX_MEMBERS}", members.len()));
-        }
-        if !members.contains_key(&self.id) {
-            let id = self.id.get();
-            return invalid(format!(
-                "node {id} is not among the members: the list must include this node"
-            ));
-        }
-        Ok(members)
+        Ok(())
     }
 }
 
@@ -330,7 +370,7 @@ impl<S> fmt::Debug for NodeBuilder<S> {
             .field("data_dir", &self.options.data_dir)
             .field("id", &self.options.id)
             .field("peers", &self.options.peers)
-            .field("join", &self.options.join)
+            .field("address", &self.options.address)
             .field("init", &self.options.init)
             .field("listen", &self.options.listen)
             .field("config", &self.options.config)

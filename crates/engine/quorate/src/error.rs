@@ -61,6 +61,12 @@ pub enum StartError {
         /// The underlying error.
         source: LogError,
     },
+    /// The cluster, or the only listed peer that responds, has refused to admit this node.
+    #[error("cannot join the cluster: {reason}")]
+    JoinRefused {
+        /// The address of the peer that refused, its reason, and what to do.
+        reason: String,
+    },
     /// A call to the operating system failed.
     #[error("cannot {operation}: {source}")]
     System {
@@ -151,7 +157,7 @@ pub enum NodeError {
         by: NodeId,
     },
     /// The node found its cluster after [`NodeBuilder::start`](crate::NodeBuilder::start) had
-    /// returned, and then failed to create its log or its threads.
+    /// returned, and then was refused by it, or failed to create its log or its threads.
     #[error("the node could not finish starting: {0}")]
     Bootstrap(#[source] Arc<StartError>),
     /// A thread exited without an error. Reported only when no other cause is known.

@@ -105,7 +105,7 @@ pub use quorate_transport::bind_listener;
 pub use quorate_wal::error::LogError;
 pub use quorate_wal::{Export, read_verified};
 
-pub use crate::builder::NodeBuilder;
+pub use crate::builder::{NodeBuilder, Peer};
 pub use crate::config::{Config, ReadMode};
 pub use crate::error::{
     BackupError, CompactError, ConfigError, ConnectionError, InitError, MetadataTooLarge,

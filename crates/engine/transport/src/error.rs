@@ -217,7 +217,7 @@ pub enum LinkError {
     /// oldest.
     #[error("too many handshakes in progress: the oldest one was closed")]
     Evicted,
-    /// The handshake only carried a bootstrap probe, or was put off until this node knows its
+    /// The handshake only carried a bootstrap probe or an inquiry, or was put off until this node knows its
     /// cluster.
     #[error("{0}")]
     Bootstrapping(&'static str),

@@ -28,6 +28,7 @@ pub use error::{
 pub use frame::{FRAME_HEADER_BYTES, Frame, FrameReader, MAX_WIRE_VERSION, MIN_WIRE_VERSION};
 pub use handshake::bootstrap::SharedBootstrap;
 pub use handshake::endpoint::{Direction, Endpoint, Identity, PeerError, StorageIdentity};
+pub use handshake::inquiry::{Inquiry, InquiryReply, InquirySender, JoinRequest, Question};
 pub use handshake::message::{ConnectionClass, HandshakeAck, HandshakeResponse, Hello};
 pub use link::{Link, LinkEvent, LinkStatus};
 pub use listener::{Inbound, InboundStatus, InboxPermit, Listener, ListenerHandle};

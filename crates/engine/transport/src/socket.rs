@@ -1,13 +1,18 @@
-//! Listening sockets, and the socket options of each connection.
+//! Listening and connecting sockets, and the socket options of each connection.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
 
 use crate::config::TransportConfig;
+use crate::error::LinkError;
+
+/// The maximum number of IP addresses to try when connecting to a peer's host name.
+const MAX_ADDRESSES: usize = 8;
 
 /// Binds a listening socket to `address` (`host:port`; port 0 picks a free port). Blocks while it
 /// resolves a host name.
@@ -38,6 +43,35 @@ fn bind_dual_stack(ipv6: io::Result<Socket>, any: SocketAddr) -> io::Result<TcpL
     // The kernel caps the backlog.
     socket.listen(i32::MAX)?;
     Ok(socket.into())
+}
+
+/// Resolves `address` and tries the results one after the other: a name may have several addresses,
+/// and some may be unreachable.
+pub(crate) async fn connect(
+    address: &str,
+    config: &TransportConfig,
+) -> Result<TcpStream, LinkError> {
+    const OPERATION: &str = "connecting";
+    let failed = |operation| move |source| LinkError::Io { operation, source };
+    // No timeout: the system resolver has its own, and needs 5 s to fail over to the next name
+    // server.
+    let unresolved = failed("resolving the address");
+    let addresses = lookup_host(address).await.map_err(unresolved)?;
+    let mut last = unresolved(io::ErrorKind::NotFound.into());
+    for address in addresses.take(MAX_ADDRESSES) {
+        match timeout(config.connect_timeout(), TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => {
+                prepare(&stream, config).map_err(failed("setting up the socket"))?;
+                return Ok(stream);
+            }
+            Ok(Err(source)) => last = failed(OPERATION)(source),
+            Err(_) => {
+                last =
+                    LinkError::Timeout { operation: OPERATION, after_ms: config.connect_timeout_ms }
+            }
+        }
+    }
+    Err(last)
 }
 
 /// Sets the socket options of a new connection.

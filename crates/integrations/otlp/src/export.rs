@@ -45,7 +45,7 @@ impl Export {
             .into());
         }
         let builder = SdkTracerProvider::builder()
-            .with_resource(resource(config.node.id))
+            .with_resource(resource(config.node_id()))
             .with_batch_exporter(Exporter::new(url)?);
         let with_roots = |sampler| Sampler::ParentBased(Box::new(sampler));
         let (builder, samples_roots) = match config.traces.sample_one_in {
@@ -60,10 +60,11 @@ impl Export {
     }
 }
 
-fn resource(node: u64) -> Resource {
+/// A node that is about to join does not know its id yet.
+fn resource(node: Option<u64>) -> Resource {
     Resource::builder_empty()
         .with_service_name("quorate")
-        .with_attribute(KeyValue::new("service.instance.id", format!("n{node}")))
+        .with_attributes(node.map(|node| KeyValue::new("service.instance.id", format!("n{node}"))))
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
         .with_detectors(&[
             Box::new(TelemetryResourceDetector),

@@ -29,7 +29,7 @@ use self::export::Export;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sets up the export to `url`, the collector's endpoint for traces. Reads `config.traces`,
-/// `config.node.id` and the standard `OTEL_*` environment variables.
+/// the id of the node and the standard `OTEL_*` environment variables.
 ///
 /// # Errors
 /// Fails if the URL or a variable is invalid, or names a file that cannot be read. An unreachable

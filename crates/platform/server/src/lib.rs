@@ -42,7 +42,6 @@
 mod auth;
 mod backup;
 mod config;
-mod discovery;
 mod erased;
 mod error;
 mod feed;

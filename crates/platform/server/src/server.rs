@@ -7,7 +7,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-use quorate::{Node, NodeError, NodeId};
+use quorate::{Node, NodeError, NodeId, Peer};
 use quorate_machine::{Limits, Registry};
 use quorate_store::LsmStore;
 use quorate_tls::Tls;
@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
 use crate::auth::observed_registry;
+use crate::backup;
 use crate::config::{ConfigError, ServerConfig};
 use crate::integration::Integrations;
 use crate::middleware::{AllowedHosts, App};
@@ -22,7 +23,6 @@ use crate::net::accept::Acceptor;
 use crate::net::connection_limit::connection_capacity;
 use crate::service::{ApplyTime, Service, TaskObserver};
 use crate::telemetry::export_proposal_traces;
-use crate::{backup, discovery};
 
 /// Starts a Quorate node with its HTTP API. See the [crate documentation](crate)
 /// for an example.
@@ -78,7 +78,8 @@ pub enum StartError {
 impl Server {
     /// Starts a server without [`Integrations`] on the current tokio runtime.
     ///
-    /// A node with an empty data directory waits for its cluster. To create a new one, call
+    /// With `cluster.join`, an empty node is admitted by its cluster before this returns. Any other
+    /// empty node waits for its cluster afterwards. To create a new one, call
     /// [`Node::init_cluster`] on [`RunningServer::node`], or send `POST /v1/cluster/init`.
     ///
     /// This raises the process's soft limit on open files to the hard limit.
@@ -119,7 +120,7 @@ pub fn verify_store(directory: &Path) -> io::Result<u64> {
 
 /// The future is boxed so that it is compiled here, not in every crate that starts a server.
 pub(crate) fn start(
-    mut config: ServerConfig,
+    config: ServerConfig,
     listeners: Listeners,
     integrations: Integrations,
     registry: Registry,
@@ -127,11 +128,6 @@ pub(crate) fn start(
     Box::pin(async move {
         config.validate()?;
         integrations.check(&config)?;
-        if config.joined()?.is_none() && !config.cluster.join.is_empty() {
-            let message =
-                "this node has not been added to the cluster yet; run `quorate server --join`";
-            return Err(ConfigError::new("cluster.join", message).into());
-        }
         let tls = config.load_tls()?;
         let max_connections = connection_capacity(config.limits.max_connections)?;
         if tls.is_none() && config.listen.insecure {
@@ -167,7 +163,7 @@ pub(crate) fn start(
             max_connections,
             connections.clone(),
         ));
-        tracing::info!(node = config.node.id, api = %api_address, peer = %peer_address, "server started");
+        tracing::info!(node = service.node.id().get(), api = %api_address, peer = %peer_address, "server started");
         if service.node.cluster_id().is_none() {
             tracing::info!(
                 "waiting for this node's cluster. If the cluster is new, start all initial members \
@@ -266,33 +262,26 @@ fn node_builder(
     peer_address: SocketAddr,
     api_address: SocketAddr,
 ) -> quorate::NodeBuilder<Registry> {
-    // The settings have been validated, so every id is in range.
-    let id = NodeId::new(config.node.id);
     let advertised = config.advertised_peer(peer_address);
-    let mut members = Vec::new();
-    for member in &config.cluster.members {
-        members.push((NodeId::new(member.id), member.peer.clone()));
+    if advertised.is_none() && config.cluster.members.is_empty() {
+        tracing::warn!(listen = %peer_address, "other nodes cannot connect to this node: set advertise.peer");
     }
-    if members.is_empty() && config.joined_cluster().is_none() {
-        if advertised.is_none() {
-            tracing::warn!(listen = %peer_address, "other nodes cannot connect to this node: set advertise.peer");
-        }
-        members.push((id, advertised.clone().unwrap_or_else(|| peer_address.to_string())));
-    }
+    // The settings have been validated, so every id is in range, and one of the lists is empty.
+    let members =
+        config.cluster.members.iter().map(|it| Peer::from((NodeId::new(it.id), &it.peer)));
     let mut builder = Node::builder(&config.node.data_dir)
-        .id(id)
         .cluster_token(config.cluster.token.clone())
-        .peers(members)
+        .peers(members.chain(config.cluster.join.iter().map(Peer::from)))
         .init(false)
         .config(config.node_config());
+    if let Some(id) = config.given_id() {
+        builder = builder.id(NodeId::new(id));
+    }
     if let Some(address) = config.advertised_api(api_address) {
         builder = builder.api_address(address);
     }
-    if let Some(cluster) = config.joined_cluster() {
-        builder = builder.join(cluster);
-    }
     if let Some(address) = advertised {
-        builder = builder.advertise(address);
+        builder = builder.address(address);
     }
     if let Some(tls) = tls {
         builder = builder.tls(tls);
@@ -310,13 +299,6 @@ fn spawn_background_tasks(service: &Service, config: &ServerConfig, tls: Option<
         // The settings have been validated, so every name parses.
         let skipped = config.node.skip.iter().filter_map(|name| name.parse().ok()).collect();
         service.spawn(backup::run(service.clone(), url.clone(), config.backup.clone(), skipped));
-    }
-    if !config.cluster.join.is_empty() {
-        service.spawn(discovery::run(
-            service.node.clone(),
-            config.cluster.join.clone(),
-            tls.cloned(),
-        ));
     }
     let handle = service.clone();
     if tls.is_some() {

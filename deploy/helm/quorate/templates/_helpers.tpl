@@ -108,7 +108,6 @@ does not print a million as 1e+06. Kubernetes expands $(NAME) and $$, so each $ 
   "advertise.peer" "nodes"
   "backup.url" "backup.url"
   "cluster.join" "nodes"
-  "cluster.join_after" "nodes"
   "cluster.members" "nodes"
   "listen.hosts" "hosts"
   "node.data_dir" "storage"

@@ -5,23 +5,24 @@ Secrets, and could then read each other's keys (ADR 88).
 {{- include "quorate.checkValues" . }}
 {{- $name := include "quorate.name" . }}
 {{- $component := list . "node" }}
-{{- /* Ids must be added to a cluster in ascending order, so a new node waits for the one before it. */}}
-{{- $previous := 0 }}
 {{- range ternary (list) .Values.nodes (not (empty .Values.restore.from)) }}
 {{- $id := int . }}
 {{- $host := include "quorate.nodeHost" (list $ $id) }}
-{{- $isFounder := eq $id (int $.Values.founder) }}
-{{- $join := ternary (list) (include "quorate.endpoints" $ | fromJsonArray) $isFounder }}
+{{- $join := list }}
+{{- range ternary (list) $.Values.nodes (eq $id (int $.Values.founder)) }}
+{{- if ne (int .) $id }}
+{{- $join = append $join (printf "%s:7481" (include "quorate.nodeHost" (list $ .))) }}
+{{- end }}
+{{- end }}
 {{- $settings := dict
   "node" (dict "id" $id "data_dir" "/var/lib/quorate/data")
-  "cluster" (dict "token" $name "join" $join "join_after" $previous)
+  "cluster" (dict "token" $name "join" $join)
   "listen" (dict "api" "[::]:7480" "peer" "[::]:7481" "hosts" (include "quorate.hosts" $ | fromJsonArray))
   "advertise" (dict "api" (printf "%s:7480" $host) "peer" (printf "%s:7481" $host))
   "access" (dict "operators" (list "admin"))
   "backup" (dict "url" ($.Values.backup.url | default nil))
   "timeouts" (dict "drain" (printf "%ds" (int $.Values.shutdown.drainSeconds)) "shutdown" (printf "%ds" (int $.Values.shutdown.timeoutSeconds)))
   "log" (dict "format" "json") }}
-{{- $previous = $id }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet

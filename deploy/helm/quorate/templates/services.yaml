@@ -1,5 +1,5 @@
 {{- $name := include "quorate.name" . }}
-# For clients, and for nodes that join.
+# For clients.
 apiVersion: v1
 kind: Service
 metadata:

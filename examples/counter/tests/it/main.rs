@@ -45,10 +45,11 @@ fn three_counters_agree_and_survive_a_kill() {
 
 /// Runs three nodes until each has printed its total, kills them, and returns the sorted totals.
 fn add_five_on_each(dir: &Path, peers: &str) -> Vec<u64> {
-    let mut nodes: Vec<Process> = (1..=3)
-        .map(|id| {
+    let mut nodes: Vec<Process> = peers
+        .split(',')
+        .map(|address| {
             let mut command = Command::new(env!("CARGO_BIN_EXE_counter"));
-            command.args([&id.to_string(), "5", peers]).current_dir(dir).stdout(Stdio::piped());
+            command.args([address, "5", peers]).current_dir(dir).stdout(Stdio::piped());
             Process(command.spawn().expect("the example starts"))
         })
         .collect();

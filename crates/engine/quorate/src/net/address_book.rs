@@ -6,7 +6,7 @@
 //!
 //! The log only has the address with which a member joined. A member that moves announces its new
 //! address on every connection that it opens. That needs no leader, which matters because there is
-//! none after a majority has moved. The first connection needs a hint from the application.
+//! none after a majority has moved. The first connection needs a hint from a listed peer.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,11 +25,13 @@ pub(crate) struct AddressBook {
     node: Option<NodeId>,
     /// Addresses from this node's configuration.
     configured: BTreeMap<NodeId, String>,
+    /// The addresses of the initial members, if this node is one of them.
+    initial: BTreeMap<NodeId, String>,
     /// Addresses that peers sent for members that are not in this node's log yet.
     introduced: BTreeMap<NodeId, String>,
     /// Addresses that members have announced for themselves since this node started.
     announced: BTreeMap<NodeId, String>,
-    /// Addresses that were announced in an earlier run or suggested by the application.
+    /// Addresses that were announced in an earlier run or suggested by a listed peer.
     hints: BTreeMap<NodeId, String>,
     /// The time of the first change to `announced` or `hints` that the links do not reflect yet.
     changed_at: Option<Instant>,
@@ -42,12 +44,16 @@ impl AddressBook {
         AddressBook { node: Some(node), configured, ..AddressBook::default() }
     }
 
-    /// Sets the address that this node announces, unless one is configured.
-    pub(crate) fn advertising(mut self, address: Option<String>) -> AddressBook {
-        if let Some((node, address)) = self.node.zip(address) {
-            self.configured.entry(node).or_insert(address);
-        }
-        self
+    /// Sets the addresses of the initial members, which the log lacks until the first membership
+    /// change. Every other source takes precedence, because the list may have been reordered.
+    pub(crate) fn with_initial(self, initial: BTreeMap<NodeId, String>) -> AddressBook {
+        AddressBook { initial, ..self }
+    }
+
+    /// Returns the addresses that this node knows without its log or its peers.
+    pub(crate) fn known_at_start(&self) -> BTreeMap<NodeId, String> {
+        let all = self.initial.iter().chain(&self.hints).chain(&self.configured);
+        all.map(|(node, address)| (*node, address.clone())).collect()
     }
 
     /// Loads the addresses of moved members from `data_dir`, and spawns a task that saves changes.
@@ -122,7 +128,8 @@ impl AddressBook {
     pub(crate) fn peers(&self, membership: &Membership) -> BTreeMap<NodeId, String> {
         let newer = self.introduced.keys().copied().filter(|node| membership.is_unused(*node));
         // A node with an empty log knows members only from its configuration.
-        let configured = self.configured.keys().copied().filter(|_| membership.voters.is_empty());
+        let configured = self.configured.keys().chain(self.initial.keys());
+        let configured = configured.copied().filter(|_| membership.voters.is_empty());
         let all = membership
             .members()
             .into_iter()
@@ -175,13 +182,14 @@ impl AddressBook {
             &self.hints,
             &membership.addresses,
             &self.introduced,
+            &self.initial,
         ];
         sources.into_iter().find_map(|source| source.get(&node)).map(String::as_str)
     }
 }
 
 /// Whether `address` looks like a `host:port` to which another host can connect.
-fn is_dialable(address: &str) -> bool {
+pub(crate) fn is_dialable(address: &str) -> bool {
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     port.is_some_and(|port| port != 0)
         && address.len() <= MAX_ADDRESS_BYTES

@@ -21,8 +21,6 @@ use crate::error::StartError;
 
 /// The node and the cluster that a data directory belongs to.
 ///
-/// A node that joined a cluster can use this to find its ids again after a restart.
-///
 /// # Examples
 ///
 /// ```
@@ -49,7 +47,6 @@ pub struct NodeIdentity {
     pub node: NodeId,
     /// The id of its cluster.
     pub cluster: ClusterId,
-    founded_alone: bool,
 }
 
 impl NodeIdentity {
@@ -69,14 +66,7 @@ impl NodeIdentity {
             .and_then(|disk| check_format(&disk).and_then(|()| NodeRecord::read(&disk)))
             .map_err(|source| StartError::Data { directory: data_dir.to_owned(), source })?;
         let Some(NodeRecord { node, cluster: Some(cluster), .. }) = record else { return Ok(None) };
-        let founded_alone = cluster.founders.into_keys().eq([node]);
-        Ok(Some(NodeIdentity { node, cluster: cluster.id, founded_alone }))
-    }
-
-    /// Returns whether this node formed its cluster on its own and with `cluster_token`, rather
-    /// than joining it or forming it with others.
-    pub fn is_sole_founder(&self, cluster_token: &str) -> bool {
-        self.founded_alone && self.cluster.has_token(token_hash(cluster_token))
+        Ok(Some(NodeIdentity { node, cluster: cluster.id }))
     }
 }
 

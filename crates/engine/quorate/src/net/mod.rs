@@ -1,20 +1,20 @@
-//! The node's side of the peer network: where the peers are ([`address_book`]), the connections to
-//! them ([`peers`]), and who may connect ([`identity`]). This file connects them to
-//! `quorate-transport`.
+//! The node's side of the peer network: how it finds its cluster ([`discovery`]), where the peers
+//! are ([`address_book`]), the connections to them ([`peers`]), and who may connect ([`identity`]).
+//! This file connects them to `quorate-transport`.
 
 pub(crate) mod address_book;
+pub(crate) mod discovery;
 pub(crate) mod identity;
 pub(crate) mod peers;
 
-use std::io;
 use std::sync::Arc;
 
-use quorate_raft::types::{ClusterId, GroupId};
+use quorate_raft::types::{ClusterId, GroupId, NodeId};
 use quorate_replica::input::Input;
 use quorate_replica::wire;
 use quorate_transport::{
-    ConnectionClass, Endpoint, Inbound, Link, LinkEvent, Listener, ListenerHandle, PeerError,
-    SharedBootstrap, TransportConfig,
+    ConnectionClass, Endpoint, Inbound, InquirySender, Link, LinkEvent, Listener, ListenerHandle,
+    PeerError, SharedBootstrap, TransportConfig,
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -23,9 +23,18 @@ use tokio_util::task::TaskTracker;
 
 use self::identity::{IdentityStore, incarnation_for};
 use self::peers::{Connect, Peers};
-use crate::builder::{Listen, NodeOptions};
-use crate::error::{ConfigError, StartError};
+use crate::builder::NodeOptions;
+use crate::error::ConfigError;
 use crate::runtime::event::Event;
+
+/// What handshakes need to know about this node.
+pub(crate) struct LocalNode {
+    pub(crate) id: NodeId,
+    pub(crate) incarnation: u128,
+    pub(crate) bootstrap: Arc<SharedBootstrap>,
+    pub(crate) identities: Arc<IdentityStore>,
+    pub(crate) inquiries: InquirySender,
+}
 
 /// The connections of a running node.
 pub(crate) struct Network {
@@ -42,19 +51,17 @@ impl Network {
     pub(crate) fn start(
         options: &NodeOptions,
         listener: Listener,
-        incarnation: u128,
-        bootstrap: &Arc<SharedBootstrap>,
-        identities: &Arc<IdentityStore>,
+        local: &LocalNode,
         inbox: &mpsc::Sender<Event>,
         links: &Handle,
     ) -> Result<Network, ConfigError> {
+        let incarnation = local.incarnation;
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
         let new_endpoint = |dials_members| {
             let tasks = tasks.clone();
             let stop = stop.clone();
-            endpoint(options, incarnation, bootstrap, identities, dials_members, tasks, stop)
-                .map(Arc::new)
+            endpoint(options, local, dials_members, tasks, stop).map(Arc::new)
         };
         let member_endpoint = new_endpoint(true)?;
         let endpoint = new_endpoint(false)?;
@@ -83,43 +90,21 @@ impl Network {
         };
         let _runtime = links.enter();
         let inbound = listener.serve(endpoint, inbox.clone(), decode, &tasks, stop.clone());
-        let peers = Arc::new(Peers::new(connect, stop.clone(), Arc::clone(identities.members())));
+        let peers =
+            Arc::new(Peers::new(connect, stop.clone(), Arc::clone(local.identities.members())));
         Ok(Network { peers, inbound, tasks, stop })
     }
-}
-
-/// Creates the listener for peer connections, and registers it with the runtime `links`.
-pub(crate) async fn listen(
-    listen: Listen,
-    own_address: &str,
-    links: &Handle,
-) -> Result<Listener, StartError> {
-    let address = match listen {
-        Listen::Socket(socket) => {
-            let _runtime = links.enter();
-            return Listener::from_std(socket).map_err(StartError::system("use the listener"));
-        }
-        Listen::Address(address) => address,
-        Listen::Default => own_address.to_owned(),
-    };
-    let bind = {
-        let address = address.clone();
-        async move { Listener::bind(&address).await }
-    };
-    let bound = links.spawn(bind).await.unwrap_or_else(|error| Err(io::Error::other(error)));
-    bound.map_err(|source| StartError::Listen { address, source })
 }
 
 /// `dials_members` is for the links to peers that are already members when the link is opened.
 fn endpoint(
     options: &NodeOptions,
-    incarnation: u128,
-    bootstrap: &Arc<SharedBootstrap>,
-    identities: &Arc<IdentityStore>,
+    local: &LocalNode,
     dials_members: bool,
     tasks: TaskTracker,
     stop: CancellationToken,
 ) -> Result<Endpoint, ConfigError> {
+    let &LocalNode { id, incarnation, ref bootstrap, ref identities, ref inquiries } = local;
     let config = TransportConfig {
         max_peer_queue_len: options.config.max_peer_queue_len,
         max_wire_version: options.config.max_wire_version,
@@ -132,7 +117,7 @@ fn endpoint(
         identity: quorate_transport::Identity {
             cluster: ClusterId::NIL,
             group: GroupId::default(),
-            node: options.id,
+            node: id,
             incarnation,
         },
         bootstrap: Arc::clone(bootstrap),
@@ -151,6 +136,7 @@ fn endpoint(
             for_check.check(peer, claimed, direction, dials_members)
         }),
         is_member: Arc::new(move |peer| members.may_be_member(peer)),
+        inquiries: inquiries.clone(),
     })
 }
 

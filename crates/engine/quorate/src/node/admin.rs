@@ -2,7 +2,6 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_raft::level::Level;
 use quorate_raft::membership::Change;
 use quorate_raft::types::NodeId;
 use quorate_replica::admin::{AdminRequest, AdminResult, ClusterError};
@@ -40,9 +39,6 @@ pub struct NewMember {
     pub id: Option<NodeId>,
     /// A voter to remove in the same step in which this node becomes a voter.
     pub replaces: Option<NodeId>,
-    /// The highest feature level that the node's binary supports. If set, the leader rejects a node
-    /// that could not apply the log.
-    pub max_level: Option<Level>,
 }
 
 impl NewMember {
@@ -54,13 +50,7 @@ impl NewMember {
     /// Describes a node that replicates the log and serves requests, but neither votes nor counts
     /// towards a quorum.
     pub fn learner(address: impl Into<String>) -> NewMember {
-        NewMember {
-            address: address.into(),
-            voter: false,
-            id: None,
-            replaces: None,
-            max_level: None,
-        }
+        NewMember { address: address.into(), voter: false, id: None, replaces: None }
     }
 
     /// Sets [`id`](Self::id).
@@ -73,12 +63,6 @@ impl NewMember {
     #[must_use]
     pub fn replacing(self, voter: NodeId) -> Self {
         NewMember { replaces: Some(voter), ..self }
-    }
-
-    /// Sets [`max_level`](Self::max_level).
-    #[must_use]
-    pub fn with_max_level(self, max_level: Level) -> Self {
-        NewMember { max_level: Some(max_level), ..self }
     }
 }
 
@@ -164,16 +148,16 @@ impl<S> Node<S> {
 
     /// Adds a node to the cluster, and returns its id once the change is committed.
     ///
-    /// Then start the node with that id, an empty data directory and
-    /// [`NodeBuilder::join`](crate::NodeBuilder::join).
+    /// Then start the node at that address, with an empty data directory. A plain voter needs no
+    /// such call, because it [joins](crate::NodeBuilder::peers) by itself.
     ///
     /// # Errors
     ///
     /// Fails if the leader rejects the change or cannot be reached. If [`ClusterError::applied`]
     /// says that the outcome is unknown, check the membership before you retry.
     ///
-    /// Fails with [`ClusterError::ImplicitInit`] if this node is an initial member that was started
-    /// without [`NodeBuilder::init`](crate::NodeBuilder::init), which explains why.
+    /// Fails with [`ClusterError::ImplicitInit`] if the address is not listed and this node was
+    /// started without [`NodeBuilder::init`](crate::NodeBuilder::init), which explains why.
     ///
     /// # Examples
     ///
@@ -187,30 +171,23 @@ impl<S> Node<S> {
     /// # let node = cluster.node(cluster.leader().await);
     /// # let data_dir = tempfile::tempdir()?;
     /// let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
-    /// let id = node.add_member(NewMember::voter(listener.local_addr()?.to_string())).await?;
+    /// let id = node.add_member(NewMember::learner(listener.local_addr()?.to_string())).await?;
     ///
     /// let new_node = Node::builder(data_dir.path())
-    ///     .id(id)
-    ///     .join(node.cluster_id().expect("the cluster has formed"))
+    ///     .peers([node.status().peer_address])
     ///     .listener(listener)
     ///     .start(Counter::default())
     ///     .await?;
-    /// new_node.wait(|status| status.voter && status.voters == 2).await?;
+    /// assert_eq!(new_node.id(), id);
     /// # new_node.shutdown_now().await?;
     /// # Ok(())
     /// # }
     /// ```
     pub async fn add_member(&self, member: NewMember) -> Result<NodeId, ClusterError> {
-        if self.inner.init_policy == InitPolicy::Implicit {
-            return Err(ClusterError::ImplicitInit);
-        }
-        let NewMember { address, voter, id, replaces, max_level } = member;
+        let NewMember { address, voter, id, replaces } = member;
+        self.check_growth(&address)?;
         let change = Change::Add { node: id, address, voter, replaces };
-        let request = match max_level {
-            Some(max_level) => AdminRequest::Join { change, max_level },
-            None => AdminRequest::Change(change),
-        };
-        self.admin_request_for_id(request).await
+        self.admin_request_for_id(AdminRequest::Change(change)).await
     }
 
     /// Marks a learner for promotion, and returns once that decision is committed. The learner
@@ -307,19 +284,19 @@ impl<S> Node<S> {
         self.admin_request(AdminRequest::ConfirmTime { time_ms }).await.map(drop)
     }
 
-    /// Suggests `address` (`host:port`) as the current peer address of the member `id`, for example
-    /// from service discovery. Use it when this node and that member have both moved, so that
-    /// neither can tell the other its [advertised](crate::NodeBuilder::advertise) address.
-    ///
-    /// Needs no leader. The hint is ignored if the member is connected, is listed in
-    /// [`NodeBuilder::peers`](crate::NodeBuilder::peers), or has announced its address since this
-    /// node started.
-    pub async fn suggest_address(&self, id: NodeId, address: impl Into<String>) {
-        // A stopped node needs no addresses.
-        let _ = self.inner.inbox.send(Event::AddressHint(id, address.into())).await;
+    /// Refuses a new member that this node would overlook if all listed nodes lost their disks.
+    pub(super) fn check_growth(&self, address: &str) -> Result<(), ClusterError> {
+        let is_listed = self.inner.listed_peers.iter().any(|listed| listed == address);
+        if self.inner.init_policy == InitPolicy::Implicit && !is_listed {
+            return Err(ClusterError::ImplicitInit);
+        }
+        Ok(())
     }
 
-    async fn admin_request_for_id(&self, request: AdminRequest) -> Result<NodeId, ClusterError> {
+    pub(super) async fn admin_request_for_id(
+        &self,
+        request: AdminRequest,
+    ) -> Result<NodeId, ClusterError> {
         // A response without the id leaves the outcome unknown, like a timeout.
         self.admin_request(request).await?.ok_or(ClusterError::TimedOut)
     }

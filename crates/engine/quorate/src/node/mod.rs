@@ -7,6 +7,7 @@ mod admin;
 mod backup;
 mod group;
 mod init;
+mod inquiries;
 mod propose;
 mod read;
 mod storage;
@@ -30,6 +31,7 @@ pub use self::admin::NewMember;
 pub use self::backup::Backup;
 pub(crate) use self::backup::BackupSource;
 pub use self::group::{GroupCommand, PendingGroup};
+pub(crate) use self::inquiries::answer_inquiries;
 pub(crate) use self::propose::encode_decodable;
 pub use self::propose::{Pending, Proposal, Proposed};
 pub(crate) use self::read::MAX_CONCURRENT_READS;
@@ -96,6 +98,8 @@ pub(crate) struct Inner {
     pub(crate) counters: Arc<Counters>,
     pub(crate) bootstrap: Arc<SharedBootstrap>,
     pub(crate) init_policy: InitPolicy,
+    /// The addresses in the list of peers, except that of this node.
+    pub(crate) listed_peers: Vec<String>,
     /// The random id of the data directory.
     pub(crate) incarnation: u128,
     pub(crate) backups: BackupSource,
@@ -129,7 +133,7 @@ impl<S> Node<S> {
         self.inspect(|status| status.node)
     }
 
-    /// Returns the id of the cluster, which a new node needs in order to [join](NodeBuilder::join).
+    /// Returns the id of the cluster.
     ///
     /// This is `None` until the cluster has formed, and always `Some` after [`ready`](Self::ready).
     pub fn cluster_id(&self) -> Option<ClusterId> {

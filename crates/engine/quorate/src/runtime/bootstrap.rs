@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::raft::Raft;
 use quorate_replica::state_machine::StateMachine;
-use quorate_wal::Owner;
+use quorate_wal::{NodeRecord, Owner};
 
 use super::event::Event;
 use super::start::Assembled;
@@ -60,8 +60,11 @@ impl<S: StateMachine> Assembled<S> {
     }
 
     /// Runs the event loop, and serves stale reads, until the bootstrap protocol decides on a
-    /// cluster.
+    /// cluster. If that has formed without this node, the node joins it.
     async fn find_cluster(&mut self) -> Result<ClusterRecord, NodeError> {
+        let Storage::Empty(_, NodeRecord { incarnation, .. }) = self.storage else {
+            unreachable!("only an empty node bootstraps")
+        };
         let bootstrap = Arc::clone(&self.event_loop.bootstrap);
         let stale_reads = async {
             while let Some(job) = self.workers.queues.applier.recv().await {
@@ -78,8 +81,28 @@ impl<S: StateMachine> Assembled<S> {
             }
             Err(NodeError::Stopped)
         };
+        let admitted = async {
+            let record = bootstrap.decision().await;
+            let node = self.shutdown.node;
+            // A founder is a member. With ids from the order of a list, only the incarnation proves
+            // that this is the same node. A cluster without founders has called this node.
+            let is_member = record.founders.is_empty()
+                || record.is_founder(node, incarnation)
+                || self.has_listed_ids && record.founders.contains_key(&node);
+            if !is_member {
+                let (seeds, request) = (self.seeds.clone(), self.join_request.clone());
+                // The runtime of the event loop has no sockets.
+                let join = self.links.spawn(async move { seeds.join(&request).await });
+                let (_, joined) = join.await.expect("the runtime outlives the bootstrap")?;
+                if joined.id != record.id {
+                    let reason = "the peers have changed their cluster: start again".to_owned();
+                    return Err(StartError::JoinRefused { reason });
+                }
+            }
+            Ok(record)
+        };
         tokio::select! {
-            record = bootstrap.decision() => Ok(record),
+            record = admitted => record.map_err(NodeError::bootstrap),
             result = self.event_loop.run() => result.and(Err(NodeError::Stopped)),
             result = stale_reads => result,
         }

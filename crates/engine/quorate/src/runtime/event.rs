@@ -38,7 +38,7 @@ pub(crate) enum Event {
     },
     /// A request for the status of all members.
     ClusterStatus(StatusSender),
-    /// The application suggests an address for a member.
+    /// A listed peer suggests an address for a member.
     AddressHint(NodeId, String),
     /// Messages from a peer, in order. Dropping `permit` returns their bytes to the transport's
     /// budget.

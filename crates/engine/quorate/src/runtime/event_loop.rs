@@ -542,6 +542,7 @@ impl EventLoop {
         self.publisher.send_replace(Arc::new(Published {
             status: self.status(),
             members: Member::list(&self.replica.raft().membership(), &self.addresses),
+            is_membership_committed: self.replica.raft().is_membership_committed(),
             replica,
             snapshot_through: snapshot_through.0,
         }));

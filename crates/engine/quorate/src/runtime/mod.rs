@@ -1,8 +1,8 @@
 //! The threads of a running node.
 //!
-//! [`start`] assembles a node and hands it to the [`supervisor`]. The [`event_loop`] owns the
-//! replica: it feeds it the [`event`]s from its inbox and passes blocking work to the [`workers`].
-//! A node with an empty data directory goes through [`bootstrap`] first.
+//! [`start`] lets a node [`identify`] itself, assembles it and hands it to the [`supervisor`]. The
+//! [`event_loop`] owns the replica: it feeds it the [`event`]s from its inbox and passes blocking work
+//! to the [`workers`]. An initial member with an empty data directory goes through [`bootstrap`] first.
 
 mod appeal;
 mod bootstrap;
@@ -11,6 +11,7 @@ mod comparison;
 pub(crate) mod event;
 mod event_loop;
 pub(crate) mod executor;
+mod identify;
 pub(crate) mod inbox_budget;
 mod logging;
 mod maintenance;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +18,7 @@ use quorate_replica::replica::Replica;
 use quorate_replica::session::{KEY_DELAY_MS, SessionLimits};
 use quorate_replica::state_machine::StateMachine;
 use quorate_replica::wire::MAX_ENVELOPE_BYTES;
-use quorate_transport::SharedBootstrap;
+use quorate_transport::{JoinRequest, Listener, SharedBootstrap};
 use quorate_wal::{SnapshotOptions, StateStorage};
 use tokio::runtime::{self, Handle};
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
@@ -29,6 +30,7 @@ use super::comparison::Comparison;
 use super::event::Event;
 use super::event_loop::EventLoop;
 use super::executor::Executor;
+use super::identify::{Identified, identify};
 use super::inbox_budget::InboxBudget;
 use super::state_dir::StateDir;
 use super::storage::{self, Opened, Storage};
@@ -36,13 +38,14 @@ use super::supervisor::{Shutdown, Supervisor};
 use super::tickets::Tickets;
 use super::waiters::MAX_WAITERS;
 use super::workers::{self, WorkerContext};
-use crate::builder::{ANY_LOCAL_PORT, NodeOptions};
+use crate::builder::NodeOptions;
 use crate::config::Config;
 use crate::error::{ConfigError, StartError};
 use crate::net::address_book::AddressBook;
+use crate::net::discovery::Seeds;
 use crate::net::identity::{IdentityStore, random_u128};
-use crate::net::{self, Network};
-use crate::node::{BackupSource, Inner, MAX_CONCURRENT_READS, Node};
+use crate::net::{LocalNode, Network};
+use crate::node::{BackupSource, Inner, MAX_CONCURRENT_READS, Node, answer_inquiries};
 use crate::status::{Member, NodeInfo, NodeStatus, Published};
 use crate::telemetry::metrics::{Counters, SlidingWindow};
 use crate::telemetry::traces::TRACE_BUFFER_LEN;
@@ -65,6 +68,12 @@ pub(super) struct Assembled<S: StateMachine> {
     pub(super) workers: WorkerContext,
     pub(super) raft_config: RaftConfig,
     pub(super) shutdown: Shutdown,
+    pub(super) links: Handle,
+    pub(super) seeds: Seeds,
+    /// What an initial member asks of a cluster that has formed without it.
+    pub(super) join_request: JoinRequest,
+    /// Whether the list of peers names the ids, rather than implying them by its order.
+    pub(super) has_listed_ids: bool,
 }
 
 impl<S: StateMachine> Assembled<S> {
@@ -89,63 +98,110 @@ impl<S: StateMachine> Assembled<S> {
 
 /// Starts a node on a thread of its own, and returns once it is running.
 pub(crate) async fn start<S: StateMachine>(
-    options: NodeOptions,
-    machine: S,
+    mut options: NodeOptions,
+    mut machine: S,
 ) -> Result<Node<S>, StartError> {
-    let members = options.validate()?;
-    let thread_name = format!("{} loop", options.id);
-    let (sender, started) = oneshot::channel();
-    let body = move || match runtimes(options.id) {
+    options.validate()?;
+    let skipped = options.skipped_entries.iter().map(|name| name.parse());
+    let skipped = skipped.collect::<Result<Vec<_>, _>>();
+    let skipped = skipped.map_err(|error| ConfigError::new("skip_entry", error))?;
+    let has_database = machine.database().is_some();
+    let has_storage = has_database || machine.on_disk().is_some();
+    let supported = Level::supported_with(machine.max_feature_level());
+
+    let identify = move |mut sender: Started<_>| {
+        let result =
+            new_runtime(runtime::Builder::new_current_thread().enable_all()).and_then(|runtime| {
+                if has_storage {
+                    let directory = options.data_dir.clone();
+                    let checked = StateDir(directory.clone()).check_not_foreign();
+                    checked.map_err(|source| StartError::Data { directory, source })?;
+                }
+                let result = runtime.block_on(async {
+                    tokio::select! {
+                        result = identify(&mut options, supported) => result,
+                        () = sender.closed() => Err(abandoned("the caller has stopped waiting")),
+                    }
+                });
+                // A name lookup may still be waiting for its server.
+                runtime.shutdown_background();
+                result
+            });
+        drop(sender.send(result.map(|(identified, socket)| (options, identified, socket))));
+    };
+    let (options, identified, socket) = on_thread("quorate start".to_owned(), identify).await?;
+
+    let id = identified.id;
+    let run = move |sender: Started<Node<S>>| match runtimes(id) {
         Ok((event_loop, links)) => {
-            let failed =
-                event_loop.block_on(run(options, members, machine, links.handle(), sender));
+            let mut applier = Applier::new(machine, supported, SessionLimits::default());
+            applier.skip(skipped);
+            let parts = Parts { options, identified, socket, applier, supported, has_database };
+            let failed = event_loop.block_on(run(parts, links.handle(), sender));
             // Handshakes write to the data directory, so they must end before the caller moves it.
             drop(links);
             if let Some((sender, error)) = failed {
                 drop(sender.send(Err(error)));
             }
         }
-        Err(source) => {
-            drop(sender.send(Err(StartError::System { operation: "create a runtime", source })))
-        }
+        Err(error) => drop(sender.send(Err(error))),
     };
+    on_thread(format!("{id} loop"), run).await
+}
+
+/// Runs `body` on a new thread, and waits for the result that it sends.
+async fn on_thread<T: Send + 'static>(
+    name: String,
+    body: impl FnOnce(Started<T>) + Send + 'static,
+) -> Result<T, StartError> {
+    let (sender, result) = oneshot::channel();
     std::thread::Builder::new()
-        .name(thread_name)
-        .spawn(body)
+        .name(name)
+        .spawn(move || body(sender))
         .map_err(StartError::system("spawn a thread"))?;
-    started.await.unwrap_or_else(|_| {
-        Err(StartError::System {
-            operation: "start the node",
-            source: io::Error::other("its thread panicked"),
-        })
-    })
+    result.await.unwrap_or_else(|_| Err(abandoned("its thread panicked")))
+}
+
+fn abandoned(reason: &'static str) -> StartError {
+    StartError::System { operation: "start the node", source: io::Error::other(reason) }
+}
+
+fn new_runtime(builder: &mut runtime::Builder) -> Result<runtime::Runtime, StartError> {
+    builder.build().map_err(StartError::system("create a runtime"))
 }
 
 /// Creates the runtimes for the event loop and for peer connections. They are separate so that
 /// neither the application's tasks nor handshakes, checksums and decoding can delay a heartbeat.
 /// The first has no I/O driver, which makes its wake-ups cheaper.
-fn runtimes(node: NodeId) -> io::Result<(runtime::Runtime, runtime::Runtime)> {
-    let event_loop = runtime::Builder::new_current_thread().enable_time().build()?;
-    let links = runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name(format!("{node} links"))
-        .enable_all()
-        .build()?;
+fn runtimes(node: NodeId) -> Result<(runtime::Runtime, runtime::Runtime), StartError> {
+    let event_loop = new_runtime(runtime::Builder::new_current_thread().enable_time())?;
+    let mut links = runtime::Builder::new_multi_thread();
+    let links =
+        new_runtime(links.worker_threads(1).thread_name(format!("{node} links")).enable_all())?;
     Ok((event_loop, links))
 }
 
-type Started<S> = oneshot::Sender<Result<Node<S>, StartError>>;
+type Started<T> = oneshot::Sender<Result<T, StartError>>;
+
+/// What a node is assembled from.
+struct Parts<S: StateMachine> {
+    options: NodeOptions,
+    identified: Identified,
+    socket: TcpListener,
+    applier: Applier<S>,
+    /// The highest feature level that the binary supports.
+    supported: Level,
+    has_database: bool,
+}
 
 /// Runs a node from start to shutdown. If the caller has stopped waiting, sending to `started`
 /// drops the only handle, which stops the node. If the start fails, returns `started` with the error.
 async fn run<S: StateMachine>(
-    options: NodeOptions,
-    members: BTreeMap<NodeId, String>,
-    machine: S,
+    parts: Parts<S>,
     links: &Handle,
-    started: Started<S>,
-) -> Option<(Started<S>, StartError)> {
-    let (assembled, node) = match assemble(options, members, machine, links).await {
+    started: Started<Node<S>>,
+) -> Option<(Started<Node<S>>, StartError)> {
+    let (assembled, node) = match assemble(parts, links) {
         Ok(parts) => parts,
         Err(error) => return Some((started, error)),
     };
@@ -170,46 +226,34 @@ async fn run<S: StateMachine>(
 }
 
 /// Creates all parts of a node and connects them to each other.
-async fn assemble<S: StateMachine>(
-    mut options: NodeOptions,
-    mut members: BTreeMap<NodeId, String>,
-    mut machine: S,
+fn assemble<S: StateMachine>(
+    Parts { options, identified, socket, mut applier, supported, has_database }: Parts<S>,
     links: &Handle,
 ) -> Result<(Assembled<S>, Node<S>), StartError> {
-    let id = options.id;
     let config = options.config.clone();
-    let skipped_entries =
-        options.skipped_entries.iter().map(|name| name.parse()).collect::<Result<Vec<_>, _>>();
-    let skipped_entries = skipped_entries.map_err(|error| ConfigError::new("skip_entry", error))?;
-    let init_policy = options.init_policy();
-    let listener =
-        net::listen(std::mem::take(&mut options.listen), options.own_address(), links).await?;
-    let bound_address = listener.local_addr().to_string();
-    for address in members.values_mut().filter(|address| *address == ANY_LOCAL_PORT) {
-        address.clone_from(&bound_address);
-    }
-
+    let has_tls = options.tls.is_some();
     let state_dir = StateDir(options.data_dir.clone());
-    let has_database = machine.database().is_some();
-    if has_database || machine.on_disk().is_some() {
-        let directory = options.data_dir.clone();
-        state_dir.check_not_foreign().map_err(|source| StartError::Data { directory, source })?;
-    }
-    let supported = Level::supported_with(machine.max_feature_level());
     let identities = Arc::new(IdentityStore::new());
-    let mut applier = Applier::new(machine, supported, SessionLimits::default());
-    applier.skip(skipped_entries);
-    let Opened { disk, storage, state, stored, bootstrap, incarnation } = storage::open(
-        &options,
-        &mut applier,
-        members.keys().copied().collect(),
-        supported,
-        &identities,
-    )?;
+    let Opened { disk, storage, state, stored, bootstrap, incarnation } =
+        storage::open(&options, &mut applier, &identified, supported, &identities)?;
+    let Identified { id, address, configured, initial, init_policy, seeds } = identified;
     let bootstrap = Arc::new(SharedBootstrap::new(bootstrap));
     let (inbox, events) = mpsc::channel(config.max_inbox_len);
+    let (inquiries, received_inquiries) = mpsc::channel(1);
+    let listener = {
+        let _runtime = links.enter();
+        Listener::from_std(socket).map_err(StartError::system("use the listener"))?
+    };
+    let local = LocalNode { id, incarnation, bootstrap, identities, inquiries };
     let Network { peers, inbound, tasks, stop: stop_network } =
-        Network::start(&options, listener, incarnation, &bootstrap, &identities, &inbox, links)?;
+        Network::start(&options, listener, &local, &inbox, links)?;
+    let LocalNode { bootstrap, identities, .. } = local;
+    let configured_ids = configured.keys().copied().collect();
+    let addresses = AddressBook::new(id, configured).with_initial(initial).cached_in(
+        &options.data_dir,
+        &tasks,
+        stop_network.clone(),
+    );
 
     let snapshot_options = SnapshotOptions {
         cluster: bootstrap.cluster().unwrap_or(ClusterId::NIL),
@@ -225,7 +269,7 @@ async fn assemble<S: StateMachine>(
 
     let features = config.cap_level(supported);
     let (raft_config, replica_config) =
-        replica_config(id, &config, members.clone(), features, incarnation)?;
+        replica_config(id, &config, addresses.known_at_start(), features, incarnation)?;
     let raft_config = RaftConfig { checkpoints: state != StateStorage::InMemory, ..raft_config };
     let mut replica = Replica::new(replica_config, Raft::new(raft_config.clone(), stored))
         .with_command_type::<S::Command>()
@@ -245,11 +289,7 @@ async fn assemble<S: StateMachine>(
     let metadata = watch::Sender::default();
     let info = NodeInfo {
         metadata: metadata.subscribe(),
-        peer_address: members
-            .get(&id)
-            .or(options.advertise.as_ref())
-            .cloned()
-            .unwrap_or(bound_address),
+        peer_address: address.clone(),
         api_address: options.api_address,
         max_feature_level: features.machine,
     };
@@ -257,15 +297,11 @@ async fn assemble<S: StateMachine>(
         bootstrapping: bootstrap.cluster().is_none(),
         ..NodeStatus::new(&info, &replica)
     };
-    let addresses = AddressBook::new(id, members).advertising(options.advertise).cached_in(
-        &options.data_dir,
-        &tasks,
-        stop_network.clone(),
-    );
     let (publisher, published) = watch::channel(Arc::new(Published {
         status,
         replica: replica.status().metrics,
         members: Member::list(&replica.raft().membership(), &addresses),
+        is_membership_committed: false,
         snapshot_through: 0,
     }));
     let (exit_sender, exit) = watch::channel(None);
@@ -285,6 +321,7 @@ async fn assemble<S: StateMachine>(
         counters: Arc::new(Counters::default()),
         bootstrap: Arc::clone(&bootstrap),
         init_policy,
+        listed_peers: seeds.addresses.clone(),
         incarnation,
         backups: BackupSource::new(
             disk.clone(),
@@ -364,9 +401,22 @@ async fn assemble<S: StateMachine>(
         workers,
         raft_config,
         shutdown,
+        links: links.clone(),
+        seeds: seeds.clone(),
+        join_request: JoinRequest { id: Some(id), address, max_level: supported },
+        has_listed_ids: options.peers.iter().all(|peer| peer.id.is_some()),
     };
     let node = Node::new(inner);
     links.spawn(node.recover());
+    links.spawn(answer_inquiries(Arc::downgrade(&node.inner), has_tls, received_inquiries));
+    let Inner { bootstrap, published, inbox, .. } = &*node.inner;
+    links.spawn(seeds.clone().warn_of_non_members(published.clone()));
+    links.spawn(seeds.find_moved_members(
+        configured_ids,
+        Arc::clone(bootstrap),
+        published.clone(),
+        inbox.clone(),
+    ));
     Ok((assembled, node))
 }
 

@@ -1,13 +1,12 @@
 //! Opens a node's data directory at startup.
 
-use std::collections::BTreeSet;
 use std::io;
 
 use quorate_raft::bootstrap::{Bootstrap, BootstrapConfig};
 use quorate_raft::entry::HardState;
 use quorate_raft::level::Level;
 use quorate_raft::stored::Stored;
-use quorate_raft::types::{EntryId, NodeId};
+use quorate_raft::types::EntryId;
 use quorate_replica::apply::Applier;
 use quorate_replica::input::Input;
 use quorate_replica::state_machine::{Digest, StateMachine};
@@ -16,6 +15,7 @@ use quorate_wal::{
     SnapshotFile, SnapshotOptions, StateStorage,
 };
 
+use super::identify::Identified;
 use super::state_dir::{self, StateDir};
 use crate::builder::{InitPolicy, NodeOptions};
 use crate::config::Config;
@@ -44,30 +44,32 @@ pub(super) struct Opened {
 pub(super) fn open<S: StateMachine>(
     options: &NodeOptions,
     applier: &mut Applier<S>,
-    members: BTreeSet<NodeId>,
+    identified: &Identified,
     max_level: Level,
     identities: &IdentityStore,
 ) -> Result<Opened, StartError> {
-    let node = options.id;
+    let node = identified.id;
     let token = token_hash(&options.cluster_token);
     let random_u128 = || random_u128().map_err(StartError::system("get random bytes"));
     let new_incarnation = random_u128()?;
     let random = random_u128()?;
-    let open = || -> Result<Opened, LogError> {
+    let mut open = || -> Result<Opened, LogError> {
         let disk = RealDisk::open(&options.data_dir)?;
         let dir = DataDir::open(disk.clone())?;
         let record = NodeRecord::open_or_create(&dir, node, new_incarnation)?;
         let state =
             StateDir(options.data_dir.clone()).open(applier, options.config.max_unsaved_bytes)?;
-        let cluster = match (options.join, &record.cluster) {
-            (Some(cluster), _) => cluster,
-            (None, Some(cluster)) if cluster.id.has_token(token) => cluster.id,
-            (None, Some(cluster)) => return Err(LogError::TokenMismatch { found: cluster.id }),
-            (None, None) => {
+        let cluster = match &record.cluster {
+            // A node that has joined with its certificate may never have had the token.
+            Some(cluster) if cluster.id.has_token(token) => cluster.id,
+            Some(cluster) if !cluster.is_founder(node, record.incarnation) => cluster.id,
+            Some(cluster) => return Err(LogError::TokenMismatch { found: cluster.id }),
+            None => {
+                let members = identified.initial.keys().copied().collect();
                 let incarnation = record.incarnation;
                 let mut bootstrap =
                     Bootstrap::new(BootstrapConfig { node, incarnation, token, members, random });
-                if matches!(options.init_policy(), InitPolicy::Implicit | InitPolicy::AtStart) {
+                if matches!(identified.init_policy, InitPolicy::Implicit | InitPolicy::AtStart) {
                     bootstrap.request_init();
                 }
                 let Some(cluster) = bootstrap.decision() else {

@@ -231,6 +231,7 @@ impl Latency {
 pub(crate) struct Published {
     pub(crate) status: NodeStatus,
     pub(crate) members: Vec<Member>,
+    pub(crate) is_membership_committed: bool,
     pub(crate) replica: ReplicaMetrics,
     /// The last index of the newest snapshot or checkpoint that a backup can use.
     pub(crate) snapshot_through: u64,

@@ -45,7 +45,7 @@ impl Raft {
     }
 
     /// Whether the newest membership is committed.
-    fn is_membership_committed(&self) -> bool {
+    pub fn is_membership_committed(&self) -> bool {
         self.log.memberships.last().is_none_or(|(index, _)| *index <= self.commit)
     }
 

@@ -10,6 +10,7 @@ use quorate_tls::{Holder, PeerCertificate, Tls};
 use crate::config::TransportConfig;
 use crate::error::{HandshakeRejection, LinkError, RejectionCode};
 use crate::handshake::bootstrap::SharedBootstrap;
+use crate::handshake::inquiry::InquirySender;
 
 /// The identity of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,6 +154,8 @@ pub struct Endpoint {
     /// Returns whether the given node is a cluster member. Non-members together get only a few
     /// connections and a small part of the inbox.
     pub is_member: Arc<dyn Fn(NodeId) -> bool + Send + Sync>,
+    /// Receives the inquiries of other nodes.
+    pub inquiries: InquirySender,
 }
 
 impl fmt::Debug for Endpoint {

@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, MAX_NUMBER, NodeId, StartId};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::error::{HandshakeError, HandshakeRejection, LinkError, RejectionCode};
 use crate::frame::MIN_WIRE_VERSION;
@@ -241,17 +241,8 @@ impl HandshakeResponse {
             }
             HandshakeResponse::Probed(reply) => encode_envelope(KIND_PROBED, &encode_reply(reply)),
             HandshakeResponse::Rejected(rejection) => {
-                let mut end = rejection.text.len().min(MAX_REJECTION_TEXT_BYTES);
-                while !rejection.text.is_char_boundary(end) {
-                    end -= 1;
-                }
-                let text = &rejection.text[..end];
-                let length =
-                    u16::try_from(text.len()).expect("MAX_REJECTION_TEXT_BYTES fits 16 bits");
-                let mut body = Vec::with_capacity(3 + text.len());
-                body.push(rejection.code.number());
-                body.extend_from_slice(&length.to_le_bytes());
-                body.extend_from_slice(text.as_bytes());
+                let mut body = vec![rejection.code.number()];
+                put_text(&mut body, &rejection.text);
                 if let Some(known) = rejection.known_start {
                     body.extend_from_slice(&TAG_KNOWN_START.to_le_bytes());
                     body.extend_from_slice(&16u16.to_le_bytes());
@@ -282,8 +273,7 @@ impl HandshakeResponse {
             KIND_PROBED => HandshakeResponse::Probed(fields.reply()?),
             KIND_REJECTED => {
                 let [number] = fields.array()?;
-                let length = usize::from(fields.u16()?);
-                let text = String::from_utf8_lossy(fields.take(length)?).into_owned();
+                let text = fields.text()?;
                 HandshakeResponse::Rejected(HandshakeRejection {
                     code: RejectionCode::from_number(number),
                     text,
@@ -367,6 +357,27 @@ pub(crate) async fn read_message<T>(
     }
 }
 
+/// Like [`read_message`], on the connecting side, where HTTP means that the address is wrong.
+pub(crate) async fn read_response<T>(
+    stream: &mut (impl AsyncRead + Unpin),
+    decode: fn(&[u8]) -> Result<T, HandshakeError>,
+) -> Result<T, LinkError> {
+    read_message(stream, decode).await.map_err(|error| {
+        let http = matches!(error, LinkError::Handshake(HandshakeError::Http));
+        if http { LinkError::ApiPort } else { error }
+    })
+}
+
+/// Writes and flushes one encoded handshake message.
+pub(crate) async fn write_message(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &[u8],
+) -> Result<(), LinkError> {
+    let failed = |source| LinkError::Io { operation: "sending the handshake", source };
+    stream.write_all(message).await.map_err(failed)?;
+    stream.flush().await.map_err(failed)
+}
+
 /// The newest version of the wire format that is in both `one` and `other`.
 fn newest_common_version(one: &RangeInclusive<u16>, other: &RangeInclusive<u16>) -> Option<u16> {
     let newest = *one.end().min(other.end());
@@ -374,7 +385,7 @@ fn newest_common_version(one: &RangeInclusive<u16>, other: &RangeInclusive<u16>)
 }
 
 /// Encodes a message: header, then body.
-fn encode_envelope(kind: u8, body: &[u8]) -> Vec<u8> {
+pub(super) fn encode_envelope(kind: u8, body: &[u8]) -> Vec<u8> {
     let length = u16::try_from(body.len()).expect("handshake bodies are built here and are short");
     let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
     bytes.extend_from_slice(MAGIC);
@@ -389,7 +400,7 @@ fn encode_envelope(kind: u8, body: &[u8]) -> Vec<u8> {
 
 /// Validates a handshake message, and returns its kind and body. Wrong magic bytes cause an error
 /// even before the header is complete.
-fn decode_envelope(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
+pub(super) fn decode_envelope(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
     let common = bytes.len().min(MAGIC.len());
     if bytes[..common] != MAGIC[..common] {
         // Detect HTTP by the first four bytes of an HTTP/1 request, an HTTP/1 response or the
@@ -434,8 +445,8 @@ fn decode_envelope(bytes: &[u8]) -> Result<(u8, &[u8]), HandshakeError> {
 }
 
 /// Decodes the fields of a body one after the other.
-struct HandshakeFields<'a> {
-    rest: &'a [u8],
+pub(super) struct HandshakeFields<'a> {
+    pub(super) rest: &'a [u8],
 }
 
 impl<'a> HandshakeFields<'a> {
@@ -448,7 +459,7 @@ impl<'a> HandshakeFields<'a> {
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], HandshakeError> {
+    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], HandshakeError> {
         let taken = self.take(N)?;
         Ok(taken.try_into().expect("take returns N bytes"))
     }
@@ -457,7 +468,7 @@ impl<'a> HandshakeFields<'a> {
         Ok(u16::from_le_bytes(self.array()?))
     }
 
-    fn node(&mut self) -> Result<NodeId, HandshakeError> {
+    pub(super) fn node(&mut self) -> Result<NodeId, HandshakeError> {
         NodeId::checked(u64::from_le_bytes(self.array()?))
             .ok_or(HandshakeError::Malformed { what: "a node id is out of range" })
     }
@@ -471,8 +482,21 @@ impl<'a> HandshakeFields<'a> {
             .ok_or(HandshakeError::Malformed { what: "the start number is out of range" })
     }
 
-    fn u64(&mut self) -> Result<u64, HandshakeError> {
+    pub(super) fn u64(&mut self) -> Result<u64, HandshakeError> {
         Ok(u64::from_le_bytes(self.array()?))
+    }
+
+    pub(super) fn text(&mut self) -> Result<String, HandshakeError> {
+        let length = usize::from(self.u16()?);
+        Ok(String::from_utf8_lossy(self.take(length)?).into_owned())
+    }
+
+    pub(super) fn record(&mut self) -> Result<ClusterRecord, HandshakeError> {
+        let mut record = ClusterRecord::joined(ClusterId(self.array()?));
+        for _ in 0..self.u16()? {
+            record.founders.insert(self.node()?, self.u64()?);
+        }
+        Ok(record)
     }
 
     fn probe(&mut self) -> Result<Probe, HandshakeError> {
@@ -483,13 +507,7 @@ impl<'a> HandshakeFields<'a> {
     fn reply(&mut self) -> Result<ProbeReply, HandshakeError> {
         match self.array()? {
             [0] => Ok(ProbeReply::Empty { incarnation: self.u64()?, init_requested: false }),
-            [1] => {
-                let mut record = ClusterRecord::joined(ClusterId(self.array()?));
-                for _ in 0..self.u16()? {
-                    record.founders.insert(self.node()?, self.u64()?);
-                }
-                Ok(ProbeReply::Member(record))
-            }
+            [1] => self.record().map(ProbeReply::Member),
             [2] => Ok(ProbeReply::Busy),
             [3] => Ok(ProbeReply::Mismatch),
             [4] => Ok(ProbeReply::Empty { incarnation: self.u64()?, init_requested: true }),
@@ -498,7 +516,10 @@ impl<'a> HandshakeFields<'a> {
     }
 
     /// Passes each optional field to `take`.
-    fn optional(&mut self, mut take: impl FnMut(u16, &[u8])) -> Result<(), HandshakeError> {
+    pub(super) fn optional(
+        &mut self,
+        mut take: impl FnMut(u16, &[u8]),
+    ) -> Result<(), HandshakeError> {
         while !self.rest.is_empty() {
             let tag = self.u16()?;
             let length = usize::from(self.u16()?);
@@ -514,18 +535,35 @@ fn encode_reply(reply: &ProbeReply) -> Vec<u8> {
             let state = if *init_requested { 4 } else { 0 };
             [&[state][..], &incarnation.to_le_bytes()].concat()
         }
-        ProbeReply::Member(ClusterRecord { id, founders }) => {
-            let len = u16::try_from(founders.len()).expect("a cluster has few initial members");
-            let mut body = [&[1][..], &id.0, &len.to_le_bytes()].concat();
-            for (node, incarnation) in founders {
-                body.extend_from_slice(&node.get().to_le_bytes());
-                body.extend_from_slice(&incarnation.to_le_bytes());
-            }
+        ProbeReply::Member(record) => {
+            let mut body = vec![1];
+            put_record(&mut body, record);
             body
         }
         ProbeReply::Busy => vec![2],
         ProbeReply::Mismatch => vec![3],
     }
+}
+
+pub(super) fn put_record(body: &mut Vec<u8>, ClusterRecord { id, founders }: &ClusterRecord) {
+    let len = u16::try_from(founders.len()).expect("a cluster has few initial members");
+    body.extend_from_slice(&id.0);
+    body.extend_from_slice(&len.to_le_bytes());
+    for (node, incarnation) in founders {
+        body.extend_from_slice(&node.get().to_le_bytes());
+        body.extend_from_slice(&incarnation.to_le_bytes());
+    }
+}
+
+/// Appends `text` with its length, truncated to `MAX_TEXT_BYTES`.
+pub(super) fn put_text(body: &mut Vec<u8>, text: &str) {
+    let mut end = text.len().min(MAX_TEXT_BYTES);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    let length = u16::try_from(end).expect("MAX_TEXT_BYTES fits 16 bits");
+    body.extend_from_slice(&length.to_le_bytes());
+    body.extend_from_slice(&text.as_bytes()[..end]);
 }
 
 fn put_optional(body: &mut Vec<u8>, tag: u16, value: &[u8]) {
@@ -553,13 +591,15 @@ const TAG_PROBE: u16 = 3;
 const MAGIC: &[u8; 8] = b"QUORPEER";
 const HEADER_BYTES: usize = 16;
 const MAX_BODY_BYTES: usize = 1024;
-const MAX_REJECTION_TEXT_BYTES: usize = 900;
+const MAX_TEXT_BYTES: usize = 900;
 const HELLO_BYTES: usize = 72;
 const ACK_BYTES: usize = 42;
 const KIND_HELLO: u8 = 1;
 const KIND_ACCEPTED: u8 = 2;
 const KIND_REJECTED: u8 = 3;
 const KIND_PROBED: u8 = 4;
+pub(super) const KIND_INQUIRY: u8 = 5;
+pub(super) const KIND_INQUIRY_REPLY: u8 = 6;
 
 #[cfg(test)]
 mod tests {

@@ -9,7 +9,7 @@
 mod backoff;
 mod crash_detector;
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use quorate_raft::bootstrap::ProbeReply;
 use quorate_raft::types::{ClusterId, NodeId, StartId};
 use quorate_tls::{PeerCertificate, Stream};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -31,7 +31,7 @@ use crate::handshake::endpoint::{
     Direction, Endpoint, certificate_invalidated, check_certificate, check_peer,
 };
 use crate::handshake::message::{
-    ConnectionClass, HandshakeAck, HandshakeResponse, Hello, read_message,
+    ConnectionClass, HandshakeAck, HandshakeResponse, Hello, read_response, write_message,
 };
 use crate::link::backoff::ReconnectBackoff;
 use crate::link::crash_detector::CrashDetector;
@@ -369,9 +369,7 @@ impl Worker {
         {
             return Err(LinkError::Bootstrapping(NO_CLUSTER));
         }
-        let stream = self.open().await?;
-        socket::prepare(&stream, config)
-            .map_err(|source| LinkError::Io { operation: "setting up the socket", source })?;
+        let stream = socket::connect(&self.shared.address, config).await?;
         let start = (self.endpoint.start)();
         let handshake = async {
             let (mut stream, certificate) = self.encrypt(stream).await?;
@@ -399,30 +397,6 @@ impl Worker {
         Ok((stream, Some(certificate)))
     }
 
-    /// Resolves the address and tries the results one after the other: a name may have several
-    /// addresses, and some may be unreachable.
-    async fn open(&self) -> Result<TcpStream, LinkError> {
-        const OPERATION: &str = "connecting";
-        const RESOLVING: &str = "resolving the address";
-        let config = &self.endpoint.config;
-        let after_ms = config.connect_timeout_ms;
-        // No timeout: the system resolver has its own, and needs 5 s to fail over to the next name
-        // server.
-        let addresses = lookup_host(self.shared.address.as_str())
-            .await
-            .map_err(|source| LinkError::Io { operation: RESOLVING, source })?;
-        let mut last =
-            LinkError::Io { operation: RESOLVING, source: io::ErrorKind::NotFound.into() };
-        for address in addresses.take(MAX_ADDRESSES) {
-            match timeout(config.connect_timeout(), TcpStream::connect(address)).await {
-                Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(source)) => last = LinkError::Io { operation: OPERATION, source },
-                Err(_) => last = LinkError::Timeout { operation: OPERATION, after_ms },
-            }
-        }
-        Err(last)
-    }
-
     async fn handshake(
         &self,
         stream: &mut Stream,
@@ -446,18 +420,8 @@ impl Worker {
             rolled_back: (self.endpoint.is_rolled_back)(),
             probe,
         };
-        stream
-            .write_all(&hello.encode())
-            .await
-            .map_err(|source| LinkError::Io { operation: "sending the handshake", source })?;
-        stream
-            .flush()
-            .await
-            .map_err(|source| LinkError::Io { operation: "sending the handshake", source })?;
-        let response = read_message(stream, HandshakeResponse::decode).await.map_err(|error| {
-            let http = matches!(error, LinkError::Handshake(HandshakeError::Http));
-            if http { LinkError::ApiPort } else { error }
-        })?;
+        write_message(stream, &hello.encode()).await?;
+        let response = read_response(stream, HandshakeResponse::decode).await?;
         let ack = match (response, probe) {
             (HandshakeResponse::Accepted(ack), None) => ack,
             (HandshakeResponse::Rejected(rejection), _) => {
@@ -653,9 +617,6 @@ const NO_CLUSTER: &str = "the peer is up; waiting for the cluster to bootstrap";
 
 /// The delay between two bootstrap probes.
 const BOOTSTRAP_PROBE_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The maximum number of IP addresses to try when connecting to a peer's host name.
-const MAX_ADDRESSES: usize = 8;
 
 /// How many frames the task takes from the queue at once. Their bytes are bounded by the limit of
 /// the queue.

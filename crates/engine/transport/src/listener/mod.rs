@@ -12,7 +12,7 @@ use quorate_raft::types::{ClusterId, NodeId};
 use quorate_tls::{PeerCertificate, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -22,8 +22,9 @@ use crate::frame::{Frame, FrameReader};
 use crate::handshake::endpoint::{
     Direction, Endpoint, StorageIdentity, certificate_invalidated, check_certificate, check_peer,
 };
+use crate::handshake::inquiry::{Inquiry, InquiryReply, Opening, Question};
 use crate::handshake::message::{
-    ConnectionClass, HandshakeAck, HandshakeResponse, Hello, read_message,
+    ConnectionClass, HandshakeAck, HandshakeResponse, Hello, read_message, write_message,
 };
 use crate::socket;
 use crate::task::{self, Task};
@@ -506,7 +507,14 @@ impl ListenerState {
                 (stream, Some(certificate))
             }
         };
-        let hello = read_message(&mut stream, Hello::decode).await?;
+        let hello = match read_message(&mut stream, Opening::decode).await? {
+            Opening::Hello(hello) => hello,
+            Opening::Inquiry(inquiry) => {
+                let reply = self.answer(inquiry, certificate.as_ref()).await?;
+                write_message(&mut stream, &reply.encode()).await?;
+                return Err(LinkError::Bootstrapping("replied to an inquiry"));
+            }
+        };
         let result = match check_certificate(certificate.as_ref(), hello.from.node) {
             Ok(()) => self.check_hello(&hello).await,
             Err(rejection) => {
@@ -517,14 +525,7 @@ impl ListenerState {
             Ok(response) => response.clone(),
             Err((rejection, _)) => HandshakeResponse::Rejected(rejection.clone()),
         };
-        stream.write_all(&response.encode()).await.map_err(|source| LinkError::Io {
-            operation: "sending the handshake response",
-            source,
-        })?;
-        stream.flush().await.map_err(|source| LinkError::Io {
-            operation: "sending the handshake response",
-            source,
-        })?;
+        write_message(&mut stream, &response.encode()).await?;
         match result {
             Ok(HandshakeResponse::Probed(_)) => Err(LinkError::Bootstrapping("replied to a probe")),
             Ok(_) => {
@@ -540,6 +541,24 @@ impl ListenerState {
                 Err(LinkError::RejectedLocally { rejection, detail })
             }
         }
+    }
+
+    /// Passes an inquiry to the node, and returns its reply. With TLS, a node can join only under
+    /// the id in its certificate.
+    async fn answer(
+        &self,
+        inquiry: Inquiry,
+        certificate: Option<&PeerCertificate>,
+    ) -> Result<InquiryReply, LinkError> {
+        if let (Question::Join(request), Some(_)) = (&inquiry.question, certificate)
+            && request.id.is_none_or(|id| check_certificate(certificate, id).is_err())
+        {
+            let reason = "a node must join under the id in its certificate";
+            return Ok(InquiryReply::Refused(reason.to_owned()));
+        }
+        let (sender, reply) = oneshot::channel();
+        self.endpoint.inquiries.send((inquiry, sender)).await.map_err(|_| LinkError::Stopping)?;
+        reply.await.map_err(|_| LinkError::Stopping)
     }
 
     /// Accepts or rejects a hello. The `String` in the error holds details for the local log.

@@ -2,10 +2,12 @@
 //! accepts or refuses.
 
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
+use quorate_raft::level::Level;
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
     ConnectionClass, HandshakeAck, HandshakeError, HandshakeRejection, HandshakeResponse, Hello,
-    Identity, MAX_WIRE_VERSION, RejectionCode, StorageIdentity,
+    Identity, Inquiry, InquiryReply, JoinRequest, MAX_WIRE_VERSION, Question, RejectionCode,
+    StorageIdentity,
 };
 
 use crate::support::START;
@@ -106,6 +108,16 @@ fn check<T: PartialEq + std::fmt::Debug>(
 #[test]
 fn handshakes_round_trip_and_corruption_is_rejected() {
     check(&hello(), &hello().encode(), Hello::decode);
+    let join = JoinRequest { id: None, address: "db4:7481".to_owned(), max_level: Level::FIRST };
+    for question in [Question::Cluster, Question::AddressOf(hello().to), Question::Join(join)] {
+        let inquiry = Inquiry { token: 7, question };
+        check(&inquiry, &inquiry.encode(), Inquiry::decode);
+    }
+    let cluster = ClusterRecord::joined(hello().from.cluster);
+    let member = InquiryReply::Member { node: hello().to, cluster };
+    for reply in [member, InquiryReply::Refused("why".to_owned())] {
+        check(&reply, &reply.encode(), InquiryReply::decode);
+    }
     for response in responses() {
         check(&response, &response.encode(), HandshakeResponse::decode);
     }

@@ -88,6 +88,7 @@ impl Node {
             start: Arc::new(|| START),
             check_peer: Arc::new(check_peer),
             is_member: Arc::new(|node| node.get() < 6),
+            inquiries: mpsc::channel(1).0,
         });
         let (to_inbox, inbox) = mpsc::channel(4);
         let stop = CancellationToken::new();

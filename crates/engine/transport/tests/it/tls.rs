@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_raft::level::Level;
 use quorate_tls::issue::{CertificateAuthority, valid_for};
 use quorate_tls::{Holder, Tls};
-use quorate_transport::Endpoint;
+use quorate_transport::{Endpoint, Inquiry, InquiryReply, JoinRequest, Question};
 
 use crate::support::{Node, config, failed_with, frame, identity};
 
@@ -48,6 +49,18 @@ async fn a_node_with_the_certificate_of_another_one_is_refused_in_both_direction
     assert!(failed_with(&calling, "the certificate is for node 2, not for node 3").await.rejected);
     let called = one.link(3, third.local_addr().to_string());
     failed_with(&called, "the certificate is for node 2, not for node 3").await;
+}
+
+#[tokio::test]
+async fn a_node_joins_only_under_the_id_in_its_certificate() {
+    let [one, _, three] = nodes();
+    let address = one.listen().await.local_addr().to_string();
+    for id in [None, Some(identity(3).node)] {
+        let request = JoinRequest { id, address: "db3:7481".to_owned(), max_level: Level::FIRST };
+        let inquiry = Inquiry { token: 0, question: Question::Join(request) };
+        let reply = inquiry.send(&address, three.endpoint.tls.as_ref()).await;
+        assert!(matches!(reply, InquiryReply::Refused(_)), "{reply:?}");
+    }
 }
 
 #[tokio::test]

@@ -360,26 +360,11 @@ pub struct AddMember {
     /// The voter that the new node replaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<NodeId>,
-    /// The highest feature level that the new node understands, if known. If it is below the level
-    /// of the cluster, the cluster refuses the node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_feature_level: Option<u64>,
-    /// The highest engine level (version of the replication rules) that the new node supports.
-    /// Absent means 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_engine_level: Option<u64>,
 }
 
 impl Default for AddMember {
     fn default() -> AddMember {
-        AddMember {
-            id: None,
-            peer: String::new(),
-            voter: yes(),
-            replaces: None,
-            max_feature_level: None,
-            max_engine_level: None,
-        }
+        AddMember { id: None, peer: String::new(), voter: yes(), replaces: None }
     }
 }
 

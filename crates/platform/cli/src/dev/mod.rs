@@ -78,8 +78,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const OLD_NODES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The listen backlog of the console.
 const CONSOLE_BACKLOG: u32 = 128;
-/// The token of every `dev` cluster.
-const TOKEN: &str = "quorate-dev";
 /// The file that records that the cluster in a data directory was initialized, and holds its number
 /// of nodes. It lies beside the directories of the nodes, so that it outlives their data.
 const INITIALIZED_FILE: &str = "INITIALIZED";
@@ -375,7 +373,7 @@ fn write_settings(
         let certs = path(&certs.join(format!("node-{id}")))?;
         text.push_str(&format!("\n[tls]\ncerts = {certs}\n"));
     }
-    text.push_str(&format!("\n[cluster]\ntoken = \"{TOKEN}\"\n"));
+    text.push_str("\n[cluster]\n");
     for (id, [api, peer]) in members {
         text.push_str(&format!(
             "\n[[cluster.members]]\nid = {id}\npeer = \"{peer}\"\napi = \"{api}\"\n"

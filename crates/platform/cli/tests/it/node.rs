@@ -337,7 +337,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(3, &dir.path().join("dev"));
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    let member = dev.endpoints.split(',').next_back().expect("it has nodes").to_owned();
+    let member = dev.peers.split(',').next_back().expect("it has nodes").to_owned();
     let data = path(dir.path(), "joined");
     // The node listens on all addresses of its host, as in a container. So it needs
     // --advertise-peer.
@@ -351,16 +351,9 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
         "warn",
     ];
     let arguments = [&["server", "--join", &member, "--data-dir", &data], &everywhere[..]].concat();
-    quorate(&arguments).check(2, &["err:other nodes cannot connect to", "err:--advertise-peer"]);
-    let lost = LossyProxy::start(&member);
-    let through =
-        ["server", "--join", &lost.address, "--data-dir", &data, "--advertise-peer", "localhost:0"];
-    let arguments = [&through[..], &everywhere[..]].concat();
+    quorate(&arguments).check(2, &["err:other nodes cannot connect to", "err:advertise.peer"]);
+    let arguments = [&arguments[..], &["--advertise-peer", "localhost:0"]].concat();
     let server = Server::spawn(&mut binary(&arguments));
-    // The response was lost, but the node was added only once.
-    server.logged("the join request may have been applied");
-    server.logged("node 4 of cluster");
-    server.logged("peer address localhost:");
     server.run(&["propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
     let status = dev.run(&["cluster", "status"]);
     status.check(0, &["out:n4", "out:localhost:"]);
@@ -387,13 +380,12 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let data = path(dir.path(), "emptied");
     let again = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", voter];
     let again = [&again[..], &everywhere[..]].concat();
-    quorate(&again).check(2, &["err:belongs to node 1", "err:is running"]);
-    quorate(&[&again[..], &["--id", "1"]].concat()).check(2, &["err:is running"]);
+    quorate(&again).check(1, &["err:belongs to node 1", "err:is running"]);
     // A node from `cluster add` finds its id by its address.
     let data = path(dir.path(), "added");
     let added =
         ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", "127.0.0.1:9"];
-    start_until(&[&added[..], &everywhere[..]].concat(), "node 5 of cluster");
+    start_until(&[&added[..], &everywhere[..5]].concat(), "node 5 of cluster");
 }
 
 /// A node that has joined loses its disk, and is started by the same command. With two voters there
@@ -406,7 +398,7 @@ fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command()
     let data = path(dir.path(), "joined");
     let peer = free_address().unwrap();
     let join =
-        || Server::start_on("127.0.0.1:0", &peer, &["--join", &dev.endpoints, "--data-dir", &data]);
+        || Server::start_on("127.0.0.1:0", &peer, &["--join", &dev.peers, "--data-dir", &data]);
     let first = join();
     eventually(|| dev.run(&["cluster", "status", "-o", "json"]), |run| run.json()["voters"] == 2);
     // Each of these commits needs node 2, so afterwards the change of voters is complete.
@@ -418,6 +410,11 @@ fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command()
     let second = join();
     second.logged("node 2 of cluster");
     dev.run(&["propose", "lifecycle/a", "reset"]).check(0, &["out:Init"]);
+
+    // The directory remembers the id and the cluster, so the node no longer needs `--join`.
+    drop(second);
+    let third = Server::start_without_init("127.0.0.1:0", &peer, &["--data-dir", &data]);
+    third.run(&["--timeout", COMMAND_TIMEOUT, "get", "lifecycle/a"]).check(0, &["out:Init"]);
 }
 
 #[test]
@@ -425,47 +422,22 @@ fn a_server_waits_for_the_member_that_it_is_to_join() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().to_string_lossy().into_owned();
     let listens = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
-    let join = ["server", "--join", "127.0.0.1:1,pod.invalid", "--data-dir", &data];
-    let server = start_until(&[&join[..], &listens].concat(), "waiting for a member in --join");
+    let join = ["server", "--join", "127.0.0.1:1,pod.invalid:1", "--data-dir", &data];
+    let server = start_until(&[&join[..], &listens].concat(), "waiting to join a cluster");
     assert!(server.stop("TERM").unwrap().success());
 }
 
 #[test]
-fn a_server_waits_for_a_seed_that_hangs_up() {
+fn new_servers_join_in_any_order_through_whichever_address_is_a_member() {
     let dir = tempfile::tempdir().expect("a directory");
-    let seed = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let seeds = format!("--join={}", seed.local_addr().expect("it is bound"));
-    std::thread::spawn(move || seed.accept()?.0.read_exact(&mut [0]));
-    let data = format!("--data-dir={}", dir.path().display());
-    let join = ["server", &seeds, &data, "--listen-api=127.0.0.1:0", "--listen-peer=127.0.0.1:0"];
-    let server = start_until(&join, "waiting for a member in --join");
-    assert!(server.stop("TERM").unwrap().success());
-}
-
-#[test]
-fn a_server_warns_of_a_seed_that_refuses_it_even_if_another_responds() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let [member, plain] =
-        ["member", "plain"].map(|name| Server::start(&["--data-dir", &path(dir.path(), name)]));
-    let seeds = format!("--join=https://{},{}", plain.api, member.api);
-    let data = format!("--data-dir={}", path(dir.path(), "new"));
-    let join = ["server", &seeds, &data, "--listen-api=127.0.0.1:0", "--listen-peer=127.0.0.1:0"];
-    let server = start_until(&join, &format!("cannot use {} in cluster.join", plain.api));
-    server.wait_for_line("joined as node 2").expect("one member is enough");
-}
-
-#[test]
-fn new_servers_join_in_order_through_whichever_address_is_a_member() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let data = |name: &str| format!("--data-dir={}", path(dir.path(), name));
-    let first = Server::start(&["--data-dir", &path(dir.path(), "1")]);
-    let empty = Server::start_without_init("127.0.0.1:0", "127.0.0.1:0", &[&data("empty")]);
-    let seeds = format!("--join=127.0.0.1:1,{},{}", empty.api, first.api);
-    let join = ["server", &seeds, "--listen-api=127.0.0.1:0", "--listen-peer=127.0.0.1:0"];
-    let third = ["--id=3", &data("3"), "--set=cluster.join_after=2"];
-    let third = start_until(&[&join[..], &third].concat(), "waiting for node 2");
-    let _second = start_until(&[&join[..], &["--id=2", &data("2")]].concat(), "joined as node 2");
-    third.wait_for_line("joined as node 3").expect("it is next");
+    let at = |name: &str| path(dir.path(), name);
+    let first = Server::start(&["--data-dir", &at("1")]);
+    let empty =
+        Server::start_without_init("127.0.0.1:0", "127.0.0.1:0", &["--data-dir", &at("empty")]);
+    let seeds = format!("127.0.0.1:1,{},{},{}", empty.peer, first.api, first.peer);
+    let _joined =
+        ["3", "2"].map(|id| Server::start(&["--join", &seeds, "--id", id, "--data-dir", &at(id)]));
+    eventually(|| first.run(&["cluster", "status", "-o", "json"]), |run| run.json()["voters"] == 3);
 }
 
 #[test]
@@ -477,12 +449,10 @@ fn a_server_does_not_start_if_its_settings_name_another_cluster_or_node() {
         let server = ["server", "--listen-api=127.0.0.1:0", "--listen-peer=127.0.0.1:0"];
         quorate(&[&server[..], &["--data-dir", &at(data)], flags].concat())
     };
-    join("new", &["--join", &format!("{},{}", own.api, other.api)])
-        .check(2, &["err:names different clusters", &format!("err:{} is in cluster", other.api)]);
+    join("new", &["--join", &own.api]).check(1, &["err:use the node's peer port"]);
     drop(own);
-    join("own", &["--join", &other.api])
-        .check(2, &[&format!("err:{} in cluster.join", other.api), "err:keep this directory"]);
-    join("own", &["--join", "127.0.0.1:1", "--id=2"]).check(2, &["err:belongs to node 1"]);
+    join("own", &["--join", &other.peer]).check(2, &["err:Keep this directory"]);
+    join("own", &["--join", "127.0.0.1:1", "--id=2"]).check(1, &["err:belongs to node n1"]);
 }
 
 #[test]
@@ -497,102 +467,4 @@ fn start_until(arguments: &[&str], words: &str) -> Daemon {
     let server = Daemon::spawn(&mut binary(arguments)).expect("the binary runs");
     server.wait_for_line(words).expect("the node prints it");
     server
-}
-
-/// Tests two restarts of a node that joins a cluster:
-///
-/// - The cluster adds the node, but the node dies before it has any data. Running the same command
-///   again must finish the join.
-/// - After the join, the node must be able to restart without `--join`.
-#[test]
-fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(1, &dir.path().join("dev"));
-    dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    let lost = LossyProxy::start(&dev.endpoints);
-    let data = path(dir.path(), "joined");
-    let listens = ["--data-dir", &data, "--listen-api", "127.0.0.1:0", "--listen-peer"];
-    // No other test uses this loopback address, so the peer port stays free while the node is down.
-    let any_port =
-        if TcpListener::bind("127.78.0.1:0").is_ok() { "127.78.0.1:0" } else { "127.0.0.1:0" };
-    let joins = [&["server", "--join", &lost.address], &listens[..], &[any_port]].concat();
-    drop(start_until(&joins, "the join request may have been applied"));
-    let check = |server: &Server| {
-        server.run(&["--timeout", COMMAND_TIMEOUT, "get", "lifecycle/a"]).check(0, &["out:Init"]);
-        let status = dev.run(&["cluster", "status"]);
-        assert!(status.stdout.contains("n2") && !status.stdout.contains("n3"), "{status:#?}");
-    };
-    let server = Server::spawn(&mut binary(&joins));
-    check(&server);
-    server.daemon.stop("KILL").unwrap();
-    // The other node knows the old address, so this one must listen there again.
-    check(&Server::start_without_init("127.0.0.1:0", &server.peer, &["--data-dir", &data]));
-}
-
-/// A node that crashed while it was joining a cluster must refuse to start without `--join`.
-/// Otherwise it would create a separate cluster and accept writes there.
-#[test]
-fn an_interrupted_join_does_not_bootstrap_a_new_cluster() {
-    let dir = tempfile::tempdir().expect("a directory");
-    std::fs::write(dir.path().join("JOINING"), "127.0.0.1:1").expect("it can be written");
-    let data = dir.path().to_string_lossy().into_owned();
-    let listens = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
-    let arguments = [&["server", "--data-dir", &data], &listens[..]].concat();
-    quorate(&arguments).check(1, &["err:was joining a cluster", "err:--join"]);
-    // `--join` cannot be combined with `cluster.members`. So if that setting is present, the hint
-    // must say to remove it.
-    let members = ["--set", "cluster.members=1=127.0.0.1:1,2=127.0.0.1:2"];
-    quorate(&[&arguments[..], &members].concat()).check(2, &["err:remove cluster.members"]);
-}
-
-/// A proxy in front of a member. It drops the response to the first request that adds a node.
-struct LossyProxy {
-    address: String,
-}
-
-impl LossyProxy {
-    fn start(member: &str) -> LossyProxy {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let address = listener.local_addr().expect("it is bound").to_string();
-        let member = member.trim_start_matches("http://").to_owned();
-        std::thread::spawn(move || {
-            let mut lost = false;
-            for caller in listener.incoming() {
-                let mut caller = caller.expect("a caller");
-                // A node may be killed before it has sent its request. The member would wait for
-                // the rest until its timeout, and so hold up all later callers of this proxy.
-                let Some(request) = read_message(&mut caller) else { continue };
-                let mut called = TcpStream::connect(&member).expect("it listens");
-                called.write_all(&request).expect("it reads");
-                let Some(response) = read_message(&mut called) else { continue };
-                let adds = request.starts_with(b"POST /v1/cluster/members ");
-                if adds && !lost {
-                    lost = true;
-                    continue;
-                }
-                // Ignore a write error: the proxy's client may have closed the connection.
-                let _ = caller.write_all(&response);
-            }
-        });
-        LossyProxy { address }
-    }
-}
-
-/// One HTTP message with its body, or `None` if the connection ends first.
-fn read_message(stream: &mut TcpStream) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    loop {
-        let text = String::from_utf8_lossy(&bytes).to_ascii_lowercase();
-        if let Some((head, body)) = text.split_once("\r\n\r\n") {
-            let len = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-            if body.len() >= len.map_or(0, |len| len.parse().expect("a number")) {
-                return Some(bytes);
-            }
-        }
-        let mut chunk = [0; 4096];
-        match stream.read(&mut chunk) {
-            Ok(0) | Err(_) => return None,
-            Ok(len) => bytes.extend_from_slice(&chunk[..len]),
-        }
-    }
 }

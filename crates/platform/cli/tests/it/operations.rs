@@ -62,9 +62,9 @@ fn a_cluster_grown_by_join_comes_back_when_all_addresses_change() {
     let client = ["--certs", certs[0].as_str()];
     let start_all = |peers: &[String]| {
         let first = start(0, &peers[0], &[]);
-        let second = start(1, &peers[1], &["--join", &first.api]);
+        let second = start(1, &peers[1], &["--join", &first.peer]);
         // Node 3 never asks node 1 itself.
-        let third = start(2, &peers[2], &["--join", &second.api]);
+        let third = start(2, &peers[2], &["--join", &second.peer]);
         let servers = [first, second, third];
         servers.iter().for_each(|server| drop(settled(server, &client, 3)));
         servers
@@ -107,7 +107,7 @@ fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
     let first = Server::start_on(&free_address().unwrap(), "127.0.0.1:0", &own);
     let join = |id: u64| {
         let (data, certs) = (at(&format!("new-{id}")), at(&format!("certs/node-{id}")));
-        Server::start(&["--join", &first.api, "--data-dir", &data, "--certs", &certs])
+        Server::start(&["--join", &first.peer, "--data-dir", &data, "--certs", &certs])
     };
     let others = [join(3), join(2)];
     assert_eq!(settled(&others[1], &client, 3), [1, 2, 3]);
@@ -135,7 +135,7 @@ fn the_first_node_of_a_grown_cluster_waits_for_the_others_after_it_loses_its_dis
     };
     let first = start(0, &[]);
     first.init(&[]).check(0, &["out:initialized cluster"]);
-    let second = start(1, &["--join", &first.api]);
+    let second = start(1, &["--join", &first.peer]);
     settled(&second, &[], 2);
     // Each of these commits needs node 2, so afterwards the change of voters is complete.
     second.run(&["create", "lifecycle/a"]).check(0, &[]);
@@ -186,7 +186,7 @@ fn doctor_names_two_voters_another_cluster_a_dead_endpoint_and_a_rejected_node()
     let first = Server::start(&["--data-dir", &at("1")]);
     let peer = free_address().unwrap();
     let second =
-        Server::start_on("127.0.0.1:0", &peer, &["--data-dir", &at("2"), "--join", &first.api]);
+        Server::start_on("127.0.0.1:0", &peer, &["--data-dir", &at("2"), "--join", &first.peer]);
     diagnosed(|doctor| first.run(doctor), &["two_voters"]);
     let with = |other: &str, doctor: &[&str]| {
         quorate(&[&["--endpoint", &format!("{},{other}", first.api)], doctor].concat())

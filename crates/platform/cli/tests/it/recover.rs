@@ -55,8 +55,15 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
         .check(1, &["err:TOMBSTONE"]);
     quorate(&["recover", &n1]).check(0, &["out:given up", "err:already recovered"]);
     // After the recovery, a node refuses to start with the old data directory.
-    let zombie =
-        ["server", "--join", "127.0.0.1:1", "--data-dir", &n1, "--listen-api", "127.0.0.1:0"];
+    let zombie = [
+        "server",
+        "--join",
+        "127.0.0.1:1",
+        "--data-dir",
+        &n1,
+        "--listen-api=127.0.0.1:0",
+        "--listen-peer=127.0.0.1:0",
+    ];
     quorate(&zombie).check(1, &["err:was replaced by cluster", "err:--join"]);
 
     let settings = format!("{new}/recovered.toml");
@@ -66,7 +73,10 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
         "it holds the token"
     );
     let first = Server::start(&["--config", &settings]);
-    let join = |name: &str| Server::start(&["--join", &first.api, "--data-dir", &at(name)]);
+    let token = quorate_e2e::recovered_token(Path::new(&new)).unwrap();
+    let join = |name: &str| {
+        Server::start(&["--join", &first.peer, "--set", &token, "--data-dir", &at(name)])
+    };
     let others = [join("second"), join("third")];
     others[0].run(&["propose", "lifecycle/a", "stop"]).check(3, &["err:quorate cluster resume"]);
     first.run(&["cluster", "resume"]).check(0, &["out:resumed"]);
@@ -127,7 +137,7 @@ fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
         dir,
         "old.toml",
         format!(
-            "[node]\nid = 3\ndata_dir = \"{data}\"\n[cluster]\ntoken = \"quorate-dev\"\nmembers = [\n  \
+            "[node]\nid = 3\ndata_dir = \"{data}\"\n[cluster]\nmembers = [\n  \
              {{ id = 1, peer = \"{}\" }},\n  {{ id = 2, peer = \"127.0.0.1:1\" }},\n  {{ id = 3, peer = \"127.0.0.1:2\" }},\n]\n",
             first.peer
         ),

@@ -57,7 +57,7 @@ fn a_node_joins_with_the_id_in_its_certificate() {
     cert(&certs, &["node", "7"]).check(0, &["out:node-7"]);
     let own = format!("{certs}/node-7");
     let data = path(dir.path(), "joined");
-    let joined = Server::start(&["--join", &dev.endpoints, "--data-dir", &data, "--certs", &own]);
+    let joined = Server::start(&["--join", &dev.peers, "--data-dir", &data, "--certs", &own]);
     joined.run(&["--certs", &client, "propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
     dev.run(&["--certs", &client, "cluster", "status"]).check(0, &["out:n7"]);
 }

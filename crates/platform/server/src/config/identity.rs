@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use quorate::ClusterId;
+use quorate::NodeIdentity;
 use quorate_tls::{Holder, Tls};
 
 use super::{ConfigError, MemberSettings, Origin, ServerConfig};
@@ -11,7 +11,7 @@ impl ServerConfig {
     /// Returns the address that other nodes should connect to, given the address that the peer
     /// listener is `bound` to. Returns `None` if `bound` is a wildcard and `advertise.peer` is
     /// unset.
-    pub fn advertised_peer(&self, bound: SocketAddr) -> Option<String> {
+    pub(crate) fn advertised_peer(&self, bound: SocketAddr) -> Option<String> {
         // A host name in `listen.peer` is advertised unresolved, because its IP address may change.
         let is_name = self.listen.peer.parse::<SocketAddr>().is_err();
         let name = host_and_port(&self.listen.peer)
@@ -27,43 +27,16 @@ impl ServerConfig {
         listed.or_else(|| advertised(self.advertise.api.as_deref(), bound))
     }
 
-    /// Returns this node's id if it has joined an existing cluster, and stores it in `node.id`.
-    ///
-    /// The id comes from [`join_as`](Self::join_as) or from the data directory, so a node can
-    /// restart without `cluster.join`.
-    ///
-    /// # Errors
-    /// Fails if the data directory cannot be read.
-    pub fn joined(&mut self) -> Result<Option<u64>, quorate::StartError> {
-        if self.joined.is_none() && self.cluster.members.is_empty() {
-            // Without `cluster.members`, the node either joined a cluster or bootstrapped one
-            // alone.
-            let identity = quorate::NodeIdentity::read(&self.node.data_dir)?;
-            self.joined = identity
-                .filter(|identity| {
-                    !self.cluster.join.is_empty() || !identity.is_sole_founder(&self.cluster.token)
-                })
-                .map(|identity| (identity.node.get(), identity.cluster));
-        }
-        if let Some((id, _)) = self.joined {
-            self.node.id = id;
-        }
-        Ok(self.joined.map(|(id, _)| id))
+    /// Returns `node.id`, unless it was left for the data directory or the cluster to decide.
+    pub(crate) fn given_id(&self) -> Option<u64> {
+        let is_set = self.origins.contains_key("node.id") || self.node.id != 1;
+        (is_set || !self.cluster.members.is_empty()).then_some(self.node.id)
     }
 
-    /// Records that this node was added to `cluster` with the given `id`.
-    ///
-    /// # Errors
-    /// Fails if `cluster` is not a hexadecimal cluster id.
-    pub fn join_as(&mut self, id: u64, cluster: &str) -> Result<(), ConfigError> {
-        let invalid = || ConfigError::other(format!("invalid cluster id `{cluster}`"));
-        self.joined = Some((id, cluster.parse::<ClusterId>().map_err(|_| invalid())?));
-        self.node.id = id;
-        Ok(())
-    }
-
-    pub(crate) fn joined_cluster(&self) -> Option<ClusterId> {
-        self.joined.map(|(_, cluster)| cluster)
+    /// Returns the id that the node will have, or `None` if it is about to get one by joining.
+    pub fn node_id(&self) -> Option<u64> {
+        let stored = || NodeIdentity::read(&self.node.data_dir).ok()?.map(|it| it.node.get());
+        self.given_id().or_else(stored).or(self.cluster.join.is_empty().then_some(self.node.id))
     }
 
     /// Reads the certificates in `tls.certs`, if set.

@@ -87,9 +87,6 @@ pub struct ServerConfig {
     /// It is not a setting, so that no file or environment variable can turn it on.
     #[serde(skip)]
     pub test_clock_start_ms: Option<u64>,
-    /// The node id and cluster id, if the node joined an existing cluster.
-    #[serde(skip)]
-    joined: Option<(u64, ClusterId)>,
     /// The source of each setting that is not at its default, by key.
     #[serde(skip)]
     origins: BTreeMap<String, Origin>,

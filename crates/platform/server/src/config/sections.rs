@@ -19,7 +19,7 @@ use super::value::{self, List, Mode, Optional, OptionalSize, Secret, Size, TextL
 #[non_exhaustive]
 pub struct NodeSettings {
     /// The id of this node, starting at 1. With `tls.certs`, it defaults to the id in the node's
-    /// certificate.
+    /// certificate. A node that joins gets its id from the cluster, and its data directory keeps it.
     pub id: u64,
     /// The directory that holds the log and the state.
     pub data_dir: PathBuf,
@@ -48,8 +48,8 @@ impl Default for NodeSettings {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ClusterSettings {
-    /// Keeps nodes of different clusters from bootstrapping together. Must be the same on all
-    /// initial members. The default is `quorate`.
+    /// Keeps a node out of the wrong cluster. Must be the same on all nodes, except those that join
+    /// with a certificate. The default is `quorate`.
     #[serde(serialize_with = "value::mask")]
     pub token: String,
     /// The initial members, including this node. Must be the same on all of them. Each is a table
@@ -57,14 +57,11 @@ pub struct ClusterSettings {
     /// is the only one. `quorate cluster init` forms a cluster from these members.
     #[serde(with = "List")]
     pub members: Vec<MemberSettings>,
-    /// The client addresses of members of an existing cluster to join. It is enough that one of
-    /// them responds. The list may include this node.
+    /// The peer addresses of members of an existing cluster to join. It is enough that one of them
+    /// responds. If this node is in the list and no other is in a cluster yet, the listed nodes are
+    /// the initial members, with the ids 1, 2, 3 and so on.
     #[serde(with = "List")]
     pub join: Vec<String>,
-    /// A new node waits to join until a member with at least this id is running. Ids must be added
-    /// in ascending order, so give nodes that start together the id before their own. A member
-    /// that has lost its disk does not wait.
-    pub join_after: u64,
 }
 
 impl fmt::Debug for ClusterSettings {
@@ -75,7 +72,7 @@ impl fmt::Debug for ClusterSettings {
 
 impl Default for ClusterSettings {
     fn default() -> Self {
-        Self { token: "quorate".to_owned(), members: Vec::new(), join: Vec::new(), join_after: 0 }
+        Self { token: "quorate".to_owned(), members: Vec::new(), join: Vec::new() }
     }
 }
 

@@ -47,13 +47,8 @@ impl ServerConfig {
             errors.check("node.skip", name.parse::<quorate::SkippedEntry>());
         }
         for address in &self.cluster.join {
-            errors.check("cluster.join", Endpoint::parse(address));
+            errors.check("cluster.join", host_and_port(address));
         }
-        errors.require(
-            self.cluster.join_after < self.node.id.max(1),
-            "cluster.join_after",
-            "must be lower than node.id",
-        );
         self.validate_members(&mut errors);
         self.validate_addresses(&mut errors);
         self.validate_access(&mut errors);

@@ -49,7 +49,7 @@ pub enum TelemetryError {
 
 /// Installs the global `tracing` subscriber, which logs to stderr and exports traces over OTLP.
 ///
-/// Reads `config.log`, `config.traces`, `config.node.id` and the standard `OTEL_*` environment
+/// Reads `config.log`, `config.traces`, the id of the node and the standard `OTEL_*` environment
 /// variables. Call it once, before starting the server, and keep the guard until the server has
 /// stopped. Applications that install their own subscriber do not call this function; the `log` and
 /// `traces` settings then have no effect.

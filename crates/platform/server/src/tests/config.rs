@@ -196,8 +196,7 @@ fn invalid_and_inconsistent_settings_are_rejected() {
         ("[limits]\nmax_body_bytes = \"99999999999GiB\"\n".to_owned(), "invalid size"),
         ("[limits]\nmax_connections = 0\n".to_owned(), "at least 1"),
         ("[cluster]\ntoken = \"\"\n".to_owned(), "cluster.token: must not be empty"),
-        ("[cluster]\njoin = \"a:b\"\n".to_owned(), "invalid port"),
-        ("[cluster]\njoin_after = 1\n".to_owned(), "must be lower than node.id"),
+        ("[cluster]\njoin = \"a:b\"\n".to_owned(), "expected host:port"),
         ("[reads]\nmode = \"leases\"\n".to_owned(), "expected `read_index` or `lease`"),
         ("[traces]\nendpoint = \"collector:4318\"\n".to_owned(), "traces.endpoint: invalid URL"),
         ("[log]\nlevel = \"inof\"\n".to_owned(), "invalid level `inof`"),
@@ -263,7 +262,7 @@ fn a_json_array_keeps_its_items_through_a_variable_a_dump_and_a_flag() {
         cluster("cluster.members", r#"[{"id": 1, "peer": "127.0.0.1:1"}, "2=b:1"]"#),
         cluster("cluster.members", "1=127.0.0.1:1,2=b:1")
     );
-    assert_eq!(cluster("cluster.join", "[::1]:1,[::2]").join, ["[::1]:1", "[::2]"]);
+    assert_eq!(cluster("cluster.join", "[::1]:1,[::2]:1").join, ["[::1]:1", "[::2]:1"]);
 }
 
 #[test]

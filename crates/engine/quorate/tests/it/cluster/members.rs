@@ -24,7 +24,6 @@ async fn joining_node_discovers_its_peers() {
     // The new node is a voter like the others, so it can become the leader.
     transfer_to(&fourth, n(4)).await;
 
-    // The new node restarts with the cluster id and no list of peers.
     let address = fourth.status().peer_address;
     stop(&fourth).await;
     drop(fourth);

@@ -3,6 +3,7 @@
 mod bootstrap;
 mod divergence;
 mod hostile;
+mod joining;
 mod leadership;
 mod members;
 mod partitions;

@@ -65,7 +65,7 @@ async fn invalid_peer_lists_are_rejected() {
             Err(other) => panic!("unexpected error: {other}"),
             Ok(_) => panic!("it started without {expected}"),
         };
-    check(2, vec![(1, "127.0.0.1:0")], "not among the members").await;
+    check(2, vec![(1, "127.0.0.1:0")], "needs its own address").await;
     check(1, vec![(1, "127.0.0.1:0"), (1, "127.0.0.1:0")], "two members").await;
 }
 
@@ -74,10 +74,8 @@ async fn listen_and_data_directory_errors_are_distinct() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("bound").to_string();
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let in_use = Node::builder(dir.path().join("a"))
-        .peers([(n(1), address.clone())])
-        .start(Words::default())
-        .await;
+    let in_use =
+        Node::builder(dir.path().join("a")).address(&address).start(Words::default()).await;
     match in_use {
         Err(error @ StartError::Listen { .. }) => {
             assert!(error.to_string().contains(&address), "{error}")

@@ -10,8 +10,8 @@ use std::{fs, future};
 
 use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::{
-    BackupError, Bytes, CompactError, GroupCommand, Level, MAX_METADATA_BYTES, MetricsRegistry,
-    NewMember, Node, NodeIdentity, PrincipalId, Proposal, RequestId, StatusError,
+    BackupError, Bytes, CompactError, GroupCommand, MAX_METADATA_BYTES, MetricsRegistry, NewMember,
+    Node, NodeIdentity, PrincipalId, Proposal, RequestId, StatusError,
 };
 
 use crate::support::{BOUND, Cluster, Words, elect_quickly, n, new_cluster};
@@ -82,7 +82,7 @@ fn call_with_good_input(node: &Node<Words>, is_running: bool) {
     check!(node.confirm_time(SystemTime::now()));
     check!(node.transfer_leadership_to(node.id()));
     check!(async {
-        let member = NewMember::learner("127.0.0.1:1").with_id(n(7)).with_max_level(Level::MAX);
+        let member = NewMember::learner("127.0.0.1:1").with_id(n(7));
         node.remove_member(node.add_member(member).await?).await
     });
 }
@@ -109,7 +109,6 @@ fn call_with_bad_input(node: &Node<Words>) {
     assert!(block_on(node.add_member(NewMember::voter("host:1").replacing(n(9)))).is_err());
     assert!(block_on(node.promote_member(n(9))).is_err());
     assert!(block_on(node.confirm_time(SystemTime::UNIX_EPOCH - BOUND)).is_err());
-    block_on(node.suggest_address(n(9), long()));
 }
 
 /// Makes the calls that succeed even after the node has stopped.

@@ -335,6 +335,7 @@ impl Attacker {
             start: Arc::new(|| StartId { number: 9, value: 1 }),
             check_peer: Arc::new(|_, _, _| Ok(())),
             is_member: Arc::new(|_| true),
+            inquiries: mpsc::channel(1).0,
         });
         let (sender, inbox) = mpsc::channel(1_000);
         let tasks = TaskTracker::new();

@@ -267,13 +267,13 @@ pub(crate) async fn join(
     let address = socket.local_addr().expect("the socket is bound").to_string();
     let id = bounded(member.add_member(describe(address))).await.expect("the node is added");
     let builder = joining(cluster, member, id).listener(socket);
-    builder.start(Words::default()).await.expect("the node starts")
+    bounded(builder.start(Words::default())).await.expect("the node starts")
 }
 
-/// Returns a builder for the node `id`, which has been added to the cluster of `member`.
+/// Returns a builder for a node that joins through `member`, in the data directory for `id`.
 pub(crate) fn joining(cluster: &Cluster, member: &Node<Words>, id: NodeId) -> NodeBuilder<Words> {
-    let cluster_id = member.cluster_id().expect("the cluster has formed");
-    Node::builder(cluster.data_dir(id)).id(id).join(cluster_id).config(cluster.config().clone())
+    let peers = [member.status().peer_address];
+    Node::builder(cluster.data_dir(id)).peers(peers).config(cluster.config().clone())
 }
 
 /// Waits until `node` knows a leader, counts `members` members, and is a voter or not.

@@ -74,17 +74,7 @@ pub(crate) async fn run(
         }
         ClusterCommand::Status(_) => status(context).await,
         ClusterCommand::Add { peer, id, learner, replaces } => {
-            let max_feature_level = None;
-            let max_engine_level = None;
-            let member = AddMember {
-                id,
-                peer,
-                voter: !learner,
-                replaces,
-                max_feature_level,
-                max_engine_level,
-            };
-            add(context, &member).await
+            add(context, &AddMember { id, peer, voter: !learner, replaces }).await
         }
         ClusterCommand::Promote { node } => promote(context, node).await,
         ClusterCommand::Remove { node } => remove(context, node).await,
@@ -151,8 +141,8 @@ async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, CliError> {
     let added = context.client.add_member(add).await.map_err(CliError::from_write)?;
     // The new node has not been contacted, so its version is unknown. It has been added, so a
     // failed status request only skips the warning.
-    let levels = context.client.cluster().await.map(|status| status.members).unwrap_or_default();
-    if let Some(level) = levels.iter().filter_map(|member| member.feature_level).max() {
+    let members = context.client.cluster().await.map(|status| status.members).unwrap_or_default();
+    if let Some(level) = members.iter().filter_map(|member| member.feature_level).max() {
         warn(&format!(
             "node {} must support feature level {level}; use the same version of Quorate as on the other nodes",
             added.id
@@ -167,9 +157,9 @@ async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, CliError> {
     }
     let id = added.id;
     let peer = &add.peer;
-    let member = context.client.endpoints().first().map(Endpoint::authority).unwrap_or_default();
+    let member = members.iter().find_map(|member| member.peer.as_deref()).unwrap_or("HOST:PORT");
     note(&format!(
-        "start the node with: quorate server --join {member} --id {id} --listen-peer {peer} --listen-api HOST:PORT --data-dir EMPTY-DIR\nif node {id} has run before, it needs its old data directory; if that is lost, add a new node with --replaces {id}"
+        "start the node with: quorate server --join {member} --id {id} --listen-peer {peer} --listen-api HOST:PORT --data-dir EMPTY-DIR\nit needs the same cluster.token as the other nodes, or its certificate\nif node {id} has run before, it needs its old data directory; if that is lost, add a new node with --replaces {id}"
     ));
     Ok(Exit::Ok)
 }

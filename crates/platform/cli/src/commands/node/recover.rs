@@ -148,8 +148,8 @@ pub(crate) fn show_cluster(
     ))?;
     note(&format!(
         "Start it, then add more members, each with an empty data directory:\n  \
-         quorate server --config {}\n  quorate server --join HOST:PORT --data-dir EMPTY-DIR\n\
-         If the cluster uses TLS, add --certs DIR to each command.\n\
+         quorate server --config {}\n  quorate server --join HOST:PEER-PORT --data-dir EMPTY-DIR\n\
+         If the cluster uses TLS, add --certs DIR to each command. Otherwise give each node the cluster.token from the settings file.\n\
          Keep a copy of the settings file elsewhere; the node needs it if it loses its disk.\n\
          The cluster starts paused, and can be read and exported. Once it is safe to repeat its open tasks, run `quorate cluster resume`.\n{remark}",
         settings.display()

@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 
 use quorate_api::status_codes::Exit;
 use quorate_server::{
-    ConfigError, Override, RunningServer, Server, ServerConfig, StartError, init_telemetry,
-    panic_advice,
+    ConfigError, Listeners, Override, RunningServer, Server, ServerConfig, StartError,
+    init_telemetry, panic_advice,
 };
 use tokio::sync::oneshot;
 
-use crate::commands::node::join::join;
 use crate::error::CliError;
 use crate::integrations::integrations;
 use crate::options::GlobalArgs;
@@ -41,7 +40,7 @@ pub(crate) struct ServerArgs {
     /// Address that other nodes use, if it differs from --listen-peer (port 0 means the same port)
     #[arg(long, value_name = "HOST:PORT")]
     advertise_peer: Option<String>,
-    /// Join a running cluster through any of these client addresses of its members; only needed
+    /// Join a running cluster through any of these peer addresses of its members; only needed
     /// with an empty data directory
     #[arg(long, value_name = "HOST:PORT,...")]
     join: Option<String>,
@@ -74,7 +73,6 @@ const DEFAULT_FILE: &str = "quorate.toml";
 
 pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, CliError> {
     let mut config = load(global, args)?;
-    // The server checks this too, but by then the node may have joined a cluster.
     integrations().check(&config).map_err(invalid)?;
     config.test_clock_start_ms = args.test_clock_start_ms;
     warn_if_writable(&config.node.data_dir);
@@ -83,18 +81,17 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
     if args.attached {
         std::thread::spawn(|| read_stdin(stop_all));
     }
-    let listeners = tokio::select! {
-        joined = join(&mut config) => joined?,
-        () = signals.stop() => return Ok(Exit::Ok),
-    };
-    // After joining, because exported spans carry the node id.
     let _telemetry = init_telemetry(&config, integrations())
         .map_err(|error| CliError::usage(error.to_string()))?;
     let scheme = if config.tls.certs.is_some() { "https" } else { "http" };
     let skipped = config.node.skip.clone();
-    let running = Server::start_on(config, listeners, integrations())
-        .await
-        .map_err(|error| start_failure(&error))?;
+    // A node that joins may wait for its cluster for a long time.
+    let running = tokio::select! {
+        started = Server::start_on(config, Listeners::default(), integrations()) => {
+            started.map_err(|error| start_failure(&error))?
+        }
+        () = signals.stop() => return Ok(Exit::Ok),
+    };
     if !args.attached {
         let api = running.api_address();
         let peer = running.peer_address();
@@ -238,6 +235,8 @@ fn status_line(running: &RunningServer) -> String {
 
 /// The failure of a node that does not start.
 pub(crate) fn start_failure(error: &StartError) -> CliError {
-    let exit = if matches!(error, StartError::Config(_)) { Exit::Usage } else { Exit::Error };
+    let is_usage =
+        matches!(error, StartError::Config(_) | StartError::Node(quorate::StartError::Config(_)));
+    let exit = if is_usage { Exit::Usage } else { Exit::Error };
     CliError::new(exit, error.to_string())
 }

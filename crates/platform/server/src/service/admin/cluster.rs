@@ -185,7 +185,7 @@ impl Service {
         request: AddMember,
     ) -> Result<MemberAdded> {
         self.authorize_operator(context, &request.peer)?;
-        let AddMember { id, peer, voter, replaces, max_feature_level, max_engine_level } = request;
+        let AddMember { id, peer, voter, replaces } = request;
         let invalid_peer = |reason: &dyn std::fmt::Display| {
             ApiError::invalid_argument(
                 format!("invalid `peer`: {reason}"),
@@ -195,14 +195,9 @@ impl Service {
         if host_and_port(&peer).map_err(|error| invalid_peer(&error))?.1 == 0 {
             return Err(invalid_peer(&"no member can connect to port 0"));
         }
-        let level = |level| u16::try_from(level).unwrap_or(u16::MAX);
         let mut member = if voter { NewMember::voter(peer) } else { NewMember::learner(peer) };
         member.id = id.map(node_id).transpose()?;
         member.replaces = replaces.map(node_id).transpose()?;
-        member.max_level = max_feature_level.map(|machine| Level {
-            engine: level(max_engine_level.unwrap_or(1)),
-            machine: level(machine),
-        });
         let id = self.ask_leader(context, self.node.add_member(member)).await?;
         Ok(MemberAdded { id: api_id(id), cluster: self.cluster_id()? })
     }

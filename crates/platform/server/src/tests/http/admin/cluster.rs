@@ -158,8 +158,7 @@ async fn members_are_added_and_removed() {
     let (status, added) = cluster.post("/v1/cluster/members", &body).await;
     assert_eq!((status, &added["id"]), (200, &json!(4)), "{added}");
     let mut config = settings(&cluster.path("joined"));
-    config.cluster.join = vec![cluster.address().to_string()];
-    config.join_as(4, added["cluster"].as_str().unwrap()).unwrap();
+    config.cluster.join = vec![cluster.servers[0].peer_address().to_string()];
     let listeners = crate::Listeners { peer: Some(socket), api: None };
     cluster.servers.push(
         crate::Server::start_on(config, listeners, crate::Integrations::default()).await.unwrap(),
@@ -199,18 +198,6 @@ async fn members_are_added_and_removed() {
             count(response) == 3 && response["failed"] == json!([])
         })
         .await;
-}
-
-/// The cluster refuses to add a node that does not support the cluster's feature level.
-#[tokio::test]
-async fn a_node_of_an_older_feature_level_is_refused_before_it_is_added() {
-    let cluster = Cluster::one().await;
-    cluster.node().wait(|status| status.feature_level.is_some()).await.unwrap();
-    let ask = post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","max_feature_level":0}"#);
-    let (status, problem) = cluster.check_on(0, ask).await;
-    assert_eq!((status, &problem["code"]), (409, &json!("refused")), "{problem}");
-    assert!(problem["detail"].as_str().unwrap().contains("feature level 1"), "{problem}");
-    assert!(problem["hint"].as_str().unwrap().contains("version"), "{problem}");
 }
 
 #[tokio::test]

@@ -209,6 +209,7 @@ pub enum InitError {
 /// Why the connection to a peer failed or ended. It may have been reported by another node, so it
 /// has a message but no source.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[error("{message}")]
 pub struct ConnectionError {
     pub(crate) message: String,
@@ -231,6 +232,8 @@ impl ConnectionError {
 /// The status of a member is unavailable. See
 /// [`Node::cluster_status`](crate::Node::cluster_status).
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum StatusError {
     /// This node has no connection to the member.

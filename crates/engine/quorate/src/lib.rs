@@ -64,7 +64,7 @@
 mod builder;
 mod config;
 mod error;
-#[cfg(feature = "json")]
+#[cfg(feature = "serde")]
 mod json;
 mod net;
 mod node;
@@ -91,7 +91,7 @@ pub use quorate_replica::apply::UndecodableCommand;
 pub use quorate_replica::apply::{ParseSkippedEntryError, SkippedEntry};
 pub use quorate_replica::error::{CommandError, ProposeError, ReadError, ReplyError, WasApplied};
 pub use quorate_replica::request::{PrincipalId, RequestId};
-#[cfg(feature = "json")]
+#[cfg(feature = "serde")]
 pub use quorate_replica::serde_state::SerdeStateMachine;
 pub use quorate_replica::state_machine::{
     BoxError, Codec, Context, Database, DecodeError, Digest, OnDisk, Snapshot, StateMachine,
@@ -111,7 +111,7 @@ pub use crate::error::{
     BackupError, CompactError, ConfigError, ConnectionError, InitError, MetadataTooLarge,
     NodeError, StartError, StatusError,
 };
-#[cfg(feature = "json")]
+#[cfg(feature = "serde")]
 pub use crate::json::Json;
 pub use crate::net::identity::NodeIdentity;
 pub use crate::node::{

@@ -8,6 +8,8 @@ use crate::types::{EntryId, Index, NodeId, Term};
 
 /// The role of a node (thesis figure 3.3, and 9.6 for the pre-candidate).
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(rename_all = "snake_case"))]
 pub enum Role {
     /// Accepts entries from the leader, or waits for one. Every node starts in this role.
     #[default]

@@ -377,6 +377,7 @@ pub trait Codec: Sized + Send + 'static {
 
 /// The bytes are not a valid encoding of the expected type.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[error("{message}")]
 pub struct DecodeError {
     pub(crate) message: String,

@@ -170,6 +170,24 @@ mod tests {
     }
 
     #[test]
+    fn a_status_round_trips_through_serde() {
+        let json = serde_json::to_value(sample()).unwrap();
+        assert_eq!([&json["node"], &json["term"], &json["applied_index"]], [2, 7, 97]);
+        assert_eq!(json["role"], "leader");
+        assert_eq!(serde_json::from_value::<NodeStatus>(json).unwrap(), sample());
+    }
+
+    #[test]
+    fn ids_are_validated_when_they_are_deserialized() {
+        let text = r#"[3,"000102030405060708090a0b0c0d0eff"]"#;
+        let parse = |text: &str| serde_json::from_str::<(NodeId, crate::ClusterId)>(text);
+        assert_eq!(serde_json::to_string(&parse(text).unwrap()).unwrap(), text);
+        let error = |from, to| parse(&text.replace(from, to)).unwrap_err().to_string();
+        assert!(error("[3", "[0").starts_with("a node id must be"));
+        assert!(error("ff", "f").starts_with("a cluster id must be"));
+    }
+
+    #[test]
     fn values_out_of_range_are_rejected() {
         for status in [
             NodeStatus { version: "x".repeat(MAX_STRING_BYTES + 1), ..sample() },

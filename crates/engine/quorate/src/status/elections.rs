@@ -12,6 +12,7 @@ pub const MAX_ELECTIONS: usize = 100;
 
 /// An election that a node has won. Part of [`NodeStatus`](crate::NodeStatus).
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Election {
     /// The term.

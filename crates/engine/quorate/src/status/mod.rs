@@ -30,6 +30,7 @@ const MAX_REPORTED_LEASE: Duration = Duration::from_secs(3_600);
 ///
 /// Log indices start at 1, so an index of 0 means "before the first entry".
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct NodeStatus {
     /// The id of the node.
@@ -41,6 +42,7 @@ pub struct NodeStatus {
     /// The value of [`NodeBuilder::api_address`](crate::NodeBuilder::api_address).
     pub api_address: Option<String>,
     /// The last value of [`Node::set_metadata`](crate::Node::set_metadata); empty after a start.
+    #[cfg_attr(feature = "serde", serde(with = "byte_list"))]
     pub metadata: Bytes,
     /// The Raft role of the node.
     pub role: Role,
@@ -133,6 +135,7 @@ pub struct NodeStatus {
 
 /// One node's view of a peer. Part of [`NodeStatus`].
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct PeerStatus {
     /// The id of the peer.
@@ -158,6 +161,7 @@ pub struct PeerStatus {
 
 /// A member of the cluster. Returned by [`Node::members`](crate::Node::members).
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct Member {
     /// The id of the member.
@@ -182,6 +186,7 @@ impl Member {
 
 /// One member's entry in the result of [`Node::cluster_status`](crate::Node::cluster_status).
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct MemberStatus {
     /// The id of the member.
     pub node: NodeId,
@@ -194,6 +199,7 @@ pub struct MemberStatus {
 /// A checksum of all replies up to a log index. Nodes that report different values for the same
 /// index have diverged, unless a release has changed a reply without a new feature level.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct StateChecksum {
     /// The index of the last entry that the checksum covers.
     pub index: u64,
@@ -203,6 +209,7 @@ pub struct StateChecksum {
 
 /// Latency percentiles, each rounded up to a power of two of microseconds.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Latency {
     /// The median.
     pub p50: Duration,
@@ -315,6 +322,22 @@ impl NodeStatus {
 fn established_voters(membership: &Membership) -> &BTreeSet<NodeId> {
     let Membership { voters: new, voters_outgoing: old, .. } = membership;
     if membership.is_joint() && old.len() <= new.len() { old } else { new }
+}
+
+/// Serializes `Bytes` like a `Vec<u8>`. With the feature `serde` of `bytes`, Tokio could not start
+/// to compile before serde has.
+#[cfg(feature = "serde")]
+mod byte_list {
+    use bytes::Bytes;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &Bytes, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_seq(bytes)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(source: D) -> Result<Bytes, D::Error> {
+        Vec::deserialize(source).map(Bytes::from)
+    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use quorate_raft::types::NodeId;
 ///
 /// If the state has a file system of its own, the sizes are those of the one with less room.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
 pub struct StorageStatus {
     /// The used and the available space together, in bytes, as `df` counts them. It is 0 until the
@@ -36,6 +37,7 @@ pub struct StorageStatus {
 
 /// What a node has found in its storage. See [`Node::verify_storage`](crate::Node::verify_storage).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Verification {
     /// The log index at which the state was read.
     pub index: u64,

@@ -15,6 +15,8 @@ pub const MAX_NODE_ID: u64 = 1 << 53;
 
 /// The id of a node, from 1 to [`MAX_NODE_ID`]. A cluster never reuses an id.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(try_from = "u64", into = "u64"))]
 pub struct NodeId(u64);
 
 impl NodeId {
@@ -73,6 +75,8 @@ impl FromStr for NodeId {
 
 /// Raft's logical clock (thesis 3.3). No leader has term 0: only the bootstrap entry carries it.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct Term(pub u64);
 
 impl Term {
@@ -89,6 +93,8 @@ impl Term {
 /// The position of an entry in the log. The first entry has index 1; index 0 means "before the
 /// first entry".
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", serde(transparent))]
 pub struct Index(pub u64);
 
 impl Index {
@@ -125,6 +131,7 @@ impl Index {
 ///
 /// Ids are ordered as logs are compared in votes: by term first, then by index (thesis 3.6.1).
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct EntryId {
     /// The term of the leader that created the entry.
     pub term: Term,
@@ -283,6 +290,21 @@ impl FromStr for ClusterId {
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&hex::encode(self.0))
+    }
+}
+
+/// Writes a string of 32 hexadecimal digits.
+#[cfg(feature = "serde")]
+impl serde::Serialize for ClusterId {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+#[cfg(feature = "serde")]
+impl<'de> serde::Deserialize<'de> for ClusterId {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<ClusterId, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
     }
 }
 

@@ -8,6 +8,7 @@ use std::fmt;
 /// for Quorate itself (the engine) and one for the application's state machine. An application can
 /// upgrade either part without the other.
 #[derive(Copy, Clone, PartialEq, Eq, Default, Hash, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Level {
     /// The version of the engine's own rules: sessions, keys, timers, and the form of snapshots.
     pub engine: u16,

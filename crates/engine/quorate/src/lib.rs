@@ -77,6 +77,7 @@ mod telemetry;
 pub mod testing;
 
 pub use bytes::Bytes;
+#[cfg(feature = "prometheus")]
 pub use prometheus_client::registry::Registry as MetricsRegistry;
 pub use quorate_raft::entry::{Entry, Membership};
 pub use quorate_raft::level::Level;

@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use prometheus_client::registry::Registry;
 use quorate_raft::types::{ClusterId, NodeId};
 use quorate_replica::state_machine::StateMachine;
 use quorate_transport::SharedBootstrap;
@@ -44,7 +43,6 @@ use crate::runtime::executor::Executor;
 use crate::runtime::inbox_budget::InboxBudget;
 use crate::status::{MAX_METADATA_BYTES, Member, MemberStatus, NodeStatus, Published};
 use crate::telemetry::metrics::{Counters, Metrics};
-use crate::telemetry::prometheus::Exporter;
 use crate::telemetry::traces::{ProposalTrace, TraceReceiver};
 
 /// How long `cluster_status` waits before it asks again. Doubles with each attempt, so that distant
@@ -352,7 +350,7 @@ impl<S> Node<S> {
 
     /// Returns the current values of the node's main counters and histograms.
     ///
-    /// To export all metrics to Prometheus, use [`register_metrics`](Self::register_metrics).
+    /// To export all metrics to Prometheus, use `metrics_text`.
     ///
     /// # Examples
     ///
@@ -372,8 +370,12 @@ impl<S> Node<S> {
         self.inner.counters.snapshot(&self.inner.published.borrow().replica)
     }
 
-    /// Adds the node's metrics to a `prometheus-client` registry. Their names start with
-    /// `quorate_`.
+    /// Returns all metrics of the node as a page in the [OpenMetrics](https://openmetrics.io) text
+    /// format, which Prometheus scrapes. Their names start with `quorate_`.
+    ///
+    /// Serve it with the content type `application/openmetrics-text; version=1.0.0; charset=utf-8`.
+    /// The page ends with `# EOF`, so nothing can be appended. To combine it with your own metrics,
+    /// use [`register_metrics`](Self::register_metrics).
     ///
     /// # Examples
     ///
@@ -383,17 +385,26 @@ impl<S> Node<S> {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let cluster = TestCluster::start(1, Counter::default).await?;
     /// # let node = cluster.node(cluster.leader().await);
-    /// let mut registry = quorate::MetricsRegistry::default();
-    /// node.register_metrics(&mut registry);
-    ///
-    /// let mut page = String::new();
-    /// prometheus_client::encoding::text::encode(&mut page, &registry)?;
-    /// assert!(page.contains("quorate_voters 1"));
+    /// let page = node.metrics_text();
+    /// assert!(page.contains("\nquorate_voters 1\n") && page.ends_with("# EOF\n"));
     /// # Ok(())
     /// # }
     /// ```
-    pub fn register_metrics(&self, registry: &mut Registry) {
-        let exporter = Exporter {
+    #[cfg(feature = "prometheus")]
+    pub fn metrics_text(&self) -> String {
+        let mut registry = crate::MetricsRegistry::default();
+        self.register_metrics(&mut registry);
+        let mut page = String::new();
+        prometheus_client::encoding::text::encode(&mut page, &registry)
+            .expect("writing to a string cannot fail");
+        page
+    }
+
+    /// Adds the metrics of [`metrics_text`](Self::metrics_text) to a `prometheus-client` registry,
+    /// which reads their current values whenever it is encoded.
+    #[cfg(feature = "prometheus")]
+    pub fn register_metrics(&self, registry: &mut crate::MetricsRegistry) {
+        let exporter = crate::telemetry::prometheus::Exporter {
             counters: Arc::clone(&self.inner.counters),
             published: self.inner.published.clone(),
         };

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use prometheus_client::metrics::counter::Counter;
 use quorate_raft::types::EntryId;
 use quorate_replica::request::PrincipalId;
 use quorate_replica::status::{Histogram, ReplicaMetrics};
@@ -102,6 +101,24 @@ impl Counters {
     pub(crate) fn key_delay(&self, principal: PrincipalId) -> Option<Duration> {
         let until = self.keys_delayed_until.lock().unwrap_or_else(PoisonError::into_inner);
         until.get(&principal)?.checked_duration_since(Instant::now())
+    }
+}
+
+/// A total that several threads add to.
+#[derive(Debug, Default)]
+pub(crate) struct Counter(AtomicU64);
+
+impl Counter {
+    pub(crate) fn inc(&self) {
+        self.inc_by(1);
+    }
+
+    pub(crate) fn inc_by(&self, amount: u64) {
+        self.0.fetch_add(amount, Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
     }
 }
 

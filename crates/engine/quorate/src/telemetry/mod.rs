@@ -2,5 +2,6 @@
 //! [`traces`].
 
 pub(crate) mod metrics;
+#[cfg(feature = "prometheus")]
 pub(crate) mod prometheus;
 pub(crate) mod traces;

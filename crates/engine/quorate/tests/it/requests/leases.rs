@@ -2,18 +2,13 @@
 
 use std::time::Instant;
 
-use prometheus_client::encoding::text::encode;
-use prometheus_client::registry::Registry;
 use quorate::{Node, ReadMode};
 
 use crate::support::{BOUND, Words, bounded, new_cluster, shutdown, start_all, words};
 
 /// Returns the number of reads that `node` has confirmed by `method`, from its Prometheus metrics.
 fn confirmed(node: &Node<Words>, method: &str) -> u64 {
-    let mut registry = Registry::default();
-    node.register_metrics(&mut registry);
-    let mut text = String::new();
-    encode(&mut text, &registry).expect("text takes everything");
+    let text = node.metrics_text();
     let line = text.lines().find_map(|line| {
         line.strip_prefix(&format!("quorate_reads_confirmed_total{{method=\"{method}\"}} "))
     });

@@ -9,8 +9,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use prometheus_client::encoding::text::encode;
-use prometheus_client::registry::Registry;
 use quorate::on_disk::{Checkpoint, FileInfo, Files, KeyValue, PeerScan, Pinned, Storage};
 use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
@@ -489,14 +487,7 @@ async fn a_node_without_room_for_a_snapshot_reports_a_full_disk_and_pins_no_log(
     nodes.iter().for_each(|(_, probe)| probe.is_huge.store(true, SeqCst));
 
     let late = start(&cluster, late.id(), Count::default()).await;
-    let mut registry = Registry::default();
-    late.register_metrics(&mut registry);
-    let is_disk_full = || {
-        let mut page = String::new();
-        encode(&mut page, &registry).expect("a string takes any text");
-        page.contains("\nquorate_disk_full 1")
-    };
-    until(is_disk_full).await;
+    until(|| late.metrics_text().contains("\nquorate_disk_full 1")).await;
     // The log is not compacted within one burst.
     for _ in 0..10 {
         propose(running[0], 50).await;

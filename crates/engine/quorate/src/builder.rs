@@ -258,7 +258,8 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// Enables mutual TLS between nodes. Either all nodes of a cluster use TLS, or none.
     ///
     /// The node reloads the certificate directory every few seconds, so certificates can be renewed
-    /// without a restart.
+    /// without a restart. The module [`tls`](crate::tls) has an example.
+    #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.options.tls = Some(tls);
         self

@@ -57,8 +57,12 @@
 //!
 //! # Feature flags
 //!
-//! - `json` (default): `Json`, a [`Codec`] for any type that implements serde's traits, and
-//!   `SerdeStateMachine`, which gives such a state its snapshots.
+//! - `tls` (default): the `tls` module, for mutual TLS between nodes.
+//! - `ring`: a cryptography provider for TLS, if your application does not use rustls already.
+//! - `certificates`: `tls::CertificateAuthority`, which issues certificates.
+//! - `prometheus` (default): `Node::metrics_text` and `Node::register_metrics`.
+//! - `serde` (default): the `Json` [`Codec`], `SerdeStateMachine`, and serde's traits for
+//!   [`NodeStatus`], [`Member`], [`MemberStatus`] and the ids.
 //! - `test-util`: the `testing` module.
 
 mod builder;
@@ -75,6 +79,8 @@ mod status;
 mod telemetry;
 #[cfg(feature = "test-util")]
 pub mod testing;
+#[cfg(feature = "tls")]
+pub mod tls;
 
 pub use bytes::Bytes;
 #[cfg(feature = "prometheus")]
@@ -101,7 +107,6 @@ pub use quorate_replica::state_machine::{
 pub use quorate_replica::status::Histogram;
 pub use quorate_replica::trace::{Step, StepKind};
 pub use quorate_replica::wire::group::MAX_GROUP_LEN;
-pub use quorate_tls::{Tls, TlsError};
 pub use quorate_transport::bind_listener;
 pub use quorate_wal::error::LogError;
 pub use quorate_wal::{Export, read_verified};

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::ring::kx_group;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -17,14 +16,10 @@ use rustls::{
     RootCertStore, ServerConfig, SignatureScheme, version,
 };
 
-use crate::expiry::Expiry;
 use crate::name::{Holder, Name};
+use crate::provider::provider;
 use crate::tls::PeerCertificate;
-
-/// Why a TLS directory or certificate cannot be used. The message includes advice for the operator.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct TlsError(pub(crate) String);
+use crate::types::{Expiry, TlsError, TlsFailure};
 
 /// The contents of `ca.crt`, and of `tls.crt` and `tls.key` if they exist.
 #[derive(PartialEq, Eq)]
@@ -72,7 +67,7 @@ impl Files {
 /// Reads a small file.
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let invalid = |what: String| {
-        TlsError(format!("{}: {what}; create the TLS files with `quorate cert`", path.display()))
+        TlsError(format!("{}: {what}; create the TLS files with {ISSUERS}", path.display()))
     };
     let file = std::fs::File::open(path).map_err(|error| invalid(error.to_string()))?;
     let mut bytes = Vec::new();
@@ -100,7 +95,7 @@ fn certificates(bytes: &[u8], file: &str) -> Result<Vec<CertificateDer<'static>>
 fn own_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     let key = PrivateKeyDer::from_pem_slice(bytes)
         .map_err(|error| TlsError(format!("{KEY_FILE} is not a PEM private key: {error}")))?;
-    match provider().key_provider.load_private_key(key.clone_key()) {
+    match provider()?.key_provider.load_private_key(key.clone_key()) {
         Ok(_) => Ok(key),
         Err(_) => Err(TlsError(format!(
             "{KEY_FILE} has an unsupported algorithm or key size: use {KEY_TYPES}"
@@ -158,7 +153,10 @@ impl ClientTls {
     /// TLS settings for a proxy with a public certificate: trusts the system's certificate
     /// authorities, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR` if either is set. Those that
     /// cannot be read are logged and left out.
-    pub fn system() -> ClientTls {
+    ///
+    /// # Errors
+    /// If rustls has no cryptography provider.
+    pub fn system() -> Result<ClientTls, TlsError> {
         let found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
             tracing::warn!(%error, "cannot read the system's certificate authorities");
@@ -166,43 +164,24 @@ impl ClientTls {
         ClientTls::trusting(found.certs)
     }
 
-    fn trusting(authorities: Vec<CertificateDer<'static>>) -> ClientTls {
+    /// TLS settings that trust only these certificate authorities. With none, every connection
+    /// fails.
+    ///
+    /// # Errors
+    /// If rustls has no cryptography provider.
+    pub fn trusting(authorities: Vec<CertificateDer<'static>>) -> Result<ClientTls, TlsError> {
         let mut trusted = RootCertStore::empty();
         trusted.add_parsable_certificates(authorities);
-        let builder = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(rustls::ALL_VERSIONS);
-        let builder = builder.expect("the provider has the suites of these versions");
-        ClientTls::fixed(builder.with_root_certificates(trusted).with_no_client_auth())
+        let builder = ClientConfig::builder_with_provider(provider()?)
+            .with_protocol_versions(rustls::ALL_VERSIONS)
+            .map_err(|error| TlsError(error.to_string()))?;
+        Ok(ClientTls::fixed(builder.with_root_certificates(trusted).with_no_client_auth()))
     }
 
     /// Returns the rustls configuration.
     pub fn config(&self) -> ClientConfig {
         (*self.config).clone()
     }
-}
-
-/// The default trusts no certificate authority, so every TLS connection fails.
-impl Default for ClientTls {
-    fn default() -> ClientTls {
-        ClientTls::trusting(Vec::new())
-    }
-}
-
-#[expect(
-    deprecated,
-    reason = "the other provider has post-quantum algorithms, and takes a minute to compile"
-)]
-fn provider() -> Arc<CryptoProvider> {
-    let mut provider = rustls::crypto::ring::default_provider();
-    // P-384 is slow, so it comes last. Some servers and clients support nothing else.
-    provider.kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
-    Arc::new(provider)
-}
-
-/// Makes `ring` the process's default cryptography for rustls, unless it has one already. Libraries
-/// that build their own TLS settings, such as `reqwest`, need a default.
-pub fn install_default_provider() {
-    let _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
 fn client_config(files: &Files) -> Result<ClientConfig, TlsError> {
@@ -249,14 +228,14 @@ impl NodeConfigs {
     pub(crate) fn new(files: Files) -> Result<NodeConfigs, TlsError> {
         let Some((chain, key)) = &files.own else {
             return Err(TlsError(format!(
-                "a node needs {CERTIFICATE_FILE} and {KEY_FILE} in addition to {CA_FILE}; create them with `quorate cert node`"
+                "a node needs {CERTIFICATE_FILE} and {KEY_FILE} in addition to {CA_FILE}; create them with {ISSUERS}"
             )));
         };
         let trust = Arc::new(TrustStore::new(&files.ca)?);
         let own_chain = certificates(chain, CERTIFICATE_FILE)?;
         if let Ok(Name { holder: holder @ Holder::Client(_), .. }) = name_in(&own_chain) {
             return Err(TlsError(format!(
-                "{CERTIFICATE_FILE} is for {holder}, not for a node; create a node certificate with `quorate cert node`"
+                "{CERTIFICATE_FILE} is for {holder}, not for a node; create a node certificate with {ISSUERS}"
             )));
         }
         let own = name_in(&own_chain).map_err(|why| certificate_error(&why))?;
@@ -309,7 +288,7 @@ impl TrustStore {
             roots.add(certificate).map_err(|error| TlsError(format!("{CA_FILE}: {error}")))?;
         }
         let roots = Arc::new(roots);
-        let provider = provider();
+        let provider = provider()?;
         let clients =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let clients = clients.build().map_err(|error| TlsError(format!("{CA_FILE}: {error}")))?;
@@ -537,18 +516,6 @@ impl ServerCertVerifier for TrustStore {
     }
 }
 
-/// The failure of a connection because of TLS.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TlsFailure {
-    /// Why the TLS connection failed, as a message for the user.
-    pub reason: String,
-    /// Whether the other side has refused this side's certificate, or required a missing one. If
-    /// true, the other side has not read any request.
-    pub refused: bool,
-    /// Whether the other side's certificate is from a CA that this side does not trust.
-    pub unknown_issuer: bool,
-}
-
 /// Finds the reason for a connection that failed because of TLS. `None` for all other errors.
 pub fn tls_failure(error: &(dyn std::error::Error + 'static)) -> Option<TlsFailure> {
     let mut next = Some(error);
@@ -601,7 +568,7 @@ pub(crate) fn describe(error: &Error) -> String {
     };
     match invalid {
         Invalid::Expired | Invalid::ExpiredContext { .. } => {
-            "the certificate has expired; issue a new one with `quorate cert`".into()
+            format!("the certificate has expired; issue a new one with {ISSUERS}")
         }
         Invalid::NotValidYet | Invalid::NotValidYetContext { .. } => {
             "the certificate is not valid yet; check the clocks of both hosts".into()
@@ -665,6 +632,8 @@ fn alert_hint(alert: rustls::AlertDescription) -> &'static str {
 const TLS13_ONLY: &[&rustls::SupportedProtocolVersion] = &[&version::TLS13];
 /// The keys that `ring` can both sign and verify with.
 const KEY_TYPES: &str = "ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
+/// What creates certificates, for an operator and for a user of the library.
+pub(crate) const ISSUERS: &str = "`quorate cert` or the library's `CertificateAuthority`";
 /// The CA certificate.
 pub(crate) const CA_FILE: &str = "ca.crt";
 /// The file with the certificate of this node or client.

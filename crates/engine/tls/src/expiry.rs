@@ -4,16 +4,7 @@ use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-/// The `notAfter` times of a node's certificates, in seconds since the Unix epoch.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct Expiry {
-    /// The node's own certificate.
-    pub certificate_s: Option<u64>,
-    /// The first to expire among the CA that signed it and any intermediate CAs. `None` for an
-    /// X.509 v1 root without intermediates.
-    pub ca_s: Option<u64>,
-}
+use crate::types::Expiry;
 
 impl Expiry {
     /// `chain` starts with the node's certificate. Each of `issuers` is a root that can verify it.

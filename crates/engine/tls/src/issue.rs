@@ -17,8 +17,9 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use crate::directory::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, TlsError};
+use crate::directory::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use crate::name::{Holder, Name, SCHEME, is_valid_label};
+use crate::types::TlsError;
 
 /// The certificate authority of a cluster. Its directory holds `ca.crt` and `ca.key`. Do not copy
 /// `ca.key` to the nodes.
@@ -79,7 +80,7 @@ impl CertificateAuthority {
             fs::read_to_string(directory.join(name)).map_err(|error| {
                 let path = directory.join(name);
                 TlsError(format!(
-                    "{}: {error}; create a CA with `quorate cert init`",
+                    "{}: {error}; create a CA with `quorate cert init` or `CertificateAuthority::create`",
                     path.display()
                 ))
             })
@@ -94,7 +95,7 @@ impl CertificateAuthority {
         });
         let domain = domain.ok_or_else(|| {
             TlsError(format!(
-                "{} was not created by `quorate cert init`",
+                "{} was not created by `quorate cert init` or `CertificateAuthority::create`",
                 directory.join(CA_FILE).display()
             ))
         })?;

@@ -11,19 +11,33 @@
 //! its certificate when it moves. The operator chooses the domain; unlike the cluster id, it
 //! survives a restore.
 //!
-//! [`Tls`] is a node's side and [`ClientTls`] a client's. With the `issue` feature, the crate can
-//! also create certificates.
+//! [`Tls`] is a node's side and `ClientTls` a client's. Both need the feature `rustls`. With the
+//! feature `issue`, the crate can also create certificates.
 
+#[cfg(feature = "rustls")]
 mod directory;
+#[cfg(not(feature = "rustls"))]
+mod disabled;
+#[cfg(feature = "rustls")]
 mod expiry;
 #[cfg(feature = "issue")]
 pub mod issue;
 mod name;
+#[cfg(feature = "rustls")]
+mod provider;
 mod stream;
+#[cfg(feature = "rustls")]
 mod tls;
+mod types;
 
-pub use directory::{ClientTls, TlsError, TlsFailure, install_default_provider, tls_failure};
-pub use expiry::Expiry;
+#[cfg(not(feature = "rustls"))]
+pub use disabled::{PeerCertificate, Tls, reload_periodically, tls_failure};
 pub use name::{Holder, Name};
 pub use stream::Stream;
-pub use tls::{PeerCertificate, Tls, reload_periodically};
+pub use types::{Expiry, TlsError, TlsFailure};
+#[cfg(feature = "rustls")]
+pub use {
+    directory::{ClientTls, tls_failure},
+    provider::install_default_provider,
+    tls::{PeerCertificate, Tls, reload_periodically},
+};

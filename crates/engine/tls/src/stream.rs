@@ -6,7 +6,6 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsStream;
 
 /// A connection with or without encryption. Bytes may wait in an encrypted connection until `flush`
 /// is called.
@@ -15,7 +14,8 @@ pub enum Stream {
     /// A TCP connection without encryption.
     Plain(TcpStream),
     /// A TCP connection that is encrypted with TLS.
-    Tls(Box<TlsStream<TcpStream>>),
+    #[cfg(feature = "rustls")]
+    Tls(Box<tokio_rustls::TlsStream<TcpStream>>),
 }
 
 impl AsyncRead for Stream {
@@ -26,6 +26,7 @@ impl AsyncRead for Stream {
     ) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            #[cfg(feature = "rustls")]
             Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
@@ -39,6 +40,7 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            #[cfg(feature = "rustls")]
             Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
@@ -46,6 +48,7 @@ impl AsyncWrite for Stream {
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_flush(context),
+            #[cfg(feature = "rustls")]
             Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
         }
     }
@@ -53,6 +56,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            #[cfg(feature = "rustls")]
             Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }
@@ -64,6 +68,7 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_write_vectored(context, parts),
+            #[cfg(feature = "rustls")]
             Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(context, parts),
         }
     }
@@ -71,6 +76,7 @@ impl AsyncWrite for Stream {
     fn is_write_vectored(&self) -> bool {
         match self {
             Stream::Plain(stream) => stream.is_write_vectored(),
+            #[cfg(feature = "rustls")]
             Stream::Tls(stream) => stream.is_write_vectored(),
         }
     }

@@ -12,27 +12,14 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::directory::{ClientTls, Files, NodeConfigs, TlsError, describe, holder_in, tls_failure};
-use crate::expiry::Expiry;
+use crate::directory::{ClientTls, Files, ISSUERS, NodeConfigs, describe, holder_in, tls_failure};
 use crate::name::{Holder, Name};
 use crate::stream::Stream;
+use crate::types::{Expiry, TlsError};
 
 /// A node's certificates. Clones are cheap and share reloads.
 ///
-/// # Examples
-///
-/// ```
-/// # mod quorate { pub use quorate_tls::Tls; }
-/// # use quorate_tls::{Holder, issue};
-/// # let root = tempfile::tempdir()?;
-/// # let directory = root.path().join("node-1");
-/// # let valid = issue::valid_for(std::time::Duration::from_secs(3_600));
-/// # issue::CertificateAuthority::create(root.path(), "orders")?.issue(&Holder::Node(1), &[], valid, &directory)?;
-/// // `directory` was written by `quorate cert node 1`.
-/// let tls = quorate::Tls::open(&directory)?;
-/// assert_eq!(tls.name().to_string(), "quorate://orders/node/1");
-/// # Ok::<(), Box<dyn std::error::Error>>(())
-/// ```
+/// The module `quorate::tls` has an example.
 #[derive(Clone)]
 pub struct Tls {
     directory: Arc<PathBuf>,
@@ -45,7 +32,8 @@ impl Tls {
     /// Reads the directory of a node: `ca.crt`, `tls.crt` and `tls.key`.
     ///
     /// # Errors
-    /// If a file is missing or invalid, or if the node's certificate is not valid now.
+    /// If a file is missing or invalid, if the node's certificate is not valid now, or if rustls
+    /// has no cryptography provider.
     pub fn open(directory: &Path) -> Result<Tls, TlsError> {
         let in_directory = |error: TlsError| TlsError(format!("{}: {error}", directory.display()));
         let loaded = Files::read(directory).and_then(NodeConfigs::new).map_err(in_directory)?;
@@ -83,7 +71,7 @@ impl Tls {
             return Ok(());
         }
         Err(TlsError(format!(
-            "the certificate in {} is for {own}, but this is node {id}; create the right one with `quorate cert node {id}`",
+            "the certificate in {} is for {own}, but this is node {id}; create the right one with {ISSUERS}",
             self.directory.display()
         )))
     }

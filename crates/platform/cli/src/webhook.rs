@@ -60,7 +60,7 @@ impl Webhook {
         let headers = parse_lines(args.headers_file.as_deref(), parse_header)?;
         let client = Route::to(&url)
             .client()
-            .tls_backend_preconfigured(ClientTls::system().config())
+            .tls_backend_preconfigured(ClientTls::system()?.config())
             .connect_timeout(CONNECT_TIMEOUT)
             .default_headers(HeaderMap::from_iter(headers))
             .build()

@@ -113,7 +113,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails if there are no endpoints, or if the token would be sent unencrypted to another host.
+    /// Fails if there are no endpoints, if the token would be sent unencrypted to another host, or
+    /// if rustls has no cryptography provider, which the default feature `ring` supplies.
     pub fn new(config: ClientConfig) -> Result<Client, ConfigError> {
         if let Some(endpoint) =
             config.endpoints.iter().find(|one| one.is_insecure(config.tls.is_some()))
@@ -121,7 +122,7 @@ impl Client {
         {
             return Err(ConfigError::InsecureToken(endpoint.to_string()));
         }
-        let transport = Transport::new(&config);
+        let transport = Transport::new(&config)?;
         let balancer = Balancer::new(config.endpoints.clone(), &config.breaker)?;
         let state = State {
             balancer,

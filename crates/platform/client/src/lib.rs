@@ -30,6 +30,8 @@
 //!
 //! # Features
 //!
+//! - `ring` (default): enables that cryptography provider of rustls. Turn it off if your
+//!   application has another.
 //! - `opentelemetry`: requests carry the trace context of the current `tracing` span, or else of
 //!   the current OpenTelemetry context.
 //! - `test-util`: `TestCluster`, a throw-away server for tests (Unix only).

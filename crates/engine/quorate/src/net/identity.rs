@@ -14,7 +14,7 @@ use quorate_transport::{Direction, PeerError, StorageIdentity};
 use quorate_wal::{
     DivergenceMark, Identity, LogError, NodeRecord, PeerIdentity, RealDisk, check_format,
 };
-use ring::digest::{SHA256, digest};
+use sha2::{Digest as _, Sha256};
 
 use super::peers::KnownMembers;
 use crate::error::StartError;
@@ -193,9 +193,7 @@ pub(super) fn incarnation_for(incarnation: u128, peer: NodeId) -> u128 {
 }
 
 fn truncated_sha256(bytes: &[u8]) -> u128 {
-    u128::from_le_bytes(
-        *digest(&SHA256, bytes).as_ref().first_chunk().expect("SHA-256 has 32 bytes"),
-    )
+    u128::from_le_bytes(*Sha256::digest(bytes).first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
 /// Returns 128 random bits from the operating system.

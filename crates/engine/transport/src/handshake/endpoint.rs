@@ -185,7 +185,7 @@ pub(crate) fn check_certificate(
             Err(HandshakeRejection {
                 code: RejectionCode::WrongCertificate,
                 text: format!(
-                    "the certificate is for {holder}, not for node {0}: give node {0} the directory created by `quorate cert node {0}`",
+                    "the certificate is for {holder}, not for node {0}: give node {0} a certificate that was issued to it",
                     peer.get()
                 ),
                 known_start: None,

@@ -104,15 +104,15 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
-    pub(crate) fn new(config: &ClientConfig) -> Transport {
-        Transport {
-            pool: pool::Pool::new(config),
+    pub(crate) fn new(config: &ClientConfig) -> Result<Transport, crate::TlsError> {
+        Ok(Transport {
+            pool: pool::Pool::new(config)?,
             has_tls: config.tls.is_some(),
             cluster: config.cluster.clone(),
             token: config.token.clone(),
             request_timeout: config.request_timeout,
             max_response_bytes: config.max_response_bytes,
-        }
+        })
     }
 
     /// Sends the call once and buffers the response.

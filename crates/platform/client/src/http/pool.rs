@@ -42,10 +42,15 @@ struct Current {
 }
 
 impl Pool {
-    pub(super) fn new(config: &ClientConfig) -> Pool {
-        let connections = build(config);
+    pub(super) fn new(config: &ClientConfig) -> Result<Pool, TlsError> {
+        let tls = match &config.tls {
+            Some(tls) => tls.clone(),
+            None if config.endpoints.iter().any(Endpoint::is_https) => ClientTls::system()?,
+            None => ClientTls::trusting(Vec::new())?,
+        };
+        let connections = build(config, &tls);
         let config = config.clone();
-        Pool(Mutex::new(Current { config, connections, checked: None, last_error: None }))
+        Ok(Pool(Mutex::new(Current { config, connections, checked: None, last_error: None })))
     }
 
     pub(super) async fn request(
@@ -82,7 +87,7 @@ impl Current {
         match &reloaded {
             Ok(Some(tls)) => {
                 self.config.tls = Some(tls.clone());
-                self.connections = build(&self.config);
+                self.connections = build(&self.config, tls);
             }
             // The files may be in the middle of an update.
             Err(error) if self.last_error.as_ref() != Some(error) => {
@@ -94,17 +99,12 @@ impl Current {
     }
 }
 
-fn build(config: &ClientConfig) -> Connections {
+fn build(config: &ClientConfig, tls: &ClientTls) -> Connections {
     let mut tcp = HttpConnector::new();
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(config.connect_timeout));
     tcp.set_keepalive(Some(Duration::from_secs(30)));
     tcp.enforce_http(false);
-    let tls = match &config.tls {
-        Some(tls) => tls.clone(),
-        None if config.endpoints.iter().any(Endpoint::is_https) => ClientTls::system(),
-        None => ClientTls::default(),
-    };
     let connector = HttpsConnectorBuilder::new()
         .with_tls_config(tls.config())
         .https_or_http()

@@ -487,7 +487,8 @@ async fn a_node_without_room_for_a_snapshot_reports_a_full_disk_and_pins_no_log(
     nodes.iter().for_each(|(_, probe)| probe.is_huge.store(true, SeqCst));
 
     let late = start(&cluster, late.id(), Count::default()).await;
-    until(|| late.metrics_text().contains("\nquorate_disk_full 1")).await;
+    let is_disk_full = || late.metrics_text().contains("\nquorate_disk_full 1");
+    until(is_disk_full).await;
     // The log is not compacted within one burst.
     for _ in 0..10 {
         propose(running[0], 50).await;

@@ -40,16 +40,15 @@ async fn main() -> Result<()> {
 mod tests {
     use std::time::Duration;
 
-    use quorate_client::TestCluster;
     use quorate_client::api::task::TaskStatus;
+    use quorate_server::TestCluster;
 
     use super::*;
     use crate::jobs::{Event, Input, State};
 
     #[tokio::test]
     async fn a_job_is_done_or_waits_for_an_operator() -> Result<()> {
-        // With an installed server, `TestCluster::start()` is enough.
-        let cluster = TestCluster::builder().binary(quorate_e2e::quorate()?).start().await?;
+        let cluster = TestCluster::start().await?;
         let client = cluster.client();
         let worker = worker(client).await?.concurrency(1);
 

@@ -228,6 +228,12 @@ impl Client {
         all
     }
 
+    /// Whether all endpoints are servers in this process that have stopped. Every retry loop then
+    /// ends, because they cannot return.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.endpoints().iter().all(Endpoint::has_stopped)
+    }
+
     /// How long a watch or a wait tries to reconnect: the call timeout, or 30 s without one.
     pub(crate) fn reconnect_timeout(&self) -> Duration {
         self.call_timeout.unwrap_or(Duration::from_secs(30))
@@ -421,6 +427,9 @@ impl Client {
         let mut state = self.state();
         if attempts.count == 0 {
             attempts.failures.clone_from(&state.failures);
+        }
+        if self.has_stopped() {
+            return None;
         }
         for (position, (tried, failed)) in
             attempts.tried.iter_mut().zip(&mut attempts.failed_rounds).enumerate()

@@ -4,9 +4,14 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use crate::error::ConfigError;
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc;
 
-/// The address of one node: `http://HOST:PORT` or `https://HOST:PORT`.
+use crate::error::ConfigError;
+use crate::http::InProcess;
+
+/// The address of one node: `http://HOST:PORT` or `https://HOST:PORT`. A server in this process
+/// also has an endpoint, which `quorate-server` provides.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
     /// `HOST:PORT`
@@ -14,6 +19,7 @@ pub struct Endpoint {
     /// Whether to use TLS. `None` if the address has no scheme: then TLS is used if the client has
     /// certificates.
     encrypted: Option<bool>,
+    pub(crate) in_process: Option<InProcess>,
 }
 
 impl Endpoint {
@@ -66,7 +72,23 @@ impl Endpoint {
         };
         let uri = format!("http://{with_port}/").parse::<hyper::Uri>();
         uri.map_err(|error| invalid(&error.to_string()))?;
-        Ok(Endpoint { authority: with_port, encrypted })
+        Ok(Endpoint { authority: with_port, encrypted, in_process: None })
+    }
+
+    /// For `quorate-server`: the endpoint of a node in this process, which receives its connections
+    /// from `connections`, and closes that channel when it stops.
+    #[doc(hidden)]
+    pub fn in_process(node: u64, connections: mpsc::Sender<DuplexStream>) -> Endpoint {
+        Endpoint {
+            authority: format!("embedded-node-{node}"),
+            encrypted: Some(false),
+            in_process: Some(InProcess(connections)),
+        }
+    }
+
+    /// Whether this is a server in this process that has stopped.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.in_process.as_ref().is_some_and(|server| server.0.is_closed())
     }
 
     /// Parses a comma-separated list of endpoints.
@@ -102,7 +124,7 @@ impl Endpoint {
             self.authority.rsplit_once(':').map_or(self.authority.as_str(), |(host, _)| host);
         let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
         let is_loopback = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
-        !is_loopback && !self.encrypted.unwrap_or(has_certificates)
+        self.in_process.is_none() && !is_loopback && !self.encrypted.unwrap_or(has_certificates)
     }
 
     /// Whether the endpoint was given with `https://`.

@@ -337,6 +337,8 @@ pub struct AttemptError {
 pub enum AttemptErrorKind {
     /// Nothing is listening at the address. The request was not sent.
     ConnectionRefused,
+    /// The server in this process has stopped, and will not return. The request was not sent.
+    Stopped,
     /// The TLS handshake was refused, for example because of a certificate. The request was not sent.
     Tls(String),
     /// The connection failed for another reason, such as DNS. The request was not sent.
@@ -365,6 +367,7 @@ impl AttemptError {
     pub fn applied(&self) -> WasApplied {
         match &self.kind {
             AttemptErrorKind::ConnectionRefused
+            | AttemptErrorKind::Stopped
             | AttemptErrorKind::Tls(_)
             | AttemptErrorKind::Unreachable(_) => WasApplied::No,
             AttemptErrorKind::TimedOut(_)
@@ -383,6 +386,7 @@ impl AttemptError {
     pub(crate) fn trips_breaker(&self) -> bool {
         match self.kind {
             AttemptErrorKind::ConnectionRefused
+            | AttemptErrorKind::Stopped
             | AttemptErrorKind::Tls(_)
             | AttemptErrorKind::Unreachable(_)
             | AttemptErrorKind::TimedOut(_)
@@ -407,6 +411,7 @@ impl AttemptError {
             AttemptErrorKind::ConnectionRefused => {
                 format!("cannot connect to {endpoint}: connection refused")
             }
+            AttemptErrorKind::Stopped => format!("{endpoint} has stopped"),
             AttemptErrorKind::Tls(reason) | AttemptErrorKind::Unreachable(reason) => {
                 format!("cannot connect to {endpoint}: {reason}")
             }

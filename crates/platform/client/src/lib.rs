@@ -13,8 +13,7 @@
 //! ```
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let builder = quorate_client::TestCluster::builder();
-//! # let cluster = builder.binary(quorate_e2e::quorate()?).start().await?;
+//! # let cluster = quorate_server::TestCluster::start().await?;
 //! # let config = cluster.config();
 //! use quorate_client::Client;
 //!
@@ -34,7 +33,6 @@
 //!   application has another.
 //! - `opentelemetry`: requests carry the trace context of the current `tracing` span, or else of
 //!   the current OpenTelemetry context.
-//! - `test-util`: `TestCluster`, a throw-away server for tests (Unix only).
 //!
 //! # Source layout
 //!
@@ -51,8 +49,7 @@ macro_rules! connect {
         concat!(
             "# #[tokio::main(flavor = \"current_thread\")]\n",
             "# async fn main() -> Result<(), Box<dyn std::error::Error>> {\n",
-            "# let builder = quorate_client::TestCluster::builder();\n",
-            "# let cluster = builder.binary(quorate_e2e::quorate()?).start().await?;\n",
+            "# let cluster = quorate_server::TestCluster::start().await?;\n",
             "# let client = cluster.client();",
         )
     };
@@ -68,8 +65,6 @@ mod machine;
 mod operations;
 mod retry;
 mod sharing;
-#[cfg(all(unix, feature = "test-util"))]
-mod test_util;
 mod worker;
 
 /// The builders that the methods of [`Client`] return. Their names are rarely needed.
@@ -116,6 +111,4 @@ pub use retry::policy::RetryPolicy;
 // For Quorate's own crates and tests.
 #[doc(hidden)]
 pub use retry::{breaker::Breaker, breaker::BreakerState, policy::Jitter};
-#[cfg(all(unix, feature = "test-util"))]
-pub use test_util::{TestCluster, TestClusterBuilder};
 pub use worker::{Task, TaskError, Worker, WorkerError};

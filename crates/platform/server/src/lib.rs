@@ -1,19 +1,22 @@
 //! The Quorate server: a node that runs declared state machines, with an HTTP API.
 //!
-//! ```no_run
-//! use quorate_server::{Server, ServerConfig};
+//! [`Server::open`] runs a single node inside your program, and [`RunningServer::client`] returns the
+//! ordinary client for it. [`Server::start`] takes all settings of `quorate server`.
 //!
-//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
-//! # let is_new_cluster = true;
-//! let server = Server::start(ServerConfig::default()).await?;
-//! if is_new_cluster {
-//!     server.node().init_cluster().await?;
-//! }
-//! println!("listening on {}", server.api_address());
-//! server.shutdown().await;
-//! # Ok(())
-//! # }
 //! ```
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let data_dir = tempfile::tempdir()?;
+//! let server = quorate_server::Server::open(data_dir.path()).await?;
+//! let client = server.client();
+//! client.create("lifecycle", ()).id("1").await?;
+//! assert_eq!(client.propose("lifecycle", "1", "start").await?.state, "Running");
+//! server.shutdown().await;
+//! # Ok(()) }
+//! ```
+//!
+//! A server does not change the process's resource limits, allocator, signal handlers, panic hook
+//! or `tracing` subscriber. With the feature `test-util`, `TestCluster` runs a cluster in a test.
 //!
 //! # Architecture
 //!
@@ -54,6 +57,8 @@ mod query;
 mod server;
 mod service;
 mod telemetry;
+#[cfg(feature = "test-util")]
+mod test_util;
 #[cfg(test)]
 mod tests;
 
@@ -73,3 +78,5 @@ pub use integration::Integrations;
 pub use panic_advice::panic_advice;
 pub use server::{Listeners, RunningServer, Server, StartError, verify_store};
 pub use telemetry::{TelemetryError, TelemetryGuard, init_telemetry};
+#[cfg(feature = "test-util")]
+pub use test_util::{TestCluster, TestClusterBuilder};

@@ -5,24 +5,31 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use quorate::{Node, NodeError, NodeId, Peer};
+use quorate::{InitError, Node, NodeError, NodeId, Peer};
+use quorate_client::{Client, ClientConfig, Endpoint};
 use quorate_machine::{Limits, Registry};
 use quorate_store::LsmStore;
 use quorate_tls::Tls;
-use tokio::task::JoinHandle;
+use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
 use crate::auth::observed_registry;
 use crate::backup;
-use crate::config::{ConfigError, ServerConfig};
+use crate::config::{ConfigError, EMBEDDED_MEMORY_BYTES, ServerConfig};
 use crate::integration::Integrations;
 use crate::middleware::{AllowedHosts, App};
 use crate::net::accept::Acceptor;
 use crate::net::connection_limit::connection_capacity;
 use crate::service::{ApplyTime, Service, TaskObserver};
 use crate::telemetry::export_proposal_traces;
+
+/// How many connections of clients in this process can wait to be accepted before `send` waits.
+const IN_PROCESS_BACKLOG: usize = 128;
+/// How long a call of [`RunningServer::client`] keeps trying, as with `Client::from_env`.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a Quorate node with its HTTP API. See the [crate documentation](crate)
 /// for an example.
@@ -41,13 +48,14 @@ pub struct Listeners {
 /// A running server.
 ///
 /// It runs until [`RunningServer::shutdown`] is called or its node fails. Dropping it stops the
-/// server without waiting for open requests.
+/// server in the background, without waiting for open requests. Its clients do not keep it running.
 pub struct RunningServer {
     pub(crate) service: Service,
-    api_address: SocketAddr,
+    api_address: Option<SocketAddr>,
     peer_address: SocketAddr,
+    client: Client,
+    /// The accept loops and their connections.
     connections: TaskTracker,
-    acceptor: JoinHandle<()>,
 }
 
 /// Why a server did not start. Each message says how to fix the problem.
@@ -73,16 +81,42 @@ pub enum StartError {
     /// belongs to another cluster.
     #[error("{0}")]
     Node(#[from] quorate::StartError),
+    /// [`Server::open`] could not form its cluster of one node.
+    #[error("{0}")]
+    Init(#[from] InitError),
+    /// The node failed before it was ready.
+    #[error("{0}")]
+    Failed(#[from] NodeError),
 }
 
 impl Server {
+    /// Starts a cluster of one node with [`ServerConfig::embedded`], and returns when it is ready.
+    /// The directory is created if it does not exist.
+    ///
+    /// # Errors
+    /// See [`StartError`]. It also fails if the data belongs to a cluster with other members.
+    pub async fn open(data_dir: impl Into<PathBuf>) -> Result<RunningServer, StartError> {
+        let server = Server::start(ServerConfig::embedded(data_dir)).await?;
+        let node = server.node();
+        if node.cluster_id().is_none() {
+            node.init_cluster().await?;
+        }
+        tokio::select! {
+            biased;
+            Ok(_) = node.wait(|status| !status.peers.is_empty()) => {
+                server.shutdown_with_all().await;
+                let message = "the cluster has other members; start the node with `Server::start`";
+                Err(ConfigError::new("node.data_dir", message).into())
+            }
+            ready = node.ready() => Ok(ready.map(|()| server)?),
+        }
+    }
+
     /// Starts a server without [`Integrations`] on the current tokio runtime.
     ///
     /// With `cluster.join`, an empty node is admitted by its cluster before this returns. Any other
     /// empty node waits for its cluster afterwards. To create a new one, call
     /// [`Node::init_cluster`] on [`RunningServer::node`], or send `POST /v1/cluster/init`.
-    ///
-    /// This raises the process's soft limit on open files to the hard limit.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -99,7 +133,7 @@ impl Server {
         listeners: Listeners,
         integrations: Integrations,
     ) -> Result<RunningServer, StartError> {
-        config.limits.detect_memory();
+        config.limits.memory.get_or_insert(EMBEDDED_MEMORY_BYTES);
         let cache = config.limits.cache_bytes();
         let table_cache = cache / 3;
         let store = LsmStore::new(cache - table_cache).with_tree_per_first_byte();
@@ -129,20 +163,26 @@ pub(crate) fn start(
         config.validate()?;
         integrations.check(&config)?;
         let tls = config.load_tls()?;
-        let max_connections = connection_capacity(config.limits.max_connections)?;
         if tls.is_none() && config.listen.insecure {
             tracing::warn!(
                 "connections are not encrypted, and anyone who can reach this node can change the cluster \
                  (listen.insecure)"
             );
         }
-        let (api, api_address) = bind(
-            listeners.api,
-            "clients",
-            &config.listen.api,
-            "listen.api",
-            tokio::net::TcpListener::from_std,
-        )?;
+        let mut api = None;
+        let mut api_address = None;
+        if config.listen.has_api() || listeners.api.is_some() {
+            let max_connections = connection_capacity(config.limits.max_connections)?;
+            let (listener, address) = bind(
+                listeners.api,
+                "clients",
+                &config.listen.api,
+                "listen.api",
+                tokio::net::TcpListener::from_std,
+            )?;
+            api = Some((listener, max_connections));
+            api_address = Some(address);
+        }
         let (peer, peer_address) =
             bind(listeners.peer, "peers", &config.listen.peer, "listen.peer", Ok)?;
         let (mut registry, principals) = observed_registry(registry);
@@ -156,27 +196,52 @@ pub(crate) fn start(
         let service =
             Service::start(node, principals, apply_time, task_observer, &config, integrations);
         spawn_background_tasks(&service, &config, tls.as_ref());
-        let app = App::new(&service, AllowedHosts::new(&config));
+        let acceptor =
+            |hosts| Acceptor::new(service.clone(), App::new(&service, hosts), tls.clone());
         let connections = TaskTracker::new();
-        let acceptor = tokio::spawn(Acceptor::new(service.clone(), app, tls).run(
-            api,
-            max_connections,
-            connections.clone(),
-        ));
-        tracing::info!(node = service.node.id().get(), api = %api_address, peer = %peer_address, "server started");
+        let id = service.node.id().get();
+        if let Some((listener, max_connections)) = api {
+            let acceptor = acceptor(AllowedHosts::new(&config));
+            connections.spawn(acceptor.run(listener, max_connections, connections.clone()));
+        }
+        let (sender, pipes) = mpsc::channel(IN_PROCESS_BACKLOG);
+        let endpoint = Endpoint::in_process(id, sender);
+        let acceptor = acceptor(AllowedHosts::new(&config).with(endpoint.authority()));
+        connections.spawn(acceptor.run_in_process(pipes, connections.clone()));
+        let client = Client::new(client_config(vec![endpoint])).expect("it has an endpoint");
+        let api = api_address.map(tracing::field::display);
+        tracing::info!(node = id, api, peer = %peer_address, "server started");
         if service.node.cluster_id().is_none() {
             tracing::info!(
                 "waiting for this node's cluster. If the cluster is new, start all initial members \
                  and run `quorate cluster init`"
             );
         }
-        Ok(RunningServer { service, api_address, peer_address, connections, acceptor })
+        Ok(RunningServer { service, api_address, peer_address, client, connections })
     })
 }
 
+fn client_config(endpoints: Vec<Endpoint>) -> ClientConfig {
+    ClientConfig::new(endpoints).with_retry_timeout(CALL_TIMEOUT)
+}
+
 impl RunningServer {
-    /// The address on which the server listens for clients.
-    pub fn api_address(&self) -> SocketAddr {
+    /// A client that reaches this server without a socket, and has the operator role.
+    ///
+    /// A call keeps trying for 30 s. Once the server has stopped, calls, waits, watches and workers
+    /// end with [`Unavailable`](quorate_client::ErrorKind::Unavailable), without retrying.
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The configuration of [`client`](Self::client), from which you can make others. If the server
+    /// has certificates, a client with a token has only the roles of that token.
+    pub fn client_config(&self) -> ClientConfig {
+        client_config(self.client.endpoints().to_vec())
+    }
+
+    /// The address on which the server listens for clients. `None` if `listen.api` is `off`.
+    pub fn api_address(&self) -> Option<SocketAddr> {
         self.api_address
     }
 
@@ -222,9 +287,8 @@ impl RunningServer {
 
     /// Like [`RunningServer::shutdown`], but without transferring the leadership. Use it when the
     /// whole cluster is stopping.
-    pub async fn shutdown_with_all(mut self) {
+    pub async fn shutdown_with_all(self) {
         self.service.stopping.cancel();
-        let _ = (&mut self.acceptor).await;
         self.connections.close();
         if tokio::time::timeout(self.service.timeouts.shutdown, self.connections.wait())
             .await
@@ -260,7 +324,7 @@ fn node_builder(
     config: &ServerConfig,
     tls: Option<Tls>,
     peer_address: SocketAddr,
-    api_address: SocketAddr,
+    api_address: Option<SocketAddr>,
 ) -> quorate::NodeBuilder<Registry> {
     let advertised = config.advertised_peer(peer_address);
     if advertised.is_none() && config.cluster.members.is_empty() {
@@ -277,7 +341,7 @@ fn node_builder(
     if let Some(id) = config.given_id() {
         builder = builder.id(NodeId::new(id));
     }
-    if let Some(address) = config.advertised_api(api_address) {
+    if let Some(address) = api_address.and_then(|bound| config.advertised_api(bound)) {
         builder = builder.api_address(address);
     }
     if let Some(address) = advertised {

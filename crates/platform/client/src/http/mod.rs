@@ -1,6 +1,7 @@
-//! One attempt: sends an `operation` to one endpoint through the `pool`, enforces the time and size
-//! limits, and classifies failures.
+//! One attempt: sends an `operation` to one endpoint through the `pool` or `in_process`, enforces
+//! the time and size limits, and classifies failures.
 
+mod in_process;
 mod operation;
 mod pool;
 pub(crate) mod trace;
@@ -17,6 +18,7 @@ use quorate_api::header::{QUORATE_AGE_MS, QUORATE_CLUSTER, QUORATE_IS_LEADER, TR
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::time::{Instant, timeout_at};
 
+pub(crate) use self::in_process::InProcess;
 pub(crate) use self::operation::Operation;
 pub(crate) use self::pool::root_cause;
 use crate::auth::token::Token;
@@ -223,7 +225,10 @@ impl Transport {
         let request = request
             .body(Full::new(call.body.clone()))
             .map_err(|error| AttemptErrorKind::Unreachable(format!("invalid request: {error}")))?;
-        self.pool.request(request).await
+        match &endpoint.in_process {
+            Some(server) => server.request(request).await,
+            None => self.pool.request(request).await,
+        }
     }
 
     /// Appends the body of `response` to `body`. After an error or a cancellation, `body` holds

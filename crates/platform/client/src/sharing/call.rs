@@ -110,7 +110,7 @@ impl Client {
                 }
                 Some(Verdict::BackOff(failure)) => {
                     let due = lock(&call.attempts).on_shared_failure(&failure, self.retry_policy());
-                    let Some(due) = due else { break };
+                    let Some(due) = due.filter(|_| !self.has_stopped()) else { break };
                     permit = queue.capacity.readmit(call.bytes());
                     sleep_until(due).await;
                 }

@@ -91,7 +91,7 @@ impl HeldLease {
             if error.applied() != WasApplied::No {
                 in_doubt_since.get_or_insert(sent);
             }
-            if self.cancellation.is_cancelled() {
+            if self.cancellation.is_cancelled() || request.draft.client.has_stopped() {
                 return Err(error);
             }
             back_off(&mut failures).await;

@@ -76,7 +76,7 @@ impl Exchange {
         let mut failures = 0;
         loop {
             let error = match self.send(run, wait).await {
-                Err(error) if is_temporary(&error) => error,
+                Err(error) if is_temporary(&error) && !run.worker.client.has_stopped() => error,
                 response => return response,
             };
             if error.problem().is_some_and(|it| it.code == ProblemCode::RequestIdExpired) {

@@ -255,9 +255,9 @@ impl Worker {
     /// # Errors
     ///
     /// [`ClientError::InvalidArgument`] if there is no handler or no slot. After an error that
-    /// retrying will not fix, such as a missing role, the worker stops as usual and then returns
-    /// that error. It keeps running while the cluster is unavailable, and while a machine or a task
-    /// does not exist.
+    /// retrying will not fix, such as a missing role or the end of a server in this process, the
+    /// worker stops as usual and then returns that error. It keeps running while the cluster is
+    /// unavailable, and while a machine or a task does not exist.
     pub async fn run(&self) -> Result<(), ClientError> {
         if self.handlers.is_empty() || self.concurrency == 0 {
             let detail = "a worker needs at least one handler, and a concurrency of at least 1";

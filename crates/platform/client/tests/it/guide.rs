@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use quorate_client::{ClientError, ErrorKind, WaitOutcome};
+use quorate_server::TestCluster;
 use serde_json::json;
-
-use crate::support::cluster;
 
 #[tokio::test]
 async fn the_examples_of_the_readme_work() -> Result<(), Box<dyn std::error::Error>> {
-    let cluster = cluster().start().await?;
+    let cluster = TestCluster::start().await?;
     let client = cluster.client();
 
     client.create("lifecycle", ()).id("42").await?;

@@ -6,6 +6,7 @@ mod calls;
 mod endpoint;
 mod fake;
 mod guide;
+mod in_process;
 mod openapi;
 mod requests;
 mod sharing;

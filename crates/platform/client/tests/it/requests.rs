@@ -5,13 +5,12 @@ use std::time::Duration;
 use quorate_api::bulk::Bulk;
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::WasApplied;
-use quorate_client::{
-    Accepted, ClientError, ErrorKind, Machine, SigningKey, TestCluster, WaitOutcome, Write,
-};
+use quorate_client::{Accepted, ClientError, ErrorKind, Machine, SigningKey, WaitOutcome, Write};
+use quorate_server::TestCluster;
 use serde_json::json;
 
 use crate::fake::FakeServer;
-use crate::support::{client, cluster};
+use crate::support::client;
 
 const ORDER: &str = r#"
 format = 1
@@ -28,7 +27,7 @@ states.Done.type = "final"
 "#;
 
 async fn start() -> TestCluster {
-    let cluster = cluster().start().await.expect("the server starts");
+    let cluster = TestCluster::start().await.expect("the server starts");
     cluster.client().apply("order", ORDER).await.expect("the definition is valid");
     cluster
 }

@@ -8,11 +8,12 @@ use futures_util::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_client::{Accepted, Client, ClientError, ErrorKind, WaitOutcome};
+use quorate_server::TestCluster;
 use serde_json::{Value, json};
 use tokio::join;
 
 use crate::fake::{FakeServer, Step};
-use crate::support::{COMMITTED, SHORT_TIMEOUT, client, cluster, config_of, problem, reply};
+use crate::support::{COMMITTED, SHORT_TIMEOUT, client, config_of, problem, reply};
 
 /// Returns the revision.
 async fn propose(client: &Client, key: &str) -> Result<u64, ClientError> {
@@ -159,7 +160,7 @@ async fn a_wait_goes_on_from_its_last_position_after_each_cut() {
 
 #[tokio::test]
 async fn a_call_has_the_same_result_alone_and_among_others() {
-    let cluster = cluster().start().await.unwrap();
+    let cluster = TestCluster::start().await.unwrap();
     let client = cluster.client();
     let create = |key| client.create("lifecycle", ()).key(key);
     let created = create("a").await.unwrap();
@@ -191,7 +192,7 @@ async fn a_call_has_the_same_result_alone_and_among_others() {
 
 #[tokio::test]
 async fn more_calls_than_fit_into_a_request_get_their_own_answers() {
-    let cluster = cluster().start().await.unwrap();
+    let cluster = TestCluster::start().await.unwrap();
     let client = cluster.client();
     let ids = Vec::from_iter((0..1_100).map(|id| id.to_string()));
     let creations = ids.iter().map(|id| client.create("lifecycle", ()).id(id).into_future());
@@ -221,7 +222,7 @@ async fn more_calls_than_fit_into_a_request_get_their_own_answers() {
 
 #[tokio::test]
 async fn a_repeated_write_and_wait_sees_a_state_that_was_passed() {
-    let cluster = cluster().start().await.unwrap();
+    let cluster = TestCluster::start().await.unwrap();
     let client = cluster.client();
     let create = || client.create("lifecycle", ()).key("k").and_wait().max_wait(Duration::ZERO);
     let first = create().state("Running").await.unwrap();

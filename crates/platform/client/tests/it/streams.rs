@@ -3,13 +3,14 @@
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use quorate_api::storage::StorageChange;
-use quorate_client::{Client, Task, TestCluster, Worker, Write};
+use quorate_client::{Client, Task, Worker, Write};
+use quorate_server::TestCluster;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::fake::FakeServer;
-use crate::support::{DEADLINE, client, cluster, problem, reply};
+use crate::support::{DEADLINE, client, problem, reply};
 
 const CHAT: &str = r#"
 format = 1
@@ -26,7 +27,7 @@ states.Closed = { type = "final", commit = true }
 "#;
 
 async fn start() -> TestCluster {
-    let cluster = cluster().start().await.expect("the server starts");
+    let cluster = TestCluster::start().await.expect("the server starts");
     cluster.client().apply("chat", CHAT).await.expect("the definition is valid");
     cluster.client().create("chat", ()).id("1").await.expect("the id is new");
     cluster

@@ -3,9 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_client::{
-    Client, ClientConfig, Endpoint, RetryPolicy, TestCluster, TestClusterBuilder,
-};
+use quorate_client::{Client, ClientConfig, Endpoint, RetryPolicy};
 
 use crate::fake::{FakeServer, Step};
 
@@ -43,10 +41,6 @@ pub(crate) fn config_of(addresses: &[SocketAddr]) -> ClientConfig {
     config.max_response_bytes = 1024;
     config.generate_keys = false;
     config
-}
-
-pub(crate) fn cluster() -> TestClusterBuilder {
-    TestCluster::builder().binary(quorate_e2e::quorate().expect("the server builds"))
 }
 
 pub(crate) fn reply(status: u16, body: &str) -> Step {

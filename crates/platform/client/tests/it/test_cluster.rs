@@ -2,51 +2,25 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_client::{Client, ErrorKind, RetryPolicy, Task, TaskError, TestCluster};
-
-use crate::support::cluster;
+use quorate_client::{Task, TaskError};
+use quorate_server::TestCluster;
 
 #[tokio::test]
 async fn a_test_cluster_ends_when_it_is_dropped() {
-    let cluster = cluster().nodes(3).start().await.unwrap();
-    assert_eq!(cluster.client().endpoints().len(), 3);
-    cluster.client().create("lifecycle", ()).id("1").await.unwrap();
-    let client = Client::new(cluster.config().with_retry(RetryPolicy::never())).unwrap();
+    let cluster = TestCluster::builder().nodes(3).start().await.unwrap();
+    let client = cluster.client().clone();
+    assert_eq!(client.cluster().await.unwrap().members.len(), 3);
     drop(cluster);
-    // The server of another test may have got the port.
-    let kind = client.get("lifecycle", "1").await.unwrap_err().kind();
-    assert!(matches!(kind, ErrorKind::Unavailable | ErrorKind::NotFound), "{kind:?}");
+    let error = client.get("lifecycle", "1").await.unwrap_err();
+    assert!(error.to_string().ends_with("has stopped"), "{error}");
 }
 
 #[tokio::test]
 async fn a_test_cluster_says_why_it_did_not_start() {
-    let error = TestCluster::builder().binary("no-such-server").start().await.unwrap_err();
-    assert!(error.to_string().contains("QUORATE_BIN"), "{error}");
-    let error = cluster().nodes(0).start().await.unwrap_err();
-    assert!(error.to_string().contains("--nodes"), "{error}");
-}
-
-/// Runs itself in a second process, which exits without dropping its cluster.
-#[tokio::test]
-async fn a_test_cluster_ends_with_its_process() {
-    const IS_CHILD: &str = "ABANDON_TEST_CLUSTER";
-    if std::env::var_os(IS_CHILD).is_some() {
-        let _cluster = TestCluster::start().await.unwrap();
-        assert!(std::env::temp_dir().read_dir().unwrap().next().is_some());
-        std::process::exit(42);
-    }
-    let directory = tempfile::tempdir().unwrap();
-    let child = std::process::Command::new(std::env::current_exe().unwrap())
-        .arg("a_test_cluster_ends_with_its_process")
-        .env(IS_CHILD, "1")
-        .env("QUORATE_BIN", quorate_e2e::quorate().unwrap())
-        .env("TMPDIR", directory.path())
-        .output()
-        .unwrap();
-    assert_eq!(child.status.code(), Some(42), "{child:?}");
-    // The data is removed only after the server has exited.
-    let is_empty = || directory.path().read_dir().unwrap().next().is_none();
-    quorate_e2e::wait_until("the data is removed", is_empty).unwrap();
+    let error = TestCluster::builder().nodes(0).start().await.unwrap_err();
+    assert!(error.to_string().contains("1 to 9 nodes"), "{error}");
+    let error = TestCluster::builder().test_clock("soon").start().await.unwrap_err();
+    assert!(error.to_string().contains("2020 to 2199"), "{error}");
 }
 
 #[tokio::test]
@@ -60,7 +34,8 @@ async fn timers_and_handlers_take_turns_while_the_clock_advances() {
         states.Idle.after.1d = "Busy"
         states.Busy.invoke = { task = "work", onDone = "Idle" }
     "#;
-    let cluster = cluster().nodes(3).test_clock("2020-01-01T00:00:00Z").start().await.unwrap();
+    let builder = TestCluster::builder().nodes(3).test_clock("2020-01-01T00:00:00Z");
+    let cluster = builder.start().await.unwrap();
     let client = cluster.client();
     let clock = client.test_clock();
     let start = UNIX_EPOCH + Duration::from_secs(1_577_836_800);

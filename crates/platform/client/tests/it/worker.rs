@@ -10,13 +10,14 @@ use quorate_api::task::{
     self, LeaseStatus, Renewal, Report, ReportStatus, TaskStatus, UpdateTaskQueue,
 };
 use quorate_client::{
-    Client, ErrorKind, Task, TaskError, TaskType, TestCluster, WaitOutcome, WorkerError, Write,
+    Client, ErrorKind, Task, TaskError, TaskType, WaitOutcome, WorkerError, Write,
 };
+use quorate_server::TestCluster;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{DEADLINE, cluster};
+use crate::support::DEADLINE;
 
 const JOB: &str = r#"
 format = 1
@@ -31,7 +32,7 @@ states.Done.type = "final"
 
 /// Starts a server with a job for each id.
 async fn start(ids: impl IntoIterator<Item = impl ToString>) -> TestCluster {
-    let cluster = cluster().start().await.expect("the server starts");
+    let cluster = TestCluster::start().await.expect("the server starts");
     let client = cluster.client();
     client.apply("job", JOB).await.expect("the definition is valid");
     let jobs = ids.into_iter().map(|id| client.create("job", ()).id(id.to_string()));

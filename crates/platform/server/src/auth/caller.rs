@@ -19,8 +19,8 @@ use crate::service::now_ms;
 /// An authenticated principal.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    /// Only the names of nodes contain a space, as in `node 3`. Only those of people contain a `#`,
-    /// as in `https://login.example.com#24400320`.
+    /// Only the names of nodes and of the clients in their processes contain a space, as in `node 3`.
+    /// Only those of people contain a `#`, as in `https://login.example.com#24400320`.
     pub(crate) name: Arc<str>,
     /// The readable name of a person. It is not unique, and may change.
     pub(crate) display_name: Option<String>,
@@ -50,6 +50,12 @@ impl Caller {
             token,
             lookup_error: None,
         }
+    }
+
+    /// The client in the server's own process. It is an operator, because that process holds the
+    /// node's key anyway. Its name is the same on all nodes, so that they share its request ids.
+    pub(crate) fn in_process() -> Self {
+        Caller::new("embedded client", vec![Grant::operator()], None)
     }
 
     pub(crate) fn is_node(&self) -> bool {

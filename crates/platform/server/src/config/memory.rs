@@ -6,6 +6,8 @@ use super::{ConfigError, LimitSettings};
 
 /// The default of `limits.memory` wherever that much is available, in bytes.
 const DEFAULT_MEMORY_BYTES: u64 = 1 << 30;
+/// The default of `limits.memory` in a program that the server shares the host with, in bytes.
+pub(crate) const EMBEDDED_MEMORY_BYTES: u64 = 256 << 20;
 /// Below this, the caches are a small part of what the process needs anyway.
 const MIN_USEFUL_MEMORY_BYTES: u64 = 128 << 20;
 /// A smaller number was surely meant as MiB or GiB.
@@ -17,8 +19,8 @@ const MAX_QUEUE_BYTES: usize = 256 << 20;
 
 impl LimitSettings {
     /// Sets `memory`, if it is unset, from the limit of this process's control group or the memory
-    /// of the host.
-    pub(crate) fn detect_memory(&mut self) {
+    /// of the host. Call it only in a program that does nothing but run the server.
+    pub fn detect_memory(&mut self) {
         let bytes = *self.memory.get_or_insert_with(|| {
             let mut system = System::new();
             system.refresh_memory();

@@ -21,6 +21,7 @@ mod validate;
 mod value;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use quorate::ClusterId;
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,7 @@ use serde::{Deserialize, Serialize};
 pub use self::error::{ConfigError, InvalidSetting};
 pub(crate) use self::identity::host_and_port;
 pub use self::load::{Origin, Override};
+pub(crate) use self::memory::EMBEDDED_MEMORY_BYTES;
 pub use self::reference::EffectiveSetting;
 pub use self::sections::{
     AccessSettings, AdvertiseSettings, BackupSettings, ClusterSettings, LimitSettings,
@@ -96,6 +98,20 @@ pub struct ServerConfig {
 const CHECKPOINT_COMMANDS: u64 = 250_000;
 
 impl ServerConfig {
+    /// Returns the settings of a single node that shares its host with your program.
+    ///
+    /// It has no listener for clients, listens for peers on a free loopback port, and uses log
+    /// segments of 8 MiB and a watermark (`storage.reserved_space`) of 64 MiB.
+    pub fn embedded(data_dir: impl Into<PathBuf>) -> ServerConfig {
+        let mut config = ServerConfig::default();
+        config.node.data_dir = data_dir.into();
+        config.listen.api = "off".to_owned();
+        config.listen.peer = "127.0.0.1:0".to_owned();
+        config.limits.segment_bytes = 8 << 20;
+        config.storage.reserved_space = Some(64 << 20);
+        config
+    }
+
     /// Returns the settings of the underlying [`quorate::Node`].
     pub fn node_config(&self) -> quorate::Config {
         let ServerConfig { node, storage, limits, timeouts, reads, .. } = self;

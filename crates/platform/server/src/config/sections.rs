@@ -94,8 +94,9 @@ pub struct MemberSettings {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ListenSettings {
-    /// The `host:port` to listen on for clients. Port 0 picks a free port. If `cluster.members` has
-    /// a client address for this node, that is the default.
+    /// The `host:port` to listen on for clients. Port 0 picks a free port, and with `off` only
+    /// clients in the same process reach the node. If `cluster.members` has a client address for
+    /// this node, that is the default.
     pub api: String,
     /// The `host:port` to listen on for other nodes. If `cluster.members` lists this node, its peer
     /// address is the default.
@@ -106,6 +107,12 @@ pub struct ListenSettings {
     pub hosts: Vec<String>,
     /// Allows listening on non-loopback addresses without TLS.
     pub insecure: bool,
+}
+
+impl ListenSettings {
+    pub(crate) fn has_api(&self) -> bool {
+        self.api != "off"
+    }
 }
 
 impl Default for ListenSettings {
@@ -292,7 +299,7 @@ impl Default for BackupSettings {
 pub struct LimitSettings {
     /// The memory for which the node sizes its caches and buffers. It is not a hard limit, and may
     /// differ between nodes. If unset, the memory of the container or the host, from 128 MiB up to
-    /// 1 GiB.
+    /// 1 GiB; inside another program, 256 MiB.
     #[serde(with = "OptionalSize")]
     pub memory: Option<u64>,
     /// Maximum number of client connections. Lowered automatically to fit the open file limit.

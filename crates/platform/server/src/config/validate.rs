@@ -120,7 +120,15 @@ impl ServerConfig {
             );
             errors.check(key, host_and_port(address));
         }
-        errors.check("listen.api", self.check_listen_address(&self.listen.api));
+        if self.listen.has_api() {
+            errors.check("listen.api", self.check_listen_address(&self.listen.api));
+        } else {
+            errors.require(
+                self.advertise.api.is_none() && member.is_none_or(|member| member.api.is_none()),
+                "listen.api",
+                "is off, so remove this node's client address from advertise.api and cluster.members",
+            );
+        }
         errors.check("listen.peer", self.check_listen_address(&self.listen.peer));
     }
 

@@ -81,6 +81,12 @@ impl AllowedHosts {
         )
     }
 
+    /// Also allows `authority`, which is `host` or `host:port`.
+    pub(crate) fn with(mut self, authority: &str) -> Self {
+        self.0.insert(host_of(authority));
+        self
+    }
+
     /// IP addresses are safe because DNS rebinding needs a name. A request without a host does not
     /// come from a browser.
     fn check(&self, request: &Request) -> Result<()> {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
@@ -82,9 +83,18 @@ async fn authenticate(
     connection: &Connection,
     head: &Parts,
 ) -> Result<Option<Caller>> {
-    let Access::Authenticated(certificate) = &connection.access else { return Ok(None) };
-    let caller = service.auth.authenticate(certificate.as_ref(), &head.headers).await.inspect_err(
-        |error| {
+    let certificate = match &connection.access {
+        Access::Open => return Ok(None),
+        Access::InProcess if !head.headers.contains_key(AUTHORIZATION) => {
+            let caller = Caller::in_process();
+            connection.identify(ClientId::Principal(Arc::clone(&caller.name)));
+            return Ok(Some(caller));
+        }
+        Access::InProcess => None,
+        Access::Authenticated(certificate) => certificate.as_ref(),
+    };
+    let caller =
+        service.auth.authenticate(certificate, &head.headers).await.inspect_err(|error| {
             if error.code() == ProblemCode::Unauthenticated {
                 let method = head.method.as_str();
                 let path = head.uri.path();
@@ -96,8 +106,7 @@ async fn authenticate(
                     allowed: false,
                 });
             }
-        },
-    )?;
+        })?;
     connection.identify(ClientId::Principal(Arc::clone(&caller.name)));
     Ok(Some(caller))
 }

@@ -4,6 +4,7 @@
 //! their number, and deadlines for clients that stop reading.
 
 use std::io;
+use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +19,9 @@ use hyper_util::server::conn::auto;
 use prometheus_client::metrics::gauge::Gauge;
 use quorate_api::problem::{self, Problem, ProblemCode};
 use quorate_tls::{Holder, Stream, Tls};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::task::TaskTracker;
 
@@ -87,6 +88,25 @@ impl Acceptor {
             tls,
             protocol,
             unauthenticated: Quota::new(2 * MAX_UNAUTHENTICATED_BYTES),
+        }
+    }
+
+    /// Serves the clients in this process until the server shuts down. Each of their connections
+    /// carries one request and no socket, so `limits.max_requests` is their only limit.
+    pub(crate) async fn run_in_process(
+        self,
+        mut pipes: mpsc::Receiver<DuplexStream>,
+        tasks: TaskTracker,
+    ) {
+        let this = Arc::new(self);
+        let access = if this.tls.is_some() { Access::InProcess } else { Access::Open };
+        let source = ClientId::from_address(Ipv4Addr::UNSPECIFIED.into());
+        while let Some(Some(pipe)) = this.service.stopping.run_until_cancelled(pipes.recv()).await {
+            let mut connection = Connection::new(Arc::clone(&this.service.memory), access.clone());
+            connection.source = source.clone();
+            let occupant = Occupant::new(source.clone());
+            let this = Arc::clone(&this);
+            tasks.spawn(async move { this.serve(pipe, Arc::new(connection), &occupant).await });
         }
     }
 
@@ -202,7 +222,12 @@ impl Acceptor {
         tracing::info!(holder = %certificate.holder, %reason, "closed a client connection");
     }
 
-    async fn serve(&self, stream: Stream, connection: Arc<Connection>, occupant: &Occupant) {
+    async fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        connection: Arc<Connection>,
+        occupant: &Occupant,
+    ) {
         let service = service_fn(|request: hyper::Request<Incoming>| {
             // Without credentials, a complete request is all that tells a client from a silent
             // socket.

@@ -30,6 +30,9 @@ pub(crate) enum Access {
     Open,
     /// Requests need this certificate or a token, except on public routes.
     Authenticated(Option<PeerCertificate>),
+    /// The server has certificates, and the client is in its process. Requests are those of an
+    /// operator, unless they have a token.
+    InProcess,
 }
 
 #[derive(Debug)]

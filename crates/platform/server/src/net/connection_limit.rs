@@ -34,6 +34,12 @@ pub(crate) struct Occupant {
     pub(crate) evicted: CancellationToken,
 }
 
+impl Occupant {
+    pub(crate) fn new(source: ClientId) -> Occupant {
+        Occupant { source, connection: OnceLock::new(), evicted: CancellationToken::new() }
+    }
+}
+
 /// The right to keep one socket open. Drop it only after the socket.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
@@ -68,11 +74,7 @@ impl ConnectionLimit {
                 Arc::clone(&self.permits).acquire_owned().await.ok()?
             }
         };
-        let occupant = Arc::new(Occupant {
-            source,
-            connection: OnceLock::new(),
-            evicted: CancellationToken::new(),
-        });
+        let occupant = Arc::new(Occupant::new(source));
         self.open().insert(number, Arc::clone(&occupant));
         Some(ConnectionPermit { limit: Arc::clone(self), number, occupant, _permit: permit })
     }
@@ -139,14 +141,10 @@ fn choose_victim(
     idle.map(|(_, number)| number).or_else(newest_of_greedy).or(oldest_anonymous)
 }
 
-/// Raises the soft limit on open files to the hard limit. Returns how many client connections fit
-/// beside the reserve, at most `wanted`.
+/// Returns how many client connections the limit on open files allows beside the reserve, at most
+/// `wanted`.
 pub(crate) fn connection_capacity(wanted: usize) -> Result<usize, ConfigError> {
-    let limit = rlimit::increase_nofile_limit(u64::MAX).or_else(|error| {
-        tracing::warn!(%error, "cannot raise the limit on open files");
-        rlimit::Resource::NOFILE.get_soft()
-    });
-    let limit = limit.map_err(|error| {
+    let limit = rlimit::Resource::NOFILE.get_soft().map_err(|error| {
         ConfigError::other(format!("cannot read the limit on open files: {error}"))
     })?;
     let available = usize::try_from(limit).unwrap_or(usize::MAX).saturating_sub(RESERVED_FILES);

@@ -128,7 +128,8 @@ async fn the_server_stops_when_its_node_stops() {
     assert!(matches!(cause, quorate::NodeError::Stopped), "{cause}");
     // After its node has stopped, the server must close its listening socket. Wait until
     // connections are refused.
-    until(async || tokio::net::TcpStream::connect(server.api_address()).await.is_err()).await;
+    until(async || tokio::net::TcpStream::connect(server.api_address().unwrap()).await.is_err())
+        .await;
 }
 
 #[tokio::test]

@@ -83,6 +83,11 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
     }
     let _telemetry = init_telemetry(&config, integrations())
         .map_err(|error| CliError::usage(error.to_string()))?;
+    // This process runs only the server, so that may use all its memory and file descriptors.
+    config.limits.detect_memory();
+    if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
+        warn(&format!("cannot raise the limit on open files: {error}"));
+    }
     let scheme = if config.tls.certs.is_some() { "https" } else { "http" };
     let skipped = config.node.skip.clone();
     // A node that joins may wait for its cluster for a long time.
@@ -93,9 +98,9 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
         () = signals.stop() => return Ok(Exit::Ok),
     };
     if !args.attached {
-        let api = running.api_address();
+        let api = running.api_address().map_or("off".to_owned(), |api| format!("{scheme}://{api}"));
         let peer = running.peer_address();
-        note(&format!("quorate server: clients {scheme}://{api}, peers {peer}"));
+        note(&format!("quorate server: clients {api}, peers {peer}"));
     }
     let failed = loop {
         tokio::select! {

@@ -170,7 +170,8 @@ impl StreamReader {
         let mut failures = 0;
         loop {
             match self.request.clone().wait(FOLLOW_WAIT).await {
-                Err(ClientError::NotAccepted { .. }) if started.elapsed() < patience => {}
+                Err(ClientError::NotAccepted { .. })
+                    if started.elapsed() < patience && !client.has_stopped() => {}
                 result => return result,
             }
             failures += 1;

@@ -315,6 +315,7 @@ impl Watch {
         let max_attempts = self.client.retry_policy().max_attempts;
         if (self.endpoint.is_none() && self.failed_rounds >= max_attempts)
             || since.elapsed() >= self.client.reconnect_timeout()
+            || self.client.has_stopped()
         {
             let per_round = u32::try_from(endpoints.len()).unwrap_or(u32::MAX);
             let attempts = per_round.saturating_mul(std::mem::take(&mut self.failed_rounds));

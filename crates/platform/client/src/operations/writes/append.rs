@@ -45,7 +45,7 @@ impl Client {
 #[derive(Clone, Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Append {
-    pub(super) draft: Draft,
+    pub(crate) draft: Draft,
     pub(super) fields: AppendFields,
 }
 

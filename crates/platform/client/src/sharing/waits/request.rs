@@ -85,7 +85,8 @@ impl Request {
         }
         // A new wait has as many attempts as any call. One that has begun outlasts an outage.
         let error = attempts.give_up();
-        for waiter in waiters.iter().filter(|waiter| !waiter.was_examined()) {
+        for waiter in waiters.iter().filter(|waiter| !waiter.was_examined() || client.has_stopped())
+        {
             waiter.finish(self.lanes(), Err(error.clone()));
         }
         sleep(signals.pause().unwrap_or(client.retry_policy().max_delay)).await;

@@ -101,9 +101,12 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
     let cluster = Cluster::new(3).start().await;
     let create = async |id: &str| cluster.create("lifecycle", id).await;
     create("before").await;
-    let mut watch = Watch::open(cluster.servers[1].api_address(), "").await;
-    let mut of_one =
-        Watch::open(cluster.servers[2].api_address(), "machine=lifecycle&id=7&state=Running").await;
+    let mut watch = Watch::open(cluster.servers[1].api_address().unwrap(), "").await;
+    let mut of_one = Watch::open(
+        cluster.servers[2].api_address().unwrap(),
+        "machine=lifecycle&id=7&state=Running",
+    )
+    .await;
     for id in 0..20 {
         create(&id.to_string()).await;
     }
@@ -125,7 +128,8 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
             );
         }
         last = watch.last;
-        watch = Watch::open(cluster.servers[node].api_address(), &format!("from={last}")).await;
+        watch = Watch::open(cluster.servers[node].api_address().unwrap(), &format!("from={last}"))
+            .await;
     }
     let expected: Vec<String> = (0..20).chain([7]).map(|id| id.to_string()).collect();
     assert_eq!(seen, expected);
@@ -162,7 +166,7 @@ async fn a_filter_with_an_unknown_machine_or_state_is_refused() {
 #[tokio::test]
 async fn a_watch_can_resume_after_its_machine_was_deleted() {
     let cluster = Cluster::one().await;
-    let address = cluster.servers[0].api_address();
+    let address = cluster.servers[0].api_address().unwrap();
     let mut watch = Watch::open(address, "").await;
     cluster.define("door", DOOR).await;
     assert_eq!(watch.next().await.unwrap()["outcome"], "defined");

@@ -35,6 +35,7 @@ pub(crate) fn settings(data_dir: &Path) -> ServerConfig {
     config.node.data_dir = data_dir.to_owned();
     config.listen.api = "127.0.0.1:0".to_owned();
     config.listen.peer = "127.0.0.1:0".to_owned();
+    config.limits.memory = Some(1 << 30);
     config.limits.segment_bytes = 4 << 20;
     config.storage.reserved_space = Some(0);
     config.timeouts.proposal = Duration::from_secs(60);
@@ -162,7 +163,7 @@ impl Cluster {
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
-        self.servers[0].api_address()
+        self.servers[0].api_address().unwrap()
     }
 
     pub(crate) fn service(&self) -> &Service {

@@ -65,7 +65,11 @@ impl Cluster {
 
 impl H2 {
     pub(crate) async fn plain(server: &RunningServer) -> H2 {
-        H2::over(Stream::Plain(TcpStream::connect(server.api_address()).await.unwrap()), None).await
+        H2::over(
+            Stream::Plain(TcpStream::connect(server.api_address().unwrap()).await.unwrap()),
+            None,
+        )
+        .await
     }
 
     async fn over(stream: Stream, token: Option<&'static str>) -> H2 {

@@ -38,7 +38,7 @@ impl Cluster {
 
     /// Sends a request to one server and checks that the response is well-formed; see [`json_of`].
     pub(crate) async fn check_on(&self, server: usize, ask: TestRequest) -> (u16, Value) {
-        let response = send(self.servers[server].api_address(), ask.clone()).await;
+        let response = send(self.servers[server].api_address().unwrap(), ask.clone()).await;
         json_of(&ask, &response)
     }
 
@@ -97,7 +97,7 @@ impl Cluster {
 
     /// Sends a batch to one server, and returns the responses without the end line.
     pub(crate) async fn run_batch(&self, server: usize, batch: TestRequest) -> Vec<Value> {
-        let response = send(self.servers[server].api_address(), batch).await;
+        let response = send(self.servers[server].api_address().unwrap(), batch).await;
         assert_eq!(response.status, 200, "{response:?}");
         let text = std::str::from_utf8(&response.body).unwrap();
         let mut lines: Vec<Value> = text.lines().map(|line| line.parse().unwrap()).collect();

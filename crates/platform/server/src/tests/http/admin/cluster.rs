@@ -73,7 +73,7 @@ async fn the_status_names_every_node_and_each_that_is_down() {
     assert_eq!(members.len(), 3, "{response}");
     let listed = &cluster.configs[0].cluster.members;
     for ((member, server), listed) in members.iter().zip(&cluster.servers).zip(listed) {
-        assert_eq!(member["api"], server.api_address().to_string());
+        assert_eq!(member["api"], server.api_address().unwrap().to_string());
         assert_eq!(member["peer"], listed.peer);
         assert_eq!(
             (&member["voter"], &member["version"]),

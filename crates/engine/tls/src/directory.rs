@@ -38,8 +38,6 @@ pub(crate) struct NodeConfigs {
     pub(crate) from_nodes: Arc<ServerConfig>,
     /// The TLS configuration for connections to other nodes.
     pub(crate) to_nodes: Arc<ClientConfig>,
-    /// The TLS configuration for requests to the API of other nodes.
-    pub(crate) to_node_apis: ClientTls,
     /// The TLS configuration for connections from clients.
     pub(crate) from_clients: Arc<ServerConfig>,
 }
@@ -252,27 +250,21 @@ impl NodeConfigs {
             let builder = builder.map_err(config_error)?.with_client_cert_verifier(verifier);
             builder.with_single_cert(own_chain.clone(), own_key.clone_key()).map_err(config_error)
         };
-        let client = |verifier: Arc<dyn ServerCertVerifier>| {
-            let builder =
-                ClientConfig::builder_with_provider(provider()).with_protocol_versions(TLS13_ONLY);
-            let builder = builder
-                .map_err(config_error)?
-                .dangerous()
-                .with_custom_certificate_verifier(verifier);
-            builder
-                .with_client_auth_cert(own_chain.clone(), own_key.clone_key())
-                .map_err(config_error)
-        };
         let api = Arc::new(ApiVerifier { trust: Arc::clone(&trust), domain: own.domain.clone() });
-        let mut from_clients = server(rustls::ALL_VERSIONS, Arc::clone(&api) as _)?;
+        let mut from_clients = server(rustls::ALL_VERSIONS, api)?;
         from_clients.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let mut to_nodes = client(Arc::clone(&trust) as _)?;
+        let mut to_nodes = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(TLS13_ONLY)
+            .map_err(config_error)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::clone(&trust) as _)
+            .with_client_auth_cert(own_chain.clone(), own_key.clone_key())
+            .map_err(config_error)?;
         to_nodes.enable_sni = false;
         Ok(NodeConfigs {
             expiry: trust.expiry(&own_chain, &certificates(&files.ca, CA_FILE)?, now),
             from_nodes: Arc::new(server(TLS13_ONLY, Arc::clone(&trust.clients))?),
             to_nodes: Arc::new(to_nodes),
-            to_node_apis: ClientTls::fixed(client(api)?),
             from_clients: Arc::new(from_clients),
             files,
             own,
@@ -369,7 +361,7 @@ pub(crate) fn holder_in(chain: &[CertificateDer<'_>], domain: &str) -> Result<Ho
     Ok(name.holder)
 }
 
-/// Verifies the certificates on API connections, including their names. Rejecting a name during the
+/// Verifies the certificates of clients, including their names. Rejecting a name during the
 /// handshake sends the other side an alert, so it knows that no request was read.
 #[derive(Debug)]
 struct ApiVerifier {
@@ -399,48 +391,6 @@ impl ClientCertVerifier for ApiVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.trust.clients.verify_client_cert(own, others, now)?;
         holder_in(std::slice::from_ref(own), &self.domain).map(|_| verified).map_err(rejected)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.trust.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.trust.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trust.supported_verify_schemes()
-    }
-}
-
-/// Accepts any node of the domain, at any address.
-impl ServerCertVerifier for ApiVerifier {
-    fn verify_server_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        address: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let verified = self.trust.verify_server_cert(own, others, address, ocsp, now)?;
-        match holder_in(std::slice::from_ref(own), &self.domain).map_err(rejected)? {
-            Holder::Node(_) => Ok(verified),
-            client @ Holder::Client(_) => {
-                Err(rejected(format!("the certificate is for {client}, not for a node")))
-            }
-        }
     }
 
     fn verify_tls12_signature(

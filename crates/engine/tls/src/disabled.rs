@@ -7,7 +7,7 @@ use std::io;
 
 use tokio::net::TcpStream;
 
-use crate::{Expiry, Holder, Stream, TlsError, TlsFailure};
+use crate::{Expiry, Holder, Name, Stream, TlsError, TlsFailure};
 
 #[derive(Clone, Debug)]
 pub struct Tls(Infallible);
@@ -20,6 +20,10 @@ pub struct PeerCertificate {
 
 impl Tls {
     pub fn expiry(&self) -> Expiry {
+        match self.0 {}
+    }
+
+    pub fn name(&self) -> Name {
         match self.0 {}
     }
 

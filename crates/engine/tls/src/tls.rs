@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::directory::{ClientTls, Files, ISSUERS, NodeConfigs, describe, holder_in, tls_failure};
+use crate::directory::{Files, ISSUERS, NodeConfigs, describe, holder_in, tls_failure};
 use crate::name::{Holder, Name};
 use crate::stream::Stream;
 use crate::types::{Expiry, TlsError};
@@ -52,13 +52,6 @@ impl Tls {
     /// When the certificates in use expire.
     pub fn expiry(&self) -> Expiry {
         self.loaded.borrow().expiry
-    }
-
-    /// The settings for requests to the API of another node. As on peer connections, the other side
-    /// must be a node of this domain and its host name is not checked, so certificates keep working
-    /// when nodes move. Later reloads do not affect the result.
-    pub fn api_client(&self) -> ClientTls {
-        self.loaded.borrow().to_node_apis.clone()
     }
 
     /// Checks that the loaded certificate was issued to node `id`.

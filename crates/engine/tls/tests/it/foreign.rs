@@ -165,30 +165,6 @@ fn the_expiry_is_that_of_the_certificate_and_of_the_ca_that_signed_it() {
     assert_eq!((expiry.certificate_s, expiry.ca_s), (start_of(2080), start_of(2060)));
 }
 
-#[tokio::test]
-async fn the_api_client_accepts_nodes_at_any_address_and_nobody_else() {
-    let ca = ForeignCa::new();
-    let config =
-        Tls::open(&ca.issue(NODE, BOTH)).expect("a usable certificate").api_client().config();
-    let connector = TlsConnector::from(Arc::new(config));
-    for (uri, expected) in [
-        ("quorate://orders/node/2", None),
-        ("quorate://jobs/node/2", Some("the certificate is for the domain jobs, not orders")),
-        (
-            "quorate://orders/client/alice",
-            Some("the certificate is for client alice, not for a node"),
-        ),
-    ] {
-        let acceptor = acceptor(&ca.issue(uri, BOTH), &rustls::version::TLS13);
-        let (near, far) = pair().await;
-        let moved = ServerName::try_from("10.1.2.3").expect("an address");
-        let (_accepted, connected) =
-            tokio::join!(acceptor.accept(far), connector.connect(moved, near));
-        let reason = connected.err().map(|error| tls_failure(&error).expect("a TLS error").reason);
-        assert_eq!(reason.as_deref(), expected);
-    }
-}
-
 /// A server with the certificate in `dir` whose only key exchange group is P-384.
 fn acceptor(dir: &Path, version: &'static rustls::SupportedProtocolVersion) -> TlsAcceptor {
     #[expect(deprecated, reason = "the provider that Quorate uses")]

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use quorate::testing::TestCluster;
-use quorate::{BoxError, Context, Json, Node, SerdeStateMachine};
+use quorate::{BoxError, Context, Json, ProposeError, SerdeStateMachine};
 use quorate_sim::{Rng, Simulation};
 use serde::{Deserialize, Serialize};
 
@@ -63,10 +63,12 @@ mod second {
             2
         }
 
-        fn apply(&mut self, context: &Context, Json(deposit): Json<Deposit>) -> u64 {
-            if context.level >= 2
-                && let Some(note) = deposit.note
-            {
+        fn required_level(Json(deposit): &Json<Deposit>) -> u16 {
+            if deposit.note.is_some() { 2 } else { 1 }
+        }
+
+        fn apply(&mut self, _: &Context, Json(deposit): Json<Deposit>) -> u64 {
+            if let Some(note) = deposit.note {
                 self.notes.insert(deposit.account, note);
             }
             let balance = self.balances.entry(deposit.account).or_default();
@@ -75,21 +77,15 @@ mod second {
         }
     }
 
-    async fn deposit(node: &Node<Bank>, deposit: Deposit) -> Result<u64, BoxError> {
-        if deposit.note.is_some() && node.status().feature_level < Some(2) {
-            return Err("notes are not available until the upgrade is complete".into());
-        }
-        Ok(node.propose(Json(deposit)).await?)
-    }
-
     #[tokio::test]
     async fn a_note_is_refused_while_it_would_not_be_stored() -> Result<(), BoxError> {
         let mut cluster = TestCluster::new(1, Bank::default)?;
         cluster.config_mut().max_feature_level = Some(1);
         let node = cluster.start_all().await?.remove(0);
-        let with_note = |note| Deposit { account: 1, cents: 5, note };
-        assert!(deposit(&node, with_note(Some("rent".into()))).await.is_err());
-        assert_eq!(deposit(&node, with_note(None)).await?, 5);
+        let with_note = |note| Json(Deposit { account: 1, cents: 5, note });
+        let early = node.propose(with_note(Some("rent".into()))).await;
+        assert_eq!(early, Err(ProposeError::LevelTooLow { required: 2, level: 1 }));
+        assert_eq!(node.propose(with_note(None)).await?, 5);
         Ok(())
     }
 

@@ -33,8 +33,8 @@ const UNREPRESENTABLE: &str = "JSON cannot represent the value";
 ///
 /// Commands stay in the log across upgrades, and two releases read them during one. Give each new
 /// field a `#[serde(default)]`, and do not rename fields. A node stops at a committed command that
-/// it cannot decode, so only propose a new variant after the feature level has risen (see
-/// `docs/guides/second-release.md`).
+/// it cannot decode, so give a new variant a
+/// [`required_level`](crate::StateMachine::required_level).
 ///
 /// Nodes compare replies, and recognize retries, by their bytes. So use `BTreeMap` and `BTreeSet` in
 /// commands and replies, rather than hash tables.

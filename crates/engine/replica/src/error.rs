@@ -1,6 +1,6 @@
 //! Errors of proposals and reads.
 
-use quorate_raft::types::NodeId;
+use quorate_raft::types::{NodeId, Term};
 
 use crate::state_machine::DecodeError;
 
@@ -84,6 +84,25 @@ pub enum ProposeError {
     /// command of a group never gets this error.
     #[error("the log entry of its group was full: the command was not applied")]
     EntryFull,
+    /// The cluster has not reached the command's
+    /// [`required_level`](crate::state_machine::StateMachine::required_level). Propose it again
+    /// after the upgrade, with the same request id if it has one.
+    #[error("the command needs feature level {required}, but the cluster is at level {level}")]
+    LevelTooLow {
+        /// The feature level that the command needs.
+        required: u16,
+        /// The feature level of the cluster.
+        level: u16,
+    },
+    /// The proposal is bound to a term that has ended. No attempt that is bound to that term was or
+    /// will be applied, and the request id remains unused.
+    #[error("the proposal is bound to term {}, but term {} has begun", expected.0, current.0)]
+    TermChanged {
+        /// The term of the proposal.
+        expected: Term,
+        /// The term in which it entered the log.
+        current: Term,
+    },
     /// The node is shutting down or has failed.
     #[error("the node has stopped{}", if *.sent { ": the outcome is unknown" } else { "" })]
     Stopped {
@@ -104,6 +123,8 @@ impl ProposeError {
             | ProposeError::IdempotencyConflict
             | ProposeError::InvalidCommand(_)
             | ProposeError::EntryFull
+            | ProposeError::LevelTooLow { .. }
+            | ProposeError::TermChanged { .. }
             | ProposeError::Stopped { sent: false } => WasApplied::No,
             ProposeError::TimedOut
             | ProposeError::RequestIdExpired

@@ -13,7 +13,7 @@ pub(crate) enum Origin {
     Local(Ticket),
     /// A peer that believes this node is the leader.
     Peer(NodeId, Ticket),
-    /// This node, opening its own session.
+    /// This node, opening its own session or asking for the feature level.
     Node,
 }
 

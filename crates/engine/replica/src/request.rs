@@ -1,6 +1,7 @@
 //! Request ids, and the envelope in which a command is sent and logged.
 
 use bytes::Bytes;
+use quorate_raft::types::Term;
 
 /// Makes a proposal idempotent: a retry with the same id gets the first attempt's reply and is not
 /// applied again.
@@ -65,6 +66,9 @@ pub enum CommandKind {
     /// Makes every node with its state on disk take a checkpoint at exactly this entry. The body is
     /// one byte, a [`Maintenance`]. The reply is the index of the entry, as a little-endian `u64`.
     Maintenance,
+    /// Asks for the state machine's feature level at this entry. The body is empty, and the reply is
+    /// a little-endian `u64`.
+    QueryLevel,
 }
 
 /// What all nodes do with the checkpoint of a [`CommandKind::Maintenance`] entry (ADR 83).
@@ -112,6 +116,12 @@ pub struct CommandEnvelope {
     /// Whether a node generated the request id because the caller gave none. The state machine does
     /// not see a generated id.
     pub node_session: bool,
+    /// The last term in which the command may enter the log. In an entry of a later term, the applier
+    /// refuses it.
+    pub term: Option<Term>,
+    /// The feature level that the command needs; 0 and 1 mean any. It is not encoded, because the
+    /// proposing node sends the command only once the cluster has that level.
+    pub required_level: u16,
     /// The encoded command of the application.
     pub body: Bytes,
 }

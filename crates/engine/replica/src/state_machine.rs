@@ -77,6 +77,15 @@ pub trait StateMachine: Send + 'static {
         MIN_FEATURE_LEVEL
     }
 
+    /// Returns the feature level that a command needs, at least 1.
+    ///
+    /// While the cluster's level is lower, the proposal fails with
+    /// [`ProposeError::LevelTooLow`](crate::error::ProposeError::LevelTooLow). The command then
+    /// never enters the log, so the nodes of an older release need not decode it.
+    fn required_level(_command: &Self::Command) -> u16 {
+        MIN_FEATURE_LEVEL
+    }
+
     /// Validates a command on the node that receives it, before it enters the log.
     ///
     /// Use this to keep out commands that `apply` cannot handle. It has no access to the state,
@@ -370,8 +379,8 @@ pub trait Codec: Sized + Send + 'static {
     /// # Errors
     ///
     /// A new command that fails to decode is refused before it enters the log. A committed one stops
-    /// the node, so keep reading the commands of earlier releases, and propose a new kind of command
-    /// only after the feature level has risen.
+    /// the node, so keep reading the commands of earlier releases, and give a new kind of command a
+    /// [`required_level`](StateMachine::required_level).
     fn decode(bytes: &Bytes) -> Result<Self, DecodeError>;
 }
 

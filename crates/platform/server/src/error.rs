@@ -149,6 +149,10 @@ impl From<ProposeError> for ApiError {
                 ProblemCode::Refused,
                 "this request stopped the cluster; do not send it again until the bug is fixed",
             ),
+            ProposeError::LevelTooLow { .. } => (
+                ProblemCode::Refused,
+                "upgrade all nodes first; `GET /v1/cluster` shows their versions",
+            ),
             ProposeError::IdempotencyConflict => {
                 (ProblemCode::IdempotencyConflict, "use a new key for each distinct request")
             }
@@ -424,6 +428,7 @@ mod tests {
             ProposeError::Removed,
             ProposeError::TooLarge { bytes: 2, max_bytes: 1 },
             ProposeError::IdempotencyConflict,
+            ProposeError::LevelTooLow { required: 2, level: 1 },
             quorate::CommandError::Check { message: "too long".to_owned() }.into(),
             quorate::CommandError::Skipped.into(),
             ProposeError::Stopped { sent: false },

@@ -17,6 +17,7 @@ use super::propose::{Pending, Proposal, Proposed, encode_checked};
 /// A validated and encoded command of the state machine `S`, for [`Node::submit_group`].
 pub struct GroupCommand<S> {
     encoded: Bytes,
+    required_level: u16,
     machine: PhantomData<fn() -> S>,
 }
 
@@ -30,7 +31,12 @@ impl<S: StateMachine> GroupCommand<S> {
     /// it does not decode again, or if the request id is invalid.
     pub fn new(command: &S::Command, request_id: Option<&RequestId>) -> Result<Self, ProposeError> {
         let encoded = group::encode_command(request_id, &encode_checked::<S>(command)?);
-        Ok(GroupCommand { encoded: encoded.map_err(CommandError::Decode)?, machine: PhantomData })
+        let encoded = encoded.map_err(CommandError::Decode)?;
+        Ok(GroupCommand {
+            encoded,
+            required_level: S::required_level(command),
+            machine: PhantomData,
+        })
     }
 
     /// Returns the size of the command in a group, in bytes.
@@ -41,7 +47,7 @@ impl<S: StateMachine> GroupCommand<S> {
 
 impl<S> Clone for GroupCommand<S> {
     fn clone(&self) -> Self {
-        GroupCommand { encoded: self.encoded.clone(), machine: PhantomData }
+        GroupCommand { encoded: self.encoded.clone(), ..*self }
     }
 }
 
@@ -84,6 +90,7 @@ impl<S: StateMachine> Node<S> {
     /// cost much less than separate proposals. `apply` is called for each with the same
     /// [`Context::entry`](crate::Context::entry), and they share the options of `proposal`. A group
     /// is not a transaction: each command has its own result, whatever the results before it.
+    /// The group needs the highest [`required_level`](StateMachine::required_level) of its commands.
     ///
     /// A group ends early if the state machine reports that its
     /// [entry is full](StateMachine::is_entry_full), or, with `Digest::Replies`, once the replies
@@ -130,7 +137,8 @@ impl<S: StateMachine> Node<S> {
         }
         let mut body = Vec::with_capacity(commands.iter().map(GroupCommand::bytes).sum());
         commands.iter().for_each(|command| body.extend_from_slice(&command.encoded));
-        let pending = self.submit_encoded(CommandKind::Group, body.into(), proposal)?;
+        let level = commands.iter().map(|command| command.required_level).max().unwrap_or(0);
+        let pending = self.submit_encoded(CommandKind::Group, body.into(), level, proposal)?;
         Ok(PendingGroup { pending, reply: PhantomData })
     }
 }

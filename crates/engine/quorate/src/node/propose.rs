@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_raft::types::Term;
 use quorate_replica::apply::decode_command;
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::{CommandError, ProposeError, ReplyError};
@@ -65,6 +66,8 @@ pub struct Proposal<C> {
     /// been evicted, rather than risk applying it twice. If `age` is left at zero, retries are safe
     /// for 30 seconds.
     pub age: Duration,
+    /// The term that the proposal is bound to. See [`in_term`](Self::in_term).
+    pub term: Option<Term>,
     /// The authenticated caller. Each principal gets a fair share of the idempotency key table. A
     /// retry must use the same principal.
     pub principal: PrincipalId,
@@ -86,6 +89,7 @@ impl<C> Proposal<C> {
             request_id: None,
             timeout: None,
             age: Duration::ZERO,
+            term: None,
             principal: PrincipalId::default(),
             actor: None,
             trace: None,
@@ -110,6 +114,35 @@ impl<C> Proposal<C> {
     #[must_use]
     pub fn with_age(self, age: Duration) -> Self {
         Proposal { age, ..self }
+    }
+
+    /// Binds the proposal to `term`, so that a deposed leader's decision is not applied after its
+    /// successor has taken over. If the command enters the log in a later term, it fails with
+    /// [`ProposeError::TermChanged`]. A retry of an applied request still receives its reply.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use quorate::{Proposal, ProposeError};
+    ///
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mut cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// let term = quorate::Term(node.status().term);
+    /// node.propose_with(Proposal::new(1).in_term(term)).await?;
+    ///
+    /// // A restart leads to an election, which ends the term.
+    /// let node = cluster.restart_node(node.id()).await?;
+    /// let late = node.propose_with(Proposal::new(1).in_term(term)).await;
+    /// assert!(matches!(late, Err(ProposeError::TermChanged { .. })));
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn in_term(self, term: Term) -> Self {
+        Proposal { term: Some(term), ..self }
     }
 
     /// Sets [`principal`](Self::principal).
@@ -282,7 +315,7 @@ impl<S: StateMachine> Node<S> {
         proposal: Proposal<S::Command>,
     ) -> Result<Pending<S::Reply>, ProposeError> {
         let body = encode_checked::<S>(&proposal.command)?;
-        self.submit_encoded(CommandKind::User, body, proposal)
+        self.submit_encoded(CommandKind::User, body, S::required_level(&proposal.command), proposal)
     }
 
     /// Queues `body` with the options of `proposal`.
@@ -290,6 +323,7 @@ impl<S: StateMachine> Node<S> {
         &self,
         kind: CommandKind,
         body: Bytes,
+        required_level: u16,
         proposal: Proposal<C>,
     ) -> Result<Pending<R>, ProposeError> {
         let Proposal {
@@ -297,6 +331,7 @@ impl<S: StateMachine> Node<S> {
             request_id,
             timeout,
             age,
+            term,
             principal,
             actor,
             trace,
@@ -316,6 +351,8 @@ impl<S: StateMachine> Node<S> {
             actor,
             trace,
             baggage,
+            term,
+            required_level,
             body,
             ..CommandEnvelope::default()
         };

@@ -58,6 +58,7 @@ pub(crate) fn check_envelope<C: Codec>(bytes: &Bytes) -> Result<(), DecodeError>
             .try_for_each(|(_, body)| decode_command::<C>(body).map(drop)),
         CommandKind::OpenSession
         | CommandKind::Maintenance
+        | CommandKind::QueryLevel
         | CommandKind::RaiseLevel
         | CommandKind::Wake => Ok(()),
     }

@@ -1,8 +1,10 @@
 //! Proposals: admission, forwarding to the leader, and retries under the same request id. Every
 //! caller gets exactly one response.
 //!
-//! `pending` holds the proposals in flight.
+//! `pending` holds the proposals in flight, and `level` holds back those that need a higher feature
+//! level.
 
+mod level;
 pub(crate) mod pending;
 
 use std::collections::BTreeSet;
@@ -38,6 +40,7 @@ impl Replica {
         self.metrics.proposals_admitted += 1;
         let timeout = timeout_ticks.unwrap_or(u64::MAX).min(self.config.proposal_timeout_ticks);
         let bytes = command.body.len();
+        let required_level = command.required_level;
         let command = if command.request_id.is_some() {
             let bytes =
                 command.encode_in(&mut self.proposals.block).expect("its limits were checked");
@@ -45,7 +48,7 @@ impl Replica {
         } else {
             ProposalCommand::AwaitingId(command)
         };
-        self.admit(Origin::Local(ticket), command, bytes, explain, timeout);
+        self.admit(Origin::Local(ticket), command, bytes, required_level, explain, timeout);
     }
 
     fn check_admission(&self, command: &CommandEnvelope) -> Result<(), ProposeError> {
@@ -78,15 +81,16 @@ impl Replica {
             && self.apply.through.0 - self.apply.applied.0 > self.config.max_apply_lag_len
     }
 
-    /// Queues a proposal to be sent in this turn.
+    /// Queues a proposal to be sent in this turn, and returns its request number.
     fn admit(
         &mut self,
         origin: Origin,
         command: ProposalCommand,
         bytes: usize,
+        required_level: u16,
         explain: bool,
         timeout: u64,
-    ) {
+    ) -> u64 {
         let number = self.next_number();
         let now_us = self.now.monotonic_us;
         let mut trace = None;
@@ -100,6 +104,7 @@ impl Replica {
         let proposal = PendingProposal {
             command,
             bytes,
+            required_level,
             stage: Stage::New,
             sent_to: BTreeSet::new(),
             sent: false,
@@ -117,6 +122,7 @@ impl Replica {
         }
         let deadline = self.tick.saturating_add(timeout);
         self.proposals.requests.insert(number, origin, proposal, self.tick, deadline);
+        number
     }
 
     pub(crate) fn on_forward(&mut self, peer: NodeId, proposals: Vec<(Ticket, Bytes, bool)>) {
@@ -141,7 +147,7 @@ impl Replica {
                 let bytes = command.len();
                 let command = ProposalCommand::Encoded { bytes: command, own: None };
                 // The forwarding peer enforces the timeout.
-                self.admit(Origin::Peer(peer, ticket), command, bytes, explain, u64::MAX);
+                self.admit(Origin::Peer(peer, ticket), command, bytes, 0, explain, u64::MAX);
             }
         }
     }
@@ -160,6 +166,9 @@ impl Replica {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(number) = self.proposals.requests.next_to_send(self.tick) {
+            if self.wait_for_level(number) {
+                continue;
+            }
             let Some((proposal, command)) = self.proposals.encoded(number) else {
                 self.open_session();
                 continue;
@@ -218,7 +227,7 @@ impl Replica {
             let bytes = command.encode().expect("an envelope without a body is within all limits");
             let command =
                 ProposalCommand::Encoded { bytes, own: Some((self.proposals.session.id, 0)) };
-            self.admit(Origin::Node, command, 0, false, self.config.proposal_timeout_ticks);
+            self.admit(Origin::Node, command, 0, 0, false, self.config.proposal_timeout_ticks);
         }
     }
 
@@ -466,6 +475,9 @@ impl Replica {
         let is_own = matches!(proposal.command, ProposalCommand::Encoded { own: Some((own, _)), .. } if own == session);
         let ticket = match origin {
             Origin::Local(ticket) => ticket,
+            Origin::Node if self.proposals.level_guard.query == Some(number) => {
+                return self.on_level_reply(number, outcome);
+            }
             Origin::Node => {
                 if is_own {
                     self.proposals.session.on_opened(&outcome);
@@ -527,6 +539,8 @@ impl Replica {
             | ProposeError::InvalidCommand(_)
             | ProposeError::InvalidReply(_)
             | ProposeError::EntryFull
+            | ProposeError::LevelTooLow { .. }
+            | ProposeError::TermChanged { .. }
             | ProposeError::Stopped { .. } => &mut self.metrics.rejected_other,
         };
         *counter += 1;

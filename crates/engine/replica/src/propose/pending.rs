@@ -8,6 +8,7 @@ use quorate_raft::types::{EntryId, NodeId};
 
 use crate::input::Ticket;
 use crate::pending::{Origin, PendingRequest, PendingRequests};
+use crate::propose::level::LevelGuard;
 use crate::request::{CommandEnvelope, RequestId};
 use crate::session::node_session::NodeSession;
 use crate::trace::Trace;
@@ -21,6 +22,7 @@ pub(crate) struct Proposals {
     pub(crate) bytes: usize,
     /// Proposals that wait for the node's own session to open.
     pub(crate) awaiting_id: Vec<u64>,
+    pub(crate) level_guard: LevelGuard,
     /// The session that gives a request id to proposals without one.
     pub(crate) session: NodeSession,
     /// Spare capacity for encoding local proposals. Consecutive entries share a block, which saves
@@ -33,6 +35,8 @@ pub(crate) struct PendingProposal {
     pub(crate) command: ProposalCommand,
     /// The size of the body or, for a forwarded proposal, of the whole envelope.
     pub(crate) bytes: usize,
+    /// The proposal is not sent below this feature level.
+    pub(crate) required_level: u16,
     pub(crate) stage: Stage,
     /// Only these peers may respond.
     pub(crate) sent_to: BTreeSet<NodeId>,
@@ -93,12 +97,13 @@ impl Proposals {
             forwarded: BTreeSet::new(),
             bytes: 0,
             awaiting_id: Vec::new(),
+            level_guard: LevelGuard::default(),
             session: NodeSession::new(session),
             block: BytesMut::with_capacity(BLOCK_BYTES),
         }
     }
 
-    /// The number of pending local proposals, including the one that opens the node's session.
+    /// The number of pending local proposals, including the node's own.
     pub(crate) fn len(&self) -> usize {
         self.requests.len() - self.forwarded.len()
     }

@@ -83,6 +83,11 @@ pub trait SerdeStateMachine: Serialize + DeserializeOwned + Clone + Send + 'stat
         MIN_FEATURE_LEVEL
     }
 
+    /// See [`StateMachine::required_level`].
+    fn required_level(_command: &Self::Command) -> u16 {
+        MIN_FEATURE_LEVEL
+    }
+
     /// See [`StateMachine::check`].
     fn check(_command: &Self::Command) -> Result<(), BoxError> {
         Ok(())
@@ -159,6 +164,10 @@ impl<S: SerdeStateMachine> StateMachine for S {
 
     fn max_feature_level(&self) -> u16 {
         SerdeStateMachine::max_feature_level(self)
+    }
+
+    fn required_level(command: &Self::Command) -> u16 {
+        <S as SerdeStateMachine>::required_level(command)
     }
 
     fn check(command: &Self::Command) -> Result<(), BoxError> {

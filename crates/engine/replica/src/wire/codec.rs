@@ -162,6 +162,8 @@ wire! { enum ProposeError {
     10 => DiskFull,
     11 => Removed,
     12 => EntryFull,
+    13 => LevelTooLow { required, level },
+    14 => TermChanged { expected, current },
 } }
 
 wire! { enum CommandError {

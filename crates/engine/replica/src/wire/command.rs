@@ -13,6 +13,7 @@
 //! command. The body is the last part. After decoding, it shares the memory of the received bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_raft::types::Term;
 
 use crate::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use crate::state_machine::DecodeError;
@@ -87,6 +88,7 @@ impl CommandEnvelope {
         if self.principal != PrincipalId::default() {
             put_field(out, TAG_PRINCIPAL, &self.principal.0.to_le_bytes());
         }
+        self.term.iter().for_each(|term| put_field(out, TAG_TERM, &term.0.to_le_bytes()));
         out.put_u8(TAG_BODY);
         out.put_slice(&self.body);
         Ok(out.split().freeze())
@@ -136,6 +138,10 @@ impl CommandEnvelope {
             Ok(text) => Ok(Some(text.to_owned())),
             Err(_) => Err(DecodeError::new("invalid UTF-8 in a text field")),
         };
+        let number = |name| match value.try_into() {
+            Ok(bytes) => Ok(u64::from_le_bytes(bytes)),
+            Err(_) => Err(DecodeError::new(format!("the {name} field must be 8 bytes"))),
+        };
         match tag {
             TAG_SESSION => {
                 let (&[low, high, sequence, acknowledged], []) = value.as_chunks() else {
@@ -154,17 +160,9 @@ impl CommandEnvelope {
             TAG_TRACE => self.trace = text()?,
             TAG_BAGGAGE => self.baggage = text()?,
             TAG_NODE_SESSION => self.node_session = true,
-            TAG_AGE => {
-                let value = value.try_into();
-                let value = value.map_err(|_| DecodeError::new("the age field must be 8 bytes"))?;
-                self.age_ms = u64::from_le_bytes(value);
-            }
-            TAG_PRINCIPAL => {
-                let value = value.try_into();
-                let value =
-                    value.map_err(|_| DecodeError::new("the principal field must be 8 bytes"))?;
-                self.principal = PrincipalId(u64::from_le_bytes(value));
-            }
+            TAG_AGE => self.age_ms = number("age")?,
+            TAG_PRINCIPAL => self.principal = PrincipalId(number("principal")?),
+            TAG_TERM => self.term = Some(Term(number("term")?)),
             _ => {}
         }
         Ok(())
@@ -184,13 +182,14 @@ fn put_head(out: &mut BytesMut, tag: u8, len: usize) {
 
 /// The version of the envelope format that this binary writes and reads.
 const VERSION: u8 = 1;
-const KINDS: [CommandKind; 6] = [
+const KINDS: [CommandKind; 7] = [
     CommandKind::User,
     CommandKind::OpenSession,
     CommandKind::RaiseLevel,
     CommandKind::Wake,
     CommandKind::Group,
     CommandKind::Maintenance,
+    CommandKind::QueryLevel,
 ];
 const TAG_BODY: u8 = 0;
 const TAG_SESSION: u8 = 1;
@@ -201,6 +200,7 @@ const TAG_NODE_SESSION: u8 = 5;
 const TAG_AGE: u8 = 6;
 const TAG_BAGGAGE: u8 = 7;
 const TAG_PRINCIPAL: u8 = 8;
+const TAG_TERM: u8 = 9;
 const SESSION_BYTES: usize = 32;
 /// The longest request key, in bytes.
 pub const MAX_KEY_BYTES: usize = 64;
@@ -213,4 +213,4 @@ pub const MAX_TRACE_BYTES: usize = 1024;
 pub const MAX_ENVELOPE_BYTES: usize = MAX_FIXED_BYTES + MAX_ACTOR_BYTES + MAX_TRACE_BYTES;
 /// The most bytes that an envelope adds to its body, not counting the texts of actor, trace context
 /// and baggage.
-const MAX_FIXED_BYTES: usize = 2 + 8 * 3 + 2 * 8 + SESSION_BYTES + MAX_KEY_BYTES + 1;
+const MAX_FIXED_BYTES: usize = 2 + 9 * 3 + 3 * 8 + SESSION_BYTES + MAX_KEY_BYTES + 1;

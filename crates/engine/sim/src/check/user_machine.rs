@@ -50,15 +50,18 @@ impl UserMachineCheck {
     }
 
     /// Generates a client's command. A release with a new feature level proposes its own commands
-    /// only once the cluster has reached that level.
-    pub(crate) fn next_command(&self, env: &Env, rng: &mut Rng) -> Bytes {
+    /// only once the cluster has reached that level. `level` is the simulated one that the client has
+    /// seen.
+    pub(crate) fn next_command(&self, env: &Env, rng: &mut Rng, level: u16) -> Option<Bytes> {
         let stage = self.upgrade.as_ref().and_then(|upgrade| {
             if upgrade.raises_level {
                 return Some(if upgrade.is_final { Stage::Final } else { Stage::Before });
             }
             Stage::of(env, *rng.pick(&env.voters)?)
         });
-        (self.factory(stage).command)(rng)
+        let command = (self.factory(stage).command)(rng);
+        let is_early = stage.is_none() && level == 1 && (self.factory.needs_last_level)(&command);
+        (!is_early).then_some(command)
     }
 
     pub(crate) fn take_notices(&mut self) -> Vec<&'static str> {

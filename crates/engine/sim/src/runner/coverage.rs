@@ -50,7 +50,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 123] = [
+const CONSEQUENCES: [&str; 125] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
@@ -95,6 +95,8 @@ const CONSEQUENCES: [&str; 123] = [
     "client found an expired write applied",
     "client sent a refused write as a new request",
     "client's request id expired",
+    "client's write came after its term",
+    "client's write came before its feature level",
     "client's write was applied in a group",
     "client's write was left out of a full entry",
     "client retried a request",

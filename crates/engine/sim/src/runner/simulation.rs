@@ -359,6 +359,10 @@ where
         let command = self.command.clone();
         let state = self.state.clone();
         let invariant = self.invariant.clone();
+        let first_level = fresh(MemoryStore::new(), 0).max_feature_level().max(2) - 1;
+        let needs_last_level = move |bytes: &Bytes| {
+            S::Command::decode(bytes).is_ok_and(|it| S::required_level(&it) > first_level)
+        };
         let machine = move |store, cache_bytes| -> Box<dyn Machine> {
             let state = state.clone();
             let invariant = invariant.clone();
@@ -381,6 +385,7 @@ where
             is_on_disk: self.is_on_disk,
             has_database: (self.machine)(MemoryStore::new(), 0).database().is_some(),
             command: Arc::new(move |rng| encoded(&command(rng))),
+            needs_last_level: Arc::new(needs_last_level),
             show_command: debug_text::<S::Command>,
             show_reply: debug_text::<S::Reply>,
             recode_command: |bytes| S::Command::decode(bytes).map(|command| encoded(&command)),

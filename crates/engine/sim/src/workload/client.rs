@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_raft::types::{Index, NodeId};
+use quorate_raft::types::{Index, NodeId, Term};
 use quorate_replica::error::{ProposeError, WasApplied};
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::session::KEY_DELAY_MS;
-use quorate_replica::state_machine::Codec;
+use quorate_replica::state_machine::{Codec, StateMachine};
 
 use crate::check::Violation;
 use crate::rng::Rng;
@@ -65,6 +65,10 @@ pub struct Client {
     value_last: u64,
     /// How many values the client has sent to the shared list.
     shared_len: u64,
+    /// The term of the client's last acknowledged write. It binds some writes to that term.
+    term: Option<Term>,
+    /// The highest feature level that an acknowledged write of this client has required.
+    level: u16,
     /// Generates the client's commands for the user's state machine, if the run has one.
     user_commands: Option<Rng>,
     /// The number of the client's last operation. The client stops when that operation completes.
@@ -122,6 +126,8 @@ impl Client {
             acknowledged: Vec::new(),
             value_last: 0,
             shared_len: 0,
+            term: None,
+            level: 1,
             user_commands: None,
             operation_final: None,
         }
@@ -250,7 +256,7 @@ impl Client {
                     .user_check
                     .as_ref()
                     .zip(self.user_commands.as_mut())
-                    .map(|(check, rng)| check.next_command(env, rng));
+                    .and_then(|(check, rng)| check.next_command(env, rng, self.level));
                 let mut body = Vec::new();
                 Combined { builtin, user }.encode(&mut body);
                 body.into()
@@ -274,7 +280,13 @@ impl Client {
                 self.id.0, self.operation
             )))
         };
-        CommandEnvelope { request_id: Some(request_id), body, ..CommandEnvelope::default() }
+        CommandEnvelope {
+            request_id: Some(request_id),
+            term: self.term.filter(|_| self.operation.is_multiple_of(BOUND_WRITE_EVERY)),
+            required_level: Ledger::required_level(&append),
+            body,
+            ..CommandEnvelope::default()
+        }
     }
 
     /// Builds the next write: a value for the client's own list, or for the list that all clients
@@ -422,8 +434,9 @@ impl Client {
         if !is_open {
             return Ok(());
         }
-        if let Activity::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) =
-            &self.activity
+        if let Activity::Proposing(CommandEnvelope {
+            kind: CommandKind::User, body, term, ..
+        }) = &self.activity
         {
             let asked = Combined::<Append>::decode(body);
             let decoded =
@@ -435,6 +448,11 @@ impl Client {
                 user_check.on_acknowledged(&self.label(), appended.entry.index, &reply)?;
                 env.count(ACKNOWLEDGED);
             }
+            if term.is_some_and(|term| term < appended.entry.term) {
+                return self.broken("a write is not applied after its term", operation);
+            }
+            self.term = Some(appended.entry.term);
+            self.level = self.level.max(Ledger::required_level(&append));
             let is_own = append.client != SHARED;
             if is_own && appended.position + 1 != append.value
                 || append.command.is_some() != appended.reply.is_some()
@@ -476,6 +494,22 @@ impl Client {
                 self.on_forgotten(env);
                 Ok(())
             }
+            ProposeError::TermChanged { .. } => {
+                env.count("client's write came after its term");
+                self.give_up_unapplied(env);
+                Ok(())
+            }
+            ProposeError::LevelTooLow { required, .. } if *required > self.level => {
+                env.count("client's write came before its feature level");
+                self.copies.1 += 1;
+                if self.copies.0 == self.copies.1 {
+                    self.give_up_unapplied(env);
+                } else {
+                    self.end_without_reply(env);
+                    self.idle(env);
+                }
+                Ok(())
+            }
             _ => self.broken("a valid request is never rejected permanently", self.operation),
         }
     }
@@ -485,17 +519,23 @@ impl Client {
     /// client then sometimes abandons the request id.
     fn on_not_accepted(&mut self, env: &mut Env) {
         self.copies.1 += 1;
-        let Activity::Proposing(CommandEnvelope { kind: CommandKind::User, body, .. }) =
-            &self.activity
-        else {
-            return self.pause(env);
-        };
-        if self.copies.0 != self.copies.1 || !self.rng.chance(100) {
+        let is_write =
+            matches!(&self.activity, Activity::Proposing(write) if write.kind == CommandKind::User);
+        if !is_write || self.copies.0 != self.copies.1 || !self.rng.chance(100) {
             return self.pause(env);
         }
+        env.count("client sent a refused write as a new request");
+        self.give_up_unapplied(env);
+    }
+
+    /// Abandons the id of a write that, according to the cluster, was not and will not be applied. If
+    /// that is false, the final check finds the write, or finds it twice.
+    fn give_up_unapplied(&mut self, env: &mut Env) {
+        let Activity::Proposing(CommandEnvelope { body, .. }) = &self.activity else {
+            unreachable!("only writes are refused")
+        };
         let append = appends(body);
         let body = body.clone();
-        env.count("client sent a refused write as a new request");
         if append.client == SHARED {
             self.not_accepted.push(append.value);
         } else {
@@ -682,6 +722,9 @@ fn sent(command: &CommandEnvelope) -> Option<Append> {
 fn appends(body: &Bytes) -> Append {
     Combined::decode(body).expect("clients send what they encoded").builtin
 }
+
+/// A client binds one in this many operations to a term.
+const BOUND_WRITE_EVERY: u64 = 5;
 
 const MAX_TIMEOUT_DOUBLINGS: u32 = 10;
 

@@ -67,6 +67,10 @@ pub(crate) fn unwrap(outcome: ProposeResult) -> Result<ProposeResult, Violation>
         let last = last.as_ref().ok().and_then(appended);
         last.is_some_and(|last| (first.entry, first.position + 1) == (last.entry, last.position))
     };
+    // After its term, a group applies nothing. The write may still be a retry.
+    if let [Err(ProposeError::TermChanged { .. }), write, .., Err(_)] = &results[..] {
+        return Ok(write.clone());
+    }
     if let [Ok(first), write, repeats @ .., last] = &results[..]
         && results.is_sorted_by_key(is_left_out)
         && appended(first).is_some_and(|first| is_left_out(last) || follows(&first, last))

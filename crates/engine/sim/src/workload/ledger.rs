@@ -253,7 +253,14 @@ impl StateMachine for Ledger {
     type Command = Append;
     type Reply = Appended;
 
+    /// Only appends to the shared list need the second level, because a client may abandon those.
+    fn required_level(append: &Append) -> u16 {
+        let is_new = append.client == SHARED && append.value % 4 == 1 && append.command.is_none();
+        if is_new { 2 } else { 1 }
+    }
+
     fn apply(&mut self, context: &Context, command: Append) -> Appended {
+        assert!(context.level >= Ledger::required_level(&command), "no command is applied early");
         assert!(
             context.entry.index > self.last.index || context.entry == self.last,
             "commands are applied in the order of the log"

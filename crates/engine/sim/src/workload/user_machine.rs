@@ -26,6 +26,8 @@ pub(crate) struct UserFactory {
     pub(crate) has_database: bool,
     /// Generates a random, encoded command for the user's state machine.
     pub(crate) command: Arc<dyn Fn(&mut Rng) -> Bytes + Send + Sync>,
+    /// Whether an encoded command requires the second of the two simulated feature levels.
+    pub(crate) needs_last_level: Arc<dyn Fn(&Bytes) -> bool + Send + Sync>,
     /// Formats an encoded command as text.
     pub(crate) show_command: fn(&Bytes) -> String,
     /// Formats an encoded reply as text.

@@ -182,3 +182,33 @@ fn a_simulation_that_acknowledges_nothing_fails() {
     let failure = (1..=200).find_map(|seed| run(seed).err()).expect("some run is too short");
     assert!(failure.message.contains("no command was acknowledged"), "{failure}");
 }
+
+/// Its deposits of 9 need the second feature level.
+#[derive(Serialize, Deserialize, Clone, Default)]
+struct Guarded {}
+
+impl SerdeStateMachine for Guarded {
+    type Command = u64;
+    type Reply = u64;
+
+    fn max_feature_level(&self) -> u16 {
+        2
+    }
+
+    fn required_level(amount: &u64) -> u16 {
+        if *amount == 9 { 2 } else { 1 }
+    }
+
+    fn apply(&mut self, context: &Context, amount: u64) -> u64 {
+        assert!(context.level >= Self::required_level(&amount));
+        amount
+    }
+}
+
+#[test]
+fn no_command_is_applied_before_its_level_or_after_its_term() {
+    let report = Simulation::new(Guarded::default, |rng| rng.between(1, 9)).seeds(1..=8).check();
+    for counter in ["before its feature level", "after its term"] {
+        assert!(report.counters.keys().any(|name| name.ends_with(counter)), "{counter}");
+    }
+}

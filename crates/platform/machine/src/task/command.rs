@@ -1,7 +1,7 @@
 //! The task commands of workers and operators, and their conversion from request bodies.
 //!
 //! The log stores these types without field tags, so never change or reorder a field or a variant.
-//! Add a new variant instead, and use it only at a new feature level.
+//! Add a new variant instead, and give it a new `StateMachine::required_level`.
 
 use std::fmt;
 

@@ -330,7 +330,15 @@ impl<S: StateMachine> Applier<S> {
 
     fn apply_envelope(&mut self, envelope: CommandEnvelope) -> Result<(), ProposeError> {
         let CommandEnvelope {
-            kind, request_id, principal, actor, node_session, age_ms, body, ..
+            kind,
+            request_id,
+            principal,
+            actor,
+            node_session,
+            age_ms,
+            term,
+            body,
+            ..
         } = envelope;
         match kind {
             CommandKind::User | CommandKind::Group => {}
@@ -338,6 +346,10 @@ impl<S: StateMachine> Applier<S> {
             CommandKind::Maintenance => return self.maintain(&body),
             CommandKind::OpenSession => return self.open_session(request_id.as_ref(), principal),
             CommandKind::RaiseLevel => return self.raise_level(&body),
+            CommandKind::QueryLevel => {
+                u64::from(self.level.machine).encode(&mut self.reply);
+                return Ok(());
+            }
             CommandKind::Wake => {
                 self.wake();
                 return Ok(());
@@ -345,7 +357,8 @@ impl<S: StateMachine> Applier<S> {
         }
         let apply = |applier: &mut Self, request_id| {
             if kind == CommandKind::Group {
-                let shared = CommandEnvelope { principal, actor, age_ms, ..Default::default() };
+                let shared =
+                    CommandEnvelope { principal, actor, age_ms, term, ..Default::default() };
                 applier.apply_group(&body, &shared)
             } else if applier.apply_once(&body, actor, request_id) {
                 CachedReply::Reply(applier.reply.as_slice().into())
@@ -354,6 +367,7 @@ impl<S: StateMachine> Applier<S> {
             }
         };
         let Some(request) = request_id else {
+            self.check_term(term)?;
             let cached = apply(self, None);
             return result(&cached);
         };
@@ -372,6 +386,11 @@ impl<S: StateMachine> Applier<S> {
             age_ms,
         )? {
             None => {
+                // The commands of a group without a caller's id are checked one by one, because
+                // their own ids may show that they are retries.
+                if kind != CommandKind::Group || !node_session {
+                    self.check_term(term)?;
+                }
                 let cached = apply(self, (!node_session).then(|| request.clone()));
                 // A node does cache the reply under an id of its own. The caller cannot retry with
                 // that id, so no other copy of the proposal may be applied.
@@ -414,6 +433,18 @@ impl<S: StateMachine> Applier<S> {
         result(&cached)
     }
 
+    /// Refuses a command whose term has ended. The refusal is not cached: terms never decrease, so
+    /// every later copy of the proposal is refused too.
+    fn check_term(&self, term: Option<Term>) -> Result<(), ProposeError> {
+        let current = self.applied.term;
+        match term {
+            Some(expected) if expected < current => {
+                Err(ProposeError::TermChanged { expected, current })
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Applies the commands of a group in order, until their entry is full (ADR 71). Each inherits
     /// the fields of `shared`.
     fn apply_group(&mut self, body: &Bytes, shared: &CommandEnvelope) -> CachedReply {
@@ -432,8 +463,10 @@ impl<S: StateMachine> Applier<S> {
             }
             // A command without an id has nothing to do with the session table.
             let result = if request_id.is_none() {
-                let applied = self.apply_once(&body, shared.actor.clone(), None);
-                if applied { Ok(()) } else { Err(CommandError::Skipped.into()) }
+                self.check_term(shared.term).and_then(|()| {
+                    let applied = self.apply_once(&body, shared.actor.clone(), None);
+                    if applied { Ok(()) } else { Err(CommandError::Skipped.into()) }
+                })
             } else {
                 self.apply_envelope(CommandEnvelope { request_id, body, ..shared.clone() })
             };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::level::Level;
-use quorate_raft::types::EntryId;
+use quorate_raft::types::{EntryId, Term};
 use quorate_replica::apply::Applier;
 use quorate_replica::effect::{ApplyBatch, ProposeResult, Waiter};
 use quorate_replica::error::{CommandError, ProposeError, WasApplied};
@@ -208,4 +208,25 @@ fn a_transient_reply_is_cached_under_the_id_of_a_node() {
         apply(&mut applier, &command).unwrap();
         assert!(applier.has_reply(&command.request_id.unwrap()));
     }
+}
+
+#[test]
+fn after_its_term_only_a_retry_succeeds_and_a_refused_key_stays_unused() {
+    let mut applier = with_open_session();
+    let late = |command| CommandEnvelope { term: Some(Term(0)), ..command };
+    let refusal = ProposeError::TermChanged { expected: Term(0), current: Term(1) };
+    let in_time = CommandEnvelope { term: Some(Term(1)), ..envelope(key("old"), 1) };
+    let reply = apply(&mut applier, &in_time).unwrap();
+
+    assert_eq!(apply(&mut applier, &late(in_time)), Ok(reply));
+    assert_eq!(apply(&mut applier, &late(envelope(key("new"), 10))), Err(refusal.clone()));
+    let commands = [add(None, 100), add(key("old"), 1), add(key("new"), 10)];
+    assert_eq!(
+        sums(&mut applier, &late(group(1, &commands))),
+        [Err(refusal.clone()), Ok(1), Err(refusal.clone())]
+    );
+    let keyed =
+        CommandEnvelope { request_id: key("group"), node_session: false, ..group(0, &commands) };
+    assert_eq!(apply(&mut applier, &late(keyed.clone())), Err(refusal));
+    assert_eq!(sums(&mut applier, &keyed), [Ok(101), Ok(1), Ok(111)]);
 }

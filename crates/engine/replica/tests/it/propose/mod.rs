@@ -4,5 +4,6 @@ mod cluster;
 mod failover;
 mod first_level;
 mod overload;
+mod required_level;
 mod retries;
 mod traces;

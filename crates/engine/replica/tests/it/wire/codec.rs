@@ -43,6 +43,8 @@ fn envelopes() -> Vec<CommandEnvelope> {
             baggage: Some("tenant=7".into()),
             age_ms: 0,
             node_session: false,
+            term: Some(Term(3)),
+            required_level: 0,
             body: Bytes::from_static(b"\x00body"),
         },
         CommandEnvelope {

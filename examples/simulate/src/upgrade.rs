@@ -80,12 +80,15 @@ mod second {
     #[tokio::test]
     async fn a_note_is_refused_while_it_would_not_be_stored() -> Result<(), BoxError> {
         let mut cluster = TestCluster::new(1, Bank::default)?;
-        cluster.config_mut().max_feature_level = Some(1);
+        cluster.config_mut().auto_raise_feature_level = false;
         let node = cluster.start_all().await?.remove(0);
         let with_note = |note| Json(Deposit { account: 1, cents: 5, note });
         let early = node.propose(with_note(Some("rent".into()))).await;
         assert_eq!(early, Err(ProposeError::LevelTooLow { required: 2, level: 1 }));
         assert_eq!(node.propose(with_note(None)).await?, 5);
+
+        node.raise_feature_level(2).await?;
+        assert_eq!(node.propose(with_note(Some("rent".into()))).await?, 10);
         Ok(())
     }
 

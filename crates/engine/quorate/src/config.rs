@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use quorate_raft::config::{LeaseConfig, MAX_PRIORITY};
-use quorate_raft::level::Level;
 use quorate_transport::{MAX_WIRE_VERSION, MIN_WIRE_VERSION};
 
 use crate::error::ConfigError;
@@ -215,17 +214,13 @@ pub struct Config {
     /// Defaults to the newest version in this release. A lower value makes the node behave like an
     /// older one.
     pub max_wire_version: u16,
-    /// Caps the feature level that this node reports. The cluster only raises its level once all
-    /// members report a higher one, so the cap keeps a downgrade possible, and new features
-    /// disabled.
+    /// Whether this node, as leader, raises the feature level as soon as all members support a higher
+    /// one. That ends the possibility of a downgrade.
     ///
-    /// Defaults to `None`, which reports
-    /// [`StateMachine::max_feature_level`](crate::StateMachine::max_feature_level).
-    pub max_feature_level: Option<u16>,
-    /// Like `max_feature_level`, but for the feature level of Quorate itself.
-    ///
-    /// Defaults to `None`.
-    pub max_engine_level: Option<u16>,
+    /// Defaults to true. If it is false on all nodes, only
+    /// [`Node::raise_feature_level`](crate::Node::raise_feature_level) raises the level, even in a new
+    /// cluster.
+    pub auto_raise_feature_level: bool,
 }
 
 /// How the leader confirms that it is still the leader before it serves a linearizable read.
@@ -281,8 +276,7 @@ impl Default for Config {
             max_clock_skew: Duration::from_secs(1),
             max_clock_leap: Duration::from_secs(300),
             max_wire_version: MAX_WIRE_VERSION,
-            max_feature_level: None,
-            max_engine_level: None,
+            auto_raise_feature_level: true,
         }
     }
 }
@@ -319,8 +313,6 @@ impl Config {
         self.validate_queues()?;
         self.validate_storage()?;
         require("priority", self.priority <= MAX_PRIORITY, "between 0 and 100")?;
-        require("max_feature_level", self.max_feature_level != Some(0), "at least 1")?;
-        require("max_engine_level", self.max_engine_level != Some(0), "at least 1")?;
         require(
             "max_wire_version",
             (MIN_WIRE_VERSION..=MAX_WIRE_VERSION).contains(&self.max_wire_version),
@@ -444,14 +436,6 @@ impl Config {
         let max_clock_drift_percent = self.max_clock_drift_percent;
         (self.read_mode == ReadMode::Lease)
             .then_some(LeaseConfig { promise_us, max_clock_drift_percent })
-    }
-
-    /// Applies `max_feature_level` and `max_engine_level` to the level that the binary supports.
-    pub(crate) fn cap_level(&self, supported: Level) -> Level {
-        supported.pointwise_min(Level {
-            engine: self.max_engine_level.unwrap_or(u16::MAX),
-            machine: self.max_feature_level.unwrap_or(u16::MAX),
-        })
     }
 
     pub(crate) fn duration_of(&self, ticks: u64) -> Duration {

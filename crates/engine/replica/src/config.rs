@@ -75,6 +75,8 @@ pub struct ReplicaConfig {
     pub max_snapshot_pin_log_bytes: u64,
     /// The most proposals traced at once. Further ones run untraced.
     pub max_traces_len: usize,
+    /// Whether this node, as leader, raises the feature level without a request.
+    pub auto_raise_level: bool,
 }
 
 /// A setting in [`ReplicaConfig`] is zero but must be positive.
@@ -116,6 +118,7 @@ impl ReplicaConfig {
             snapshot_pin_ticks: 60_000,
             max_snapshot_pin_log_bytes: 8 << 30,
             max_traces_len: 256,
+            auto_raise_level: true,
         }
     }
 

@@ -230,6 +230,7 @@ impl Replica {
             } => {
                 assert!(level.includes(self.level), "the feature level never decreases");
                 self.level = level;
+                self.complete_level_requests();
                 self.timer.on_applied(through, wake_at_ms);
                 self.on_applied(through, forwarded, &unknown_sessions);
                 if !checksums.is_empty() {

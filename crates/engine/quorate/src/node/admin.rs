@@ -1,7 +1,8 @@
-//! Leadership transfer, membership changes, and the confirmation of a new time.
+//! Leadership transfer, membership changes, the confirmation of a new time, and the feature level.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use quorate_raft::level::Level;
 use quorate_raft::membership::Change;
 use quorate_raft::types::NodeId;
 use quorate_replica::admin::{AdminRequest, AdminResult, ClusterError};
@@ -282,6 +283,35 @@ impl<S> Node<S> {
         let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         let time_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
         self.admin_request(AdminRequest::ConfirmTime { time_ms }).await.map(drop)
+    }
+
+    /// Raises the cluster's feature level to at least `level`, and that of Quorate itself to the one of
+    /// this binary. Returns once both are in force; older releases can then no longer run.
+    ///
+    /// Call it on any node to finish an upgrade, if
+    /// [`Config::auto_raise_feature_level`](crate::Config::auto_raise_feature_level) is false.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`AdminRefusal::LevelUnsupported`](crate::AdminRefusal::LevelUnsupported), which names
+    /// the members that are too old or unreachable, and if the leader cannot be reached. A retry is
+    /// always safe.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// node.raise_feature_level(node.status().max_feature_level).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn raise_feature_level(&self, level: u16) -> Result<(), ClusterError> {
+        let level = Level::supported_with(level);
+        self.admin_request(AdminRequest::RaiseLevel { level }).await.map(drop)
     }
 
     /// Refuses a new member that this node would overlook if all listed nodes lost their disks.

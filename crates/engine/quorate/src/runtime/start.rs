@@ -267,9 +267,8 @@ fn assemble<S: StateMachine>(
             .map_err(unusable)?;
     let outvoted = storage::check_divergence(&applier, &disk, &stored).map_err(unusable)?;
 
-    let features = config.cap_level(supported);
     let (raft_config, replica_config) =
-        replica_config(id, &config, addresses.known_at_start(), features, incarnation)?;
+        replica_config(id, &config, addresses.known_at_start(), supported, incarnation)?;
     let raft_config = RaftConfig { checkpoints: state != StateStorage::InMemory, ..raft_config };
     let mut replica = Replica::new(replica_config, Raft::new(raft_config.clone(), stored))
         .with_command_type::<S::Command>()
@@ -291,7 +290,7 @@ fn assemble<S: StateMachine>(
         metadata: metadata.subscribe(),
         peer_address: address.clone(),
         api_address: options.api_address,
-        max_feature_level: features.machine,
+        max_feature_level: supported.machine,
     };
     let status = NodeStatus {
         bootstrapping: bootstrap.cluster().is_none(),
@@ -465,6 +464,7 @@ fn replica_config(
         min_snapshot_log_bytes: config.min_snapshot_log_bytes,
         min_snapshot_entries: config.min_snapshot_entries,
         checkpoint_interval_ticks: config.ticks(config.checkpoint_interval),
+        auto_raise_level: config.auto_raise_feature_level,
         snapshot_retry_ticks: config.ticks(SNAPSHOT_RETRY_INTERVAL),
         snapshot_pin_ticks: config.ticks(SNAPSHOT_PIN_DURATION),
         snapshot_send_bytes_per_tick: config.per_tick(config.snapshot_send_bytes_per_second),

@@ -124,7 +124,7 @@ pub struct NodeStatus {
     pub commit_latency: Option<Latency>,
     /// The feature level of the state machine, once the node has applied an entry since it started.
     pub feature_level: Option<u16>,
-    /// The highest feature level that the node reports as supported.
+    /// The highest feature level that the node supports.
     pub max_feature_level: u16,
     /// The other members, as this node sees them.
     pub peers: Vec<PeerStatus>,

@@ -91,6 +91,13 @@ pub enum AdminRefusal {
         /// The highest feature level that the new node supports.
         max_level: Level,
     },
+    /// The feature level cannot be raised, because not all members are known to support it.
+    LevelUnsupported {
+        /// The requested feature level.
+        level: Level,
+        /// The members that run an older release, or are unreachable.
+        members: Vec<NodeId>,
+    },
     /// The requested leader is not a voter.
     NotVoter(NodeId),
     /// Another leadership transfer is in progress.
@@ -168,6 +175,11 @@ impl std::fmt::Display for AdminRefusal {
                 f,
                 "the cluster is at feature level {level}, but the joining node supports at most {max_level}"
             ),
+            AdminRefusal::LevelUnsupported { level, members } => {
+                write!(f, "these nodes do not support feature level {level}, or are unreachable:")?;
+                members.iter().try_for_each(|node| write!(f, " {}", node.get()))?;
+                f.write_str("; upgrade, start or remove them first")
+            }
             AdminRefusal::NotVoter(node) => {
                 write!(f, "node {} is not a voter, so it cannot become leader", node.get())
             }

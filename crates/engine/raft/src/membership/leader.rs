@@ -211,20 +211,26 @@ impl Raft {
     /// support it. `None` if there is no higher level, this node is not the leader, or a member has
     /// been silent for an election timeout: that member may return with another binary.
     pub fn next_feature_level(&self, level: Level) -> Option<Level> {
-        let RoleState::Leader(leader) = &self.role else { return None };
         if level.includes(self.config.features) {
             // Fast path, taken in nearly every turn: this binary supports nothing above `level`.
             return None;
         }
         let mut lowest = self.config.features;
-        for member in
-            self.membership().members().iter().filter(|member| **member != self.config.node)
-        {
-            let is_heard =
-                |peer: &&Progress| peer.silent_ticks < self.config.election_timeout_ticks;
-            lowest = lowest.pointwise_min(leader.peers.get(member).filter(is_heard)?.features);
+        for member in self.membership().members() {
+            lowest = lowest.pointwise_min(self.supported_level(member)?);
         }
         Some(level.pointwise_max(lowest)).filter(|higher| *higher != level)
+    }
+
+    /// The highest feature level that `member` supports. `None` if this node is not the leader, or
+    /// the member has been silent for an election timeout.
+    pub fn supported_level(&self, member: NodeId) -> Option<Level> {
+        let RoleState::Leader(leader) = &self.role else { return None };
+        if member == self.config.node {
+            return Some(self.config.features);
+        }
+        let peer = leader.peers.get(&member)?;
+        (peer.silent_ticks < self.config.election_timeout_ticks).then_some(peer.features)
     }
 
     /// Whether this node is the first leader of a new cluster, and has appended nothing since its

@@ -1,4 +1,4 @@
-//! Admin requests: leadership transfers, membership changes and confirmations of the time.
+//! Admin requests: changes of the leader, the members, the time and the feature level.
 //!
 //! Any node accepts a request and forwards it to the leader; the caller gets exactly one response.
 //! Unlike proposals, admin requests are not deduplicated, so one that may have reached the leader
@@ -83,6 +83,7 @@ impl Replica {
             AdminRequest::ConfirmTime { time_ms } => {
                 ready::Input::ConfirmTime { ticket: number, time_ms: *time_ms }
             }
+            &AdminRequest::RaiseLevel { level } => return self.start_level_request(number, level),
             // Nothing was applied since the start, so the feature level is not known yet.
             AdminRequest::Join { .. } if level == Level::default() => {
                 return self.requeue_admin_request(number, AdminStage::Queued);

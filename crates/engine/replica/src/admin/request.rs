@@ -6,8 +6,8 @@ use quorate_raft::types::{NodeId, Term};
 
 use crate::error::WasApplied;
 
-/// A leadership transfer, a membership change or a confirmation of the time. Any node accepts it;
-/// the leader executes it.
+/// A change of the leader, the members, the time or the feature level. Any node accepts it; the
+/// leader executes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AdminRequest {
     /// Transfers leadership to another voter (thesis 3.10).
@@ -28,6 +28,11 @@ pub enum AdminRequest {
     ConfirmTime {
         /// The current time, in milliseconds since the Unix epoch.
         time_ms: u64,
+    },
+    /// Raises the feature level, if all members support it (ADR 21).
+    RaiseLevel {
+        /// The level that the cluster must at least have.
+        level: Level,
     },
 }
 
@@ -64,7 +69,7 @@ impl AdminCall {
 /// after a membership change. An added node votes only once it has caught up.
 pub type AdminResult = Result<Option<NodeId>, ClusterError>;
 
-/// Why a leadership transfer, a membership change or a confirmation of the time failed.
+/// Why a change of the leader, the members, the time or the feature level failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterError {

@@ -186,6 +186,7 @@ wire! { extensible enum AdminRequest {
     1 => Change(change),
     2 => Join { change, max_level },
     3 => ConfirmTime { time_ms },
+    4 => RaiseLevel { level },
 } }
 
 wire! { extensible enum Change {
@@ -223,6 +224,7 @@ wire! { extensible enum AdminRefusal {
     15 => NoSuccessor,
     16 => TransferTimedOut { to },
     17 => TimeMismatch { ahead_ms },
+    18 => LevelUnsupported { level, members },
 } }
 
 /// The initial capacity of the encoding buffer, in bytes. It is enough for most messages.

@@ -1,7 +1,9 @@
 //! Clusters that mix two releases. The older release is the same binary with a lower feature level.
 
 use quorate::recovery::Survey;
-use quorate::{NewMember, Node, NodeError, NodeId};
+use quorate::{
+    GroupCommand, NewMember, Node, NodeError, NodeId, Proposal, ProposeError, RequestId,
+};
 
 use crate::support::{
     Cluster, Release, Words, bounded, failure, joining, n, new_cluster, propose, socket, start,
@@ -15,6 +17,37 @@ async fn at_level(nodes: &[Node<Words>], level: u16) {
     }
 }
 
+async fn start_previous(cluster: &Cluster, id: NodeId) -> Node<Words> {
+    let builder = cluster.builder(id).expect("a free port");
+    builder.start(Words::of(Release::Previous)).await.expect("the node starts")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_command_is_refused_until_a_call_raises_the_level() {
+    let mut cluster = new_cluster(3);
+    cluster.config_mut().auto_raise_feature_level = false;
+    let first = start(&mut cluster, n(1)).await;
+    let second = start(&mut cluster, n(2)).await;
+    let old = start_previous(&cluster, n(3)).await;
+    bounded(first.ready()).await.expect("the node runs");
+    let refusal = bounded(first.raise_feature_level(2)).await.expect_err("a member is too old");
+    assert!(refusal.to_string().contains("or are unreachable: 3;"), "{refusal}");
+
+    stop(&old).await;
+    let third = start(&mut cluster, n(3)).await;
+    bounded(third.ready()).await.expect("the node runs");
+    let too_low = Some(ProposeError::LevelTooLow { required: 2, level: 1 });
+    let new = Proposal::new("new".to_owned()).with_request_id(RequestId::Key("key".into()));
+    assert_eq!(bounded(first.propose_with(new.clone())).await.err(), too_low);
+    let group = ["old", "new"].map(|word| GroupCommand::new(&word.to_owned(), None).unwrap());
+    let group = first.submit_group(Proposal::new(group.to_vec())).expect("it is valid");
+    assert_eq!(bounded(group).await.err(), too_low);
+
+    bounded(second.raise_feature_level(2)).await.expect("all members support it");
+    bounded(third.propose_with(new)).await.expect("the level is in force");
+    assert_eq!(words(&first).await, ["new"]);
+}
+
 /// `apply` must behave the same on all members during an upgrade. The cluster keeps its feature
 /// level, and a downgrade stays possible, until every member reports a higher level. Then the level
 /// rises automatically, and an older binary stops before it applies a newer command.
@@ -23,30 +56,23 @@ async fn feature_level_rises_once_all_members_support_it() {
     let mut cluster = new_cluster(3);
     let first = start(&mut cluster, n(1)).await;
     let second = start(&mut cluster, n(2)).await;
-    cluster.config_mut().max_feature_level = Some(1);
-    let capped = start(&mut cluster, n(3)).await;
-    bounded(capped.ready()).await.expect("the node runs");
+    let old = start_previous(&cluster, n(3)).await;
+    bounded(old.ready()).await.expect("the node runs");
     for number in 0..20 {
         bounded(first.propose(format!("{number}"))).await.expect("a quorum is running");
     }
-    let nodes = [first, second, capped];
+    let nodes = [first, second, old];
     at_level(&nodes, 1).await;
     let levels: Vec<u16> = nodes.iter().map(|node| node.status().max_feature_level).collect();
     assert_eq!(levels, [2, 2, 1]);
-    let [first, second, capped] = nodes;
-    stop(&capped).await;
-    drop(capped);
-    cluster.config_mut().max_feature_level = None;
+    let [first, second, old] = nodes;
+    stop(&old).await;
+    drop(old);
     let third = start(&mut cluster, n(3)).await;
     at_level(&[first.clone(), second.clone(), third.clone()], 2).await;
     stop(&third).await;
     drop(third);
-    let older = cluster
-        .builder(n(3))
-        .unwrap()
-        .start(Words::of(Release::Previous))
-        .await
-        .expect("the node starts");
+    let older = start_previous(&cluster, n(3)).await;
     let cause = failure(&older).await;
     assert!(matches!(cause, NodeError::BinaryTooOld(_)), "{cause}");
     assert!(cause.to_string().contains("feature level 2"), "{cause}");

@@ -46,7 +46,7 @@ async fn start_counter(cluster: &Cluster) -> Node<Counter<Json<f64>>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_that_cannot_decode_the_log_stops_and_the_old_one_loses_nothing() {
     let mut cluster = new_cluster(1);
-    cluster.config_mut().max_feature_level = Some(1);
+    cluster.config_mut().auto_raise_feature_level = false;
     let old = start(&mut cluster, n(1)).await;
     assert_eq!(bounded(old.propose("deposit".into())).await, Ok(1));
     bounded(old.stop()).await.expect("the node stops");

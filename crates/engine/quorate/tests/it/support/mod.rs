@@ -26,6 +26,7 @@ pub(crate) type Cluster = TestCluster<Words>;
 ///
 /// - `panic` panics in `apply`.
 /// - `invalid` fails the check.
+/// - `new` needs feature level 2.
 /// - `alarm TIME_MS` sets a timer, which adds the word `rang`.
 #[derive(Default)]
 pub(crate) struct Words {
@@ -65,6 +66,10 @@ impl StateMachine for Words {
 
     fn max_feature_level(&self) -> u16 {
         if self.release == Release::Previous { 1 } else { 2 }
+    }
+
+    fn required_level(word: &String) -> u16 {
+        if word == "new" { 2 } else { 1 }
     }
 
     fn check(word: &String) -> Result<(), quorate::BoxError> {

@@ -171,9 +171,11 @@ pub struct Config {
     /// Defaults to 48 MiB. A lower value saves memory and shortens restarts, but writes frequently
     /// changed data more often.
     pub max_unsaved_bytes: u64,
-    /// How often a state machine on disk takes a checkpoint even if little has changed.
+    /// How often the node takes a snapshot or a checkpoint even if little has changed. A state in
+    /// memory waits for this interval once for each 64 MiB of its last snapshot.
     ///
-    /// Defaults to five minutes. Deleted data leaves the disk only after a checkpoint.
+    /// Defaults to five minutes. A lower value shortens the replay after a crash. Deleted data leaves a
+    /// store on disk only after a checkpoint.
     pub checkpoint_interval: Duration,
     /// How fast the log and the storage of an [`OnDisk`](crate::OnDisk) state machine are read in the
     /// background to find damage, in bytes per second. 0 turns that off. Defaults to 2 MiB.

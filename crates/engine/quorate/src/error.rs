@@ -276,8 +276,9 @@ pub enum CompactError {
     Propose(#[from] ProposeError),
 }
 
-/// [`Node::backup`](crate::Node::backup) or [`Node::export`](crate::Node::export) failed. Except
-/// after [`NoFiles`](Self::NoFiles), a later attempt may succeed.
+/// [`Node::snapshot`](crate::Node::snapshot), [`Node::backup`](crate::Node::backup) or
+/// [`Node::export`](crate::Node::export) failed. Except after [`NoFiles`](Self::NoFiles),
+/// a later attempt may succeed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
@@ -287,7 +288,7 @@ pub enum BackupError {
     /// Another backup is being read from this node.
     #[error("another backup is in progress on this node: retry later or use another node")]
     InProgress,
-    /// The linearizable read that determines which writes to include failed.
+    /// The read that determines which writes to include failed.
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The node could not write a snapshot or a checkpoint. Its log has the reason.

@@ -24,7 +24,8 @@ pub struct ReplicaConfig {
     pub retry_delay_ticks: u64,
     /// How long to wait for the leader's response before resending a request.
     pub forward_retry_ticks: u64,
-    /// A state machine on disk takes a checkpoint this often if entries have been applied.
+    /// A snapshot or a checkpoint is due this often if entries have been applied. The interval counts
+    /// once for each 64 MiB of the last one's file.
     pub checkpoint_interval_ticks: u64,
     /// The most pending local proposals. More fail with `Overloaded`.
     pub max_pending_len: usize,

@@ -357,6 +357,11 @@ impl Replica {
         }
     }
 
+    /// How many of the entries that the log had at the start are not applied yet.
+    pub fn entries_to_replay(&self) -> u64 {
+        self.replay_end.min(self.raft.last().index).0.saturating_sub(self.apply.applied.0)
+    }
+
     /// The command bytes in pending local proposals.
     pub fn pending_bytes(&self) -> usize {
         self.proposals.bytes

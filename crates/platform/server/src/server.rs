@@ -278,7 +278,7 @@ impl RunningServer {
     /// 1. The server stops accepting connections, and ends the requests that wait or stream.
     /// 2. A leader transfers its leadership, which takes at most an election timeout.
     /// 3. Open requests finish, for at most `timeouts.shutdown`.
-    /// 4. The node completes its writes and stops.
+    /// 4. The node takes a checkpoint, for at most as long again, and stops.
     pub async fn shutdown(self) {
         self.service.stopping.cancel();
         self.node().resign().await;
@@ -299,7 +299,8 @@ impl RunningServer {
                 "open requests did not finish in time; stopping anyway"
             );
         }
-        // A failure of the node has already been logged.
+        // The checkpoint spares the next start a replay. A failure of either call is already logged.
+        let _ = tokio::time::timeout(self.service.timeouts.shutdown, self.node().snapshot()).await;
         let _ = self.node().shutdown_now().await;
         tracing::info!("server stopped");
     }

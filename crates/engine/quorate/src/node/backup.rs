@@ -63,8 +63,42 @@ impl BackupSource {
     }
 }
 
-/// # Backups
+/// # Snapshots and backups
 impl<S: StateMachine> Node<S> {
+    /// Saves what this node has applied, so that a restart need not replay it: as a snapshot if the
+    /// state is in memory, and otherwise as a checkpoint. Returns the index up to which the state is
+    /// saved, once that is durable.
+    ///
+    /// It needs no quorum, and writes nothing if the state is already saved. Call
+    /// [`read`](Self::read) first to include the writes that this node has yet to apply.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`BackupError::SnapshotFailed`] if the disk is full or the state machine returns an
+    /// error, and with [`BackupError::Read`] if the node is overloaded, has stopped or has no state.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(1, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// node.propose(1).await?;
+    /// let saved = node.snapshot().await?;
+    /// assert!(node.status().snapshot_index >= saved.0);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn snapshot(&self) -> Result<Index, BackupError> {
+        let through = self.peek(|_| ()).await?.applied.index;
+        if self.inspect(|status| status.disk_full) {
+            return Err(BackupError::SnapshotFailed);
+        }
+        self.save_through(through).await.map(|()| through)
+    }
+
     /// Takes a backup while the cluster keeps serving requests.
     ///
     /// The backup includes every write that was acknowledged, on any node, before this call. If the
@@ -182,6 +216,15 @@ impl<S: StateMachine> Node<S> {
     /// what it takes to open that, and the index of the read.
     async fn ensure_snapshot(&self) -> Result<(RealDisk, SnapshotOptions, Index), BackupError> {
         let through = self.read_with_position(|_, position| position.applied.index).await?;
+        self.save_through(through).await?;
+        let BackupSource { disk, options, .. } = &self.inner.backups;
+        let cluster =
+            self.cluster_id().expect("a node that has served a read belongs to a cluster");
+        Ok((disk.clone(), SnapshotOptions { cluster, ..*options }, through))
+    }
+
+    /// Waits until the node has a snapshot or a checkpoint that covers the applied entry `through`.
+    async fn save_through(&self, through: Index) -> Result<(), BackupError> {
         let mut published = self.inner.published.clone();
         let failures =
             |now: &Published| now.replica.snapshots_failed + now.replica.checkpoints_failed;
@@ -193,10 +236,7 @@ impl<S: StateMachine> Node<S> {
         if finished.await.map_err(|_| ReadError::Stopped)?.snapshot_through < through.0 {
             return Err(BackupError::SnapshotFailed);
         }
-        let BackupSource { disk, options, .. } = &self.inner.backups;
-        let cluster =
-            self.cluster_id().expect("a node that has served a read belongs to a cluster");
-        Ok((disk.clone(), SnapshotOptions { cluster, ..*options }, through))
+        Ok(())
     }
 }
 

@@ -48,6 +48,8 @@ use crate::telemetry::traces::{ProposalTrace, TraceReceiver};
 /// How long `cluster_status` waits before it asks again. Doubles with each attempt, so that distant
 /// members get enough time.
 const STATUS_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How long `stop` waits for its snapshot. One that is being written by then is still completed.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A handle to a running node that replicates the state machine `S`.
 ///
@@ -438,8 +440,9 @@ impl<S> Node<S> {
 
 /// # Shutdown
 impl<S> Node<S> {
-    /// Stops the node gracefully: it [resigns](Self::resign) if it is the leader, and then
-    /// [shuts down](Self::shutdown_now).
+    /// Stops the node gracefully: it [resigns](Self::resign) if it is the leader,
+    /// [saves its state](Self::snapshot) so that the next start needs no replay, and then
+    /// [shuts down](Self::shutdown_now). It also shuts down if the state cannot be saved.
     ///
     /// # Errors
     ///
@@ -459,13 +462,18 @@ impl<S> Node<S> {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn stop(&self) -> Result<(), NodeError> {
+    pub async fn stop(&self) -> Result<(), NodeError>
+    where
+        S: StateMachine,
+    {
         self.resign().await;
+        // After a failure, the log still has all entries.
+        self.inner.executor.timeout(SAVE_TIMEOUT, self.snapshot()).await;
         self.shutdown_now().await
     }
 
-    /// Stops the node without transferring leadership first. Use this when the whole cluster is
-    /// shutting down.
+    /// Stops the node without transferring leadership or saving its state first. Use this when the
+    /// whole cluster is shutting down, or the state may be wrong.
     ///
     /// The node finishes the disk writes in progress and fails all waiting calls. When this
     /// returns, the data directory is unlocked.

@@ -33,7 +33,7 @@ use super::clock::Clock;
 use super::comparison::Comparison;
 use super::event::{Event, LogPlan, ProposeRequest, ReadRequest, StatusSender};
 use super::inbox_budget::InboxBudget;
-use super::logging::log_event;
+use super::logging::{ReplayLog, log_event};
 use super::maintenance;
 use super::tickets::Tickets;
 use super::workers::Jobs;
@@ -99,6 +99,7 @@ pub(super) struct EventLoop {
     pub(super) elections: Vec<Election>,
     pub(super) comparison: Comparison,
     pub(super) appeal: Option<Appeal>,
+    pub(super) replay_log: ReplayLog,
 }
 
 impl EventLoop {
@@ -134,6 +135,7 @@ impl EventLoop {
                 self.maintain_links(now);
                 self.request_verifications();
                 self.advance_appeal(now)?;
+                self.replay_log.update(&self.replica, now);
                 self.publish(now);
             }
             timer.as_mut().reset(self.next_deadline().into());

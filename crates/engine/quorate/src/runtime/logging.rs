@@ -1,11 +1,43 @@
-//! Writes a log line for each event of the Raft core.
+//! Writes a log line for each event of the Raft core, and for the progress of a replay.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use quorate_raft::ready::RaftEvent;
 use quorate_raft::status::Status;
 use quorate_raft::types::NodeId;
+use quorate_replica::replica::Replica;
 use tracing::{debug, error, info, warn};
+
+const REPLAY_LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Logs the progress of the replay after a start.
+pub(super) struct ReplayLog {
+    logged_at: Instant,
+    /// The entries that were left at `logged_at`.
+    remaining: u64,
+}
+
+impl ReplayLog {
+    pub(super) fn new() -> ReplayLog {
+        ReplayLog { logged_at: Instant::now(), remaining: 0 }
+    }
+
+    /// Logs at most one line in each interval, and none for a replay that ends within the first.
+    pub(super) fn update(&mut self, replica: &Replica, now: Instant) {
+        let remaining = replica.entries_to_replay();
+        if remaining == self.remaining || now < self.logged_at + REPLAY_LOG_INTERVAL {
+            return;
+        }
+        *self = ReplayLog { logged_at: now, remaining };
+        let node = replica.raft().node().get();
+        if remaining == 0 {
+            info!(node, "replayed the log");
+        } else {
+            info!(node, remaining, "replaying the log");
+        }
+    }
+}
 
 pub(super) fn log_event(status: &Status, event: &RaftEvent) {
     let node = status.node.get();

@@ -32,6 +32,7 @@ use super::event_loop::EventLoop;
 use super::executor::Executor;
 use super::identify::{Identified, identify};
 use super::inbox_budget::InboxBudget;
+use super::logging::ReplayLog;
 use super::state_dir::StateDir;
 use super::storage::{self, Opened, Storage};
 use super::supervisor::{Shutdown, Supervisor};
@@ -381,6 +382,7 @@ fn assemble<S: StateMachine>(
         elections: Vec::new(),
         comparison: Comparison::default(),
         appeal: outvoted.map(Appeal::new),
+        replay_log: ReplayLog::new(),
     };
     event_loop.update_links(&event_loop.replica.raft().membership());
     let shutdown = Shutdown {

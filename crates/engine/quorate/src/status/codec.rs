@@ -22,7 +22,7 @@ wire! { extensible struct NodeStatus {
     commit_index, applied_index, base_index, snapshot_index, lease, damaged_entries, snapshot_lost,
     store_damaged, storage, pending_proposals, voters, voters_active, timer_lag, log_time_offset_ms,
     divergences, state_checksum, certificate_expiry, ca_expiry, fsync_latency, commit_latency,
-    feature_level, max_feature_level, peers, elections
+    feature_level, max_feature_level, peers, elections, entries_to_replay
 } }
 
 wire! { extensible struct PeerStatus {
@@ -159,6 +159,7 @@ mod tests {
                 clock_skew_ms: Some(-7),
             }],
             elections: vec![Election { term: 7, leader: NodeId::new(2), time_ms: 9 }],
+            entries_to_replay: 3,
         }
     }
 

@@ -131,6 +131,9 @@ pub struct NodeStatus {
     /// Up to 100 elections that the node has won or heard of, newest first. They are kept in
     /// memory, and a node that restarts gets them from its peers.
     pub elections: Vec<Election>,
+    /// The progress of the replay after a start: how many of the entries that the log then had are not
+    /// applied yet. The last of them wait for a leader to confirm that they are committed.
+    pub entries_to_replay: u64,
 }
 
 /// One node's view of a peer. Part of [`NodeStatus`].
@@ -313,6 +316,7 @@ impl NodeStatus {
             max_feature_level: info.max_feature_level,
             peers: Vec::new(),
             elections: Vec::new(),
+            entries_to_replay: replica.entries_to_replay(),
         }
     }
 }

@@ -72,8 +72,7 @@ impl Replica {
     /// Whether the level must wait for the replay. This binary may yet stop at an old command, and the
     /// previous one must then still start (ADR 93).
     fn must_replay_first(&self) -> bool {
-        self.apply.applied < self.replay_end.min(self.raft.last().index)
-            && !self.raft.leads_new_cluster()
+        self.entries_to_replay() > 0 && !self.raft.leads_new_cluster()
     }
 
     fn propose_level(&mut self, level: Level) {

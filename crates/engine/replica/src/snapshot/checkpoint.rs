@@ -17,8 +17,6 @@ pub(crate) struct Checkpoints {
     pub(crate) newest: Option<EntryId>,
     /// When to repeat a restore that failed on a full disk.
     restore_tick: Option<u64>,
-    /// When the last checkpoint began.
-    started_tick: u64,
     /// The entries up to this one hold data that must leave the disk.
     erase_through: Index,
     /// When to try again to remove them.
@@ -34,13 +32,8 @@ pub(crate) struct Checkpoints {
 impl Replica {
     /// Takes a checkpoint if one is due.
     pub(crate) fn take_checkpoint(&mut self) {
-        // In a quiet cluster, deletions would otherwise never reach the disk and free its space.
-        if self.tick - self.checkpoints.started_tick >= self.config.checkpoint_interval_ticks {
-            self.snapshot_policy.want_if_changed();
-        }
         if self.apply.restoring.is_none() && self.snapshot_policy.is_due(&self.config, self.tick) {
-            self.snapshot_policy.on_started();
-            self.checkpoints.started_tick = self.tick;
+            self.snapshot_policy.on_started(self.tick);
             self.effects.push(Effect::TakeCheckpoint { term: self.raft.term() });
         }
     }

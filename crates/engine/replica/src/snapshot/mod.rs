@@ -93,7 +93,7 @@ impl Replica {
             return self.take_checkpoint();
         }
         if self.apply.installing.is_none() && self.snapshot_policy.is_due(&self.config, self.tick) {
-            self.snapshot_policy.on_started();
+            self.snapshot_policy.on_started(self.tick);
             self.effects.push(Effect::TakeSnapshot { term: self.raft.term() });
         }
     }

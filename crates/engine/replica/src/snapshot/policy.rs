@@ -4,6 +4,9 @@
 //! snapshots costs about as much as writing the log, for a state of any size, and after a restart
 //! the node applies at most about as many bytes of log as it reads from the snapshot.
 //!
+//! A snapshot is also due after some time, because a short log can be slow to apply, and a store on
+//! disk frees the space of deleted data only after a checkpoint.
+//!
 //! For a state machine on disk, the same rules schedule checkpoints, by the size of their file.
 
 use std::collections::VecDeque;
@@ -26,6 +29,8 @@ pub(crate) struct SnapshotPolicy {
     /// Forces a snapshot even if the log has grown little: for example, the newest snapshot is
     /// damaged, or a peer needs a newer snapshot.
     pub(crate) wanted: bool,
+    /// When the last snapshot began.
+    started_tick: u64,
     /// The size of the newest snapshot.
     snapshot_bytes: u64,
     /// Entry bytes dispatched to the applier since the start.
@@ -53,12 +58,15 @@ impl SnapshotPolicy {
         let by_bytes = bytes >= config.min_snapshot_log_bytes.max(self.snapshot_bytes);
         let by_entries =
             self.entries >= config.min_snapshot_entries && bytes >= self.snapshot_bytes / 4;
-        self.wanted || by_bytes || by_entries
+        let intervals = self.snapshot_bytes.div_ceil(SNAPSHOT_BYTES_PER_INTERVAL).max(1);
+        let by_time = (tick - self.started_tick) / intervals >= config.checkpoint_interval_ticks;
+        self.wanted || by_bytes || by_entries || by_time
     }
 
-    pub(crate) fn on_started(&mut self) {
+    pub(crate) fn on_started(&mut self, tick: u64) {
         assert!(!self.in_progress, "one snapshot is taken at a time");
         self.in_progress = true;
+        self.started_tick = tick;
         self.wanted = false;
         self.taken_bytes = self.dispatched_bytes;
         self.entries = 0;
@@ -168,6 +176,8 @@ impl SnapshotPolicy {
     }
 }
 
+/// A larger snapshot waits for several intervals, so that a few entries do not cause constant rewrites.
+const SNAPSHOT_BYTES_PER_INTERVAL: u64 = 64 << 20;
 /// The number of snapshots that `SnapshotPolicy` tracks.
 const MAX_HISTORY_LEN: usize = 4_096;
 
@@ -185,7 +195,7 @@ mod tests {
         for index in 1..=14_501 {
             assert!(policy.may_pin(&config, pin), "at {index}");
             policy.dispatched_bytes += 1;
-            policy.on_started();
+            policy.on_started(0);
             let last = EntryId::new(1, index);
             policy.on_taken(SnapshotId { last, bytes: 1, checksum: 0 }, pin.min(last.index));
         }

@@ -43,6 +43,24 @@ fn taken(driver: &SingleNode, bytes: u64) -> Input {
     Input::SnapshotTaken { name: SnapshotId { last: driver.applier.applied(), bytes, checksum: 0 } }
 }
 
+#[test]
+fn a_changed_state_is_saved_after_an_interval_for_each_64_mib() {
+    let mut driver = SingleNode::leader(|config| config.checkpoint_interval_ticks = 100);
+    let is_taken_after = |driver: &mut SingleNode, ticks| {
+        driver.snapshots.clear();
+        driver.tick(ticks);
+        asked(driver) == ["TakeSnapshot { term: t1 }"]
+    };
+    assert!(!is_taken_after(&mut driver, 99) && is_taken_after(&mut driver, 1));
+
+    driver.turn(vec![taken(&driver, 3 * (64 << 20))]);
+    propose_some(&mut driver, 1, 1);
+    assert!(!is_taken_after(&mut driver, 299) && is_taken_after(&mut driver, 1));
+
+    driver.turn(vec![taken(&driver, 1)]);
+    assert!(!is_taken_after(&mut driver, 1_000), "nothing has changed");
+}
+
 /// Only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later.
 /// The larger the last snapshot is, the more the log must grow before the next snapshot.
 #[test]

@@ -4,8 +4,8 @@ use quorate::recovery::Survey;
 use quorate::{LogError, Node, NodeError, StartError, Verification};
 
 use crate::support::{
-    Cluster, Release, Words, bounded, failure, n, new_cluster, propose, start_all, start_recovered,
-    stop, use_small_snapshots, wait, words,
+    Cluster, Release, Words, bounded, failure, n, new_cluster, propose, shutdown, start_all,
+    start_recovered, use_small_snapshots, wait, words,
 };
 
 async fn run(cluster: &mut Cluster, id: u64, release: Release) -> Node<Words> {
@@ -30,7 +30,7 @@ async fn verify(node: &Node<Words>) -> Verification {
 async fn other_replies_are_reported_and_stop_no_node() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
-    stop(&nodes[0]).await;
+    shutdown(&nodes[0]).await;
     let upgraded = run(&mut cluster, 1, Release::OtherReplies).await;
     propose(&nodes[1], 0, 70).await;
     wait(&upgraded, |status| status.divergences > 0).await;
@@ -59,7 +59,7 @@ async fn a_rollout_that_changes_the_digest_stops_one_node_and_can_be_rolled_back
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     drop(bounded(nodes[0].backup()).await.expect("a snapshot is taken"));
-    stop(&nodes[0]).await;
+    shutdown(&nodes[0]).await;
     let first = run(&mut cluster, 1, Release::Doubling).await;
     wait(&first, |status| status.peers.iter().filter(|peer| peer.connected).count() == 2).await;
     propose(&nodes[2], 0, 70).await;
@@ -72,14 +72,14 @@ async fn a_rollout_that_changes_the_digest_stops_one_node_and_can_be_rolled_back
     assert!(matches!(refused, Err(StartError::Data { source: LogError::Diverged, .. })));
 
     // The rollout goes on, and a supervisor restarts the first node. That must not outvote the third.
-    stop(&nodes[1]).await;
+    shutdown(&nodes[1]).await;
     let second = run(&mut cluster, 2, Release::Doubling).await;
     let first = run(&mut cluster, 1, Release::Doubling).await;
     assert!(matches!(failure(&first).await, NodeError::Diverged { .. }));
     assert_eq!(words(&second).await.len(), 140);
     assert_eq!(words(&nodes[2]).await.len(), 70);
 
-    stop(&second).await;
+    shutdown(&second).await;
     let first = run(&mut cluster, 1, Release::Current).await;
     let _second = run(&mut cluster, 2, Release::Current).await;
     assert_eq!(words(&first).await.len(), 70);
@@ -97,7 +97,7 @@ async fn a_node_whose_snapshot_has_diverged_must_start_over() {
         words(node).await;
     }
     // Without a quorum against it, the first node has the time to take a snapshot.
-    stop(&third).await;
+    shutdown(&third).await;
     propose(&second, 0, 70).await;
     drop(bounded(first.backup()).await.expect("a snapshot is taken"));
     let _third = run(&mut cluster, 3, Release::Current).await;
@@ -121,8 +121,8 @@ async fn a_node_that_a_faulty_majority_has_stopped_comes_back_after_their_rollba
     propose(&first, 0, 70).await;
     assert!(matches!(failure(&healthy).await, NodeError::Diverged { .. }));
 
-    stop(&first).await;
-    stop(&second).await;
+    shutdown(&first).await;
+    shutdown(&second).await;
     let _first = run(&mut cluster, 1, Release::Current).await;
     let _second = run(&mut cluster, 2, Release::Current).await;
     // Like a supervisor, restart it if its peers were too slow to answer.

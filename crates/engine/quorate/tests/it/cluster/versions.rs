@@ -6,8 +6,8 @@ use quorate::{
 };
 
 use crate::support::{
-    Cluster, Release, Words, bounded, failure, joining, n, new_cluster, propose, socket, start,
-    stop, use_small_snapshots, wait, words,
+    Cluster, Release, Words, bounded, failure, joining, n, new_cluster, propose, shutdown, socket,
+    start, stop, use_small_snapshots, wait, words,
 };
 
 /// Waits until each node has this feature level.
@@ -70,7 +70,7 @@ async fn feature_level_rises_once_all_members_support_it() {
     drop(old);
     let third = start(&mut cluster, n(3)).await;
     at_level(&[first.clone(), second.clone(), third.clone()], 2).await;
-    stop(&third).await;
+    shutdown(&third).await;
     drop(third);
     let older = start_previous(&cluster, n(3)).await;
     let cause = failure(&older).await;

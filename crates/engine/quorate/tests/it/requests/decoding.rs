@@ -49,7 +49,7 @@ async fn a_release_that_cannot_decode_the_log_stops_and_the_old_one_loses_nothin
     cluster.config_mut().auto_raise_feature_level = false;
     let old = start(&mut cluster, n(1)).await;
     assert_eq!(bounded(old.propose("deposit".into())).await, Ok(1));
-    bounded(old.stop()).await.expect("the node stops");
+    bounded(old.shutdown_now()).await.expect("the node stops");
 
     let new = start_counter(&cluster).await;
     let cause = bounded(new.stopped()).await.expect_err("the command is not a number");

@@ -167,7 +167,7 @@ async fn skip_entry_gets_a_cluster_past_a_panicking_command() {
     // Stop all nodes explicitly. After the leader panics, the other nodes may still be running,
     // because they may not know that the entry is committed.
     for node in &nodes {
-        let _ = bounded(node.stop()).await;
+        let _ = bounded(node.shutdown_now()).await;
     }
     bounded(waits).await.expect("the task runs").expect_err("the command was not applied");
     drop(nodes);

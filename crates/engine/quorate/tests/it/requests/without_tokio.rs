@@ -77,6 +77,8 @@ fn call_with_good_input(node: &Node<Words>, is_running: bool) {
         check!(node.read_log(from, 0));
         check!(node.read_log(from, usize::MAX));
     }
+    check!(node.snapshot());
+    check!(node.raise_feature_level(2));
     check!(node.backup());
     check!(node.verify_storage());
     check!(node.confirm_time(SystemTime::now()));
@@ -93,6 +95,7 @@ fn call_with_bad_input(node: &Node<Words>) {
     let no_sequence = RequestId::Session { session: 1, sequence: 0, acknowledged: u64::MAX };
     for proposal in [
         Proposal::new(long()),
+        word().in_term(quorate::Term(0)),
         word().with_actor(long()),
         word().with_trace(long()),
         word().with_request_id(RequestId::Key(long().into())),

@@ -5,8 +5,8 @@ use std::path::Path;
 use quorate::Node;
 
 use crate::support::{
-    Words, bounded, n, new_cluster, propose, shutdown, start, start_all, stop, use_small_snapshots,
-    wait, words,
+    Words, bounded, n, new_cluster, propose, shutdown, start, start_all, use_small_snapshots, wait,
+    words,
 };
 
 /// Flips a bit in each occurrence of `needle` in the files of `directory`. Returns the number of
@@ -65,7 +65,7 @@ async fn damaged_entries_are_repaired_from_peers() {
         assert_eq!(words(node).await, expected);
     }
     for node in nodes {
-        stop(&node).await;
+        shutdown(&node).await;
     }
     for id in cluster.ids() {
         let word = format!("word {} ", 3 + 7 * id.get());

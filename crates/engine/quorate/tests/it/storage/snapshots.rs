@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use crate::support::{
-    bounded, leader, n, new_cluster, propose, start, start_all, stop, use_small_snapshots, wait,
-    words,
+    bounded, elect_quickly, leader, n, new_cluster, propose, shutdown, start, start_all, stop,
+    use_small_snapshots, wait, words,
 };
 
 fn files(directory: &Path) -> Vec<String> {
@@ -77,4 +77,23 @@ async fn lagging_node_catches_up_from_a_snapshot() {
     let status = late.status();
     assert!(status.base_index >= 200, "the log starts after the snapshot: {status:?}");
     propose(&late, proposed, 10).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_replays_only_what_neither_a_call_nor_a_graceful_stop_has_saved() {
+    let mut cluster = new_cluster(1);
+    elect_quickly(cluster.config_mut());
+    let node = start(&mut cluster, n(1)).await;
+    propose(&node, 0, 10).await;
+    let saved = bounded(node.snapshot()).await.expect("the disk has space");
+    propose(&node, 10, 5).await;
+    shutdown(&node).await;
+
+    let node = start(&mut cluster, n(1)).await;
+    assert_eq!(node.status().snapshot_index, saved.0);
+    assert_eq!(words(&node).await.len(), 15);
+    stop(&node).await;
+
+    let status = start(&mut cluster, n(1)).await.status();
+    assert!(status.snapshot_index >= saved.0 + 5 && status.entries_to_replay == 0, "{status:?}");
 }

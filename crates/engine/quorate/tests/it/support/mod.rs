@@ -196,7 +196,7 @@ pub(crate) async fn until(condition: impl Fn() -> bool) {
     .await;
 }
 
-pub(crate) async fn stop<S>(node: &Node<S>) {
+pub(crate) async fn stop<S: StateMachine>(node: &Node<S>) {
     bounded(node.stop()).await.expect("the node stops cleanly");
 }
 

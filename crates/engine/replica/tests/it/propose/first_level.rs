@@ -89,10 +89,12 @@ fn a_restarted_leader_raises_the_level_only_after_its_replay() {
     driver.turn(vec![Input::Campaign]);
     let last = driver.replica.raft().last().index;
 
+    assert_eq!(driver.replica.entries_to_replay(), 2);
     let rest = driver.batches.split_off(1);
     driver.apply();
     driver.tick(1);
     assert_eq!(driver.replica.raft().last().index, last);
+    assert_eq!(driver.replica.entries_to_replay(), 1);
 
     driver.batches.splice(..0, rest);
     driver.apply();

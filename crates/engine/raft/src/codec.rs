@@ -16,6 +16,7 @@
 //!             | addresses: count u16 | count × (node u64 | length u16 | UTF-8)
 //!             | max_used_id u64 | reserved ids: nodes, only if bit 63 of max_used_id is set
 //! health      priority u8 | disk_ticks u32 | flags u8 (1 in_cooldown, 2 full, 4 may_vote)
+//!             | applied u64
 //! envelope    format u8 (1) | kind u8 | from u64 | to u64 | term u64 | body
 //!
 //! kind                   body
@@ -303,10 +304,12 @@ impl Envelope {
                 mac,
             } => {
                 out.put_u64_le(*round);
-                let PeerHealth { priority, disk_ticks, in_cooldown, full, may_vote } = *health;
+                let PeerHealth { priority, disk_ticks, in_cooldown, full, may_vote, applied } =
+                    *health;
                 out.put_u8(priority);
                 out.put_u32_le(disk_ticks);
                 out.put_u8(u8::from(in_cooldown) | u8::from(full) << 1 | u8::from(may_vote) << 2);
+                out.put_u64_le(applied.0);
                 out.put_u64_le(*wall_ms);
                 out.put_slice(&features.to_bytes());
                 for number in [promise_us, rollback_id, mac] {
@@ -586,7 +589,7 @@ impl Reader<'_> {
             return Err(DecodeError::Invalid("peer health"));
         }
         let [in_cooldown, full, may_vote] = [1, 2, 4].map(|flag| flags & flag != 0);
-        Ok(PeerHealth { priority, disk_ticks, in_cooldown, full, may_vote })
+        Ok(PeerHealth { priority, disk_ticks, in_cooldown, full, may_vote, applied: self.index()? })
     }
 }
 

@@ -361,7 +361,7 @@ fn refusal_hint(refusal: &AdminRefusal) -> &'static str {
         AdminRefusal::LevelTooLow { .. } => {
             "start the new node with the version that the members run"
         }
-        AdminRefusal::TransferTimedOut { .. } => {
+        AdminRefusal::TransferTimedOut { .. } | AdminRefusal::Replaying(_) => {
             "check with `GET /v1/cluster` that the node is up and has caught up, or choose another node"
         }
         AdminRefusal::TimeMismatch { .. } => {

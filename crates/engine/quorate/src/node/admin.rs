@@ -74,8 +74,8 @@ impl<S> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails if there is no other voter, or if it does not take over within an election timeout.
-    /// The old leader then carries on.
+    /// Fails if no other voter has caught up in applying the log, or if the chosen one does not
+    /// take over within an election timeout. The old leader then carries on.
     ///
     /// # Examples
     ///
@@ -101,7 +101,8 @@ impl<S> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails if `target` is not a voter, or does not take over within an election timeout.
+    /// Fails if `target` is not a voter, is still replaying its log after two election timeouts, or
+    /// does not take over within one.
     ///
     /// # Examples
     ///

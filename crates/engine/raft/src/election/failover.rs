@@ -137,14 +137,17 @@ impl Raft {
     }
 
     /// How long this node waits for the voters that go before it. The first one does not wait at
-    /// all. A low priority adds up to one heartbeat interval.
+    /// all. A low priority adds up to one heartbeat interval, and a replay adds two.
     fn stagger_ticks(&self, leader: NodeId) -> u64 {
         let Config { node, heartbeat_ticks, priority, .. } = self.config;
         let ahead =
             self.other_voters().into_iter().filter(|voter| *voter < node && *voter != leader);
         let step_ticks = (heartbeat_ticks / STEPS_PER_HEARTBEAT).max(MIN_STEP_TICKS);
         let priority_gap = u64::from(MAX_PRIORITY - priority);
-        ahead.count() as u64 * step_ticks + heartbeat_ticks * priority_gap / u64::from(MAX_PRIORITY)
+        let replay_ticks = if self.is_replaying() { 2 * heartbeat_ticks } else { 0 };
+        ahead.count() as u64 * step_ticks
+            + replay_ticks
+            + heartbeat_ticks * priority_gap / u64::from(MAX_PRIORITY)
     }
 }
 

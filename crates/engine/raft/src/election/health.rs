@@ -1,12 +1,13 @@
-//! Node health: how suitable this node is as a leader, based on its priority, its disk latency, and
-//! whether it recently failed as leader or has damaged storage. Followers report their health in
-//! each heartbeat response.
+//! Node health: how suitable this node is as a leader, based on its priority, its disk latency, its
+//! applied index, and whether it recently failed as leader or has damaged storage. Followers report
+//! their health in each heartbeat response.
 //!
 //! Safety never depends on health. An unhealthy node lets others campaign first, but only a few
 //! times, because it may be the only node that can win (thesis 3.6.1).
 
 use crate::raft::Raft;
 use crate::role::RoleState;
+use crate::types::Index;
 use crate::types::message::PeerHealth;
 
 /// This node's own measurements and backoff timers.
@@ -19,11 +20,25 @@ pub(crate) struct NodeHealth {
     pub(crate) cooldown: Backoff,
     /// Whether the state machine's storage is damaged. The node avoids leadership meanwhile.
     pub(crate) is_state_damaged: bool,
-    /// Active after a transfer because of priority or damage, successful or not. Rate-limits such
-    /// transfers.
+    /// Active after a transfer because of priority, damage or a replay, successful or not.
+    /// Rate-limits such transfers.
     pub(crate) transfer_backoff: Backoff,
     /// Consecutive election timeouts at which this node let others campaign first.
     pub(crate) skipped_elections: u64,
+    /// This node's indexes of half an election timeout to one election timeout ago. Applied indexes
+    /// are compared with these, because every node trails the current ones under load.
+    pub(crate) recent: Sample,
+    /// The sample that replaces `recent` once it is half an election timeout old.
+    next_sample: Sample,
+    /// The age of `next_sample`, in ticks.
+    next_sample_ticks: u64,
+}
+
+/// The commit index and the applied index of a node at one time.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct Sample {
+    pub(crate) commit: Index,
+    pub(crate) applied: Index,
 }
 
 impl Raft {
@@ -38,6 +53,19 @@ impl Raft {
         if !cooldown.is_active() || disk.write_ticks(busy) < slow_ticks {
             cooldown.on_tick(elapsed);
         }
+        let health = &mut self.health;
+        health.next_sample_ticks = health.next_sample_ticks.saturating_add(elapsed);
+        if health.next_sample_ticks >= timeout / 2 {
+            health.recent = health.next_sample;
+            health.next_sample = Sample { commit: self.commit, applied: self.applied };
+            health.next_sample_ticks = 0;
+        }
+    }
+
+    /// Whether this node is still applying entries that it has known to be committed for at least
+    /// half an election timeout, as after a restart. As leader it could not respond to proposals.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.applied < self.health.recent.commit
     }
 
     /// Makes this node avoid leadership for a while, after it has failed as leader.
@@ -65,6 +93,7 @@ impl Raft {
             // reason.
             full: self.is_append_blocked() || !self.log.damage.is_empty() || self.is_rolled_back(),
             may_vote: !self.withholds_votes_after_start() && self.is_eligible(),
+            applied: self.applied,
         }
     }
 
@@ -77,9 +106,10 @@ impl Raft {
     pub(crate) fn skips_election(&mut self) -> bool {
         let alone = self.membership().voters.len() == 1;
         let unfit = self.avoids_leadership() || self.config.priority == 0;
+        // A replaying node skips only one timeout, because an overload can make all nodes lag.
+        let max_skipped = if unfit { MAX_SKIPPED_ELECTIONS } else { self.is_replaying().into() };
         let is_candidate = matches!(self.role, RoleState::Candidate(_));
-        if alone || !unfit || is_candidate || self.health.skipped_elections >= MAX_SKIPPED_ELECTIONS
-        {
+        if alone || is_candidate || self.health.skipped_elections >= max_skipped {
             return false;
         }
         self.health.skipped_elections += 1;

@@ -10,6 +10,7 @@
 //!   It stays as long as a quorum receives entries.
 //! - *Its state machine's storage is damaged*, and that of an up-to-date voter is not. Followers get
 //!   snapshots from the leader, so this is how they turn to another source (ADR 70).
+//! - *It was elected while it replays its log*, and another voter has caught up.
 //! - *A healthy, up-to-date voter has a higher priority.*
 //!
 //! The first three are faults. They must last for several election timeouts, so that a brief
@@ -115,6 +116,9 @@ impl Raft {
         } else if let Some(to) = self.node_with_intact_state(leader) {
             self.health.transfer_backoff.begin(timeout);
             self.yield_leadership(to, STATE_DAMAGED);
+        } else if let Some(to) = self.node_that_has_caught_up(leader) {
+            self.health.transfer_backoff.begin(timeout);
+            self.yield_leadership(to, REPLAYING);
         } else if let Some(to) = self.node_of_higher_priority(leader) {
             self.health.transfer_backoff.begin(timeout);
             self.yield_leadership(to, LOWER_PRIORITY);
@@ -166,6 +170,16 @@ impl Raft {
             return None;
         }
         self.best_successor(leader, |_, _| true)
+    }
+
+    /// A voter that has caught up, if this node is still replaying the entries of earlier terms. A
+    /// leader that falls behind later stays, because its successor would get the same load.
+    fn node_that_has_caught_up(&self, leader: &Leader) -> Option<NodeId> {
+        let is_new = self.applied < leader.term_start_index;
+        if !is_new || !self.is_replaying() || self.health.transfer_backoff.is_active() {
+            return None;
+        }
+        self.best_successor(leader, |_, health| health.applied >= self.health.recent.commit)
     }
 
     /// A healthy voter of higher priority to hand over to, if leadership and the membership are
@@ -243,4 +257,5 @@ const DISK_SLOW: &str = "the local disk is slower than those of the peers";
 const DISK_HANGS: &str = "the local disk has not responded for four election timeouts";
 const ENTRIES_LOST: &str = "heartbeats reach the followers but entries do not";
 const STATE_DAMAGED: &str = "the state machine's storage is damaged";
+const REPLAYING: &str = "this node is still replaying its log";
 const LOWER_PRIORITY: &str = "a healthy node has a higher priority";

@@ -1,9 +1,10 @@
 //! Leadership transfer (thesis 3.10), used before a shutdown or when another node would be a better
 //! leader.
 //!
-//! The leader chooses a healthy voter as its successor. The successor and a quorum must be able to
-//! vote now. (With leases, a node cannot vote for a while after it starts.) If no successor is
-//! ready, the leader waits for up to two election timeouts and continues to serve clients.
+//! The leader chooses a healthy voter as its successor. The successor must not be replaying its
+//! log, and it and a quorum must be able to vote now. (With leases, a node cannot vote for a while
+//! after it starts.) If no successor is ready, the leader waits for up to two election timeouts and
+//! continues to serve clients.
 //!
 //! Once a successor is ready, the leader stops accepting proposals, brings the successor up to
 //! date, and tells it to start an election immediately. Voters normally refuse candidates while
@@ -70,7 +71,8 @@ impl Raft {
     }
 
     /// Checks the requested successor `to`, which may be this node, or chooses one. The choice
-    /// prefers voters that can take over now, then the longest log, then the most recent response.
+    /// prefers voters that can take over now, then those that have caught up in applying, then the
+    /// longest log, then the most recent response.
     pub(crate) fn choose_successor(&self, to: Option<NodeId>) -> Result<NodeId, AdminRefusal> {
         let RoleState::Leader(leader) = &self.role else {
             return Err(AdminRefusal::NotLeader { leader: self.leader() });
@@ -100,14 +102,21 @@ impl Raft {
         let rank = |(node, progress): &(&NodeId, &Progress)| {
             let silent = std::cmp::Reverse(progress.silent_ticks);
             let id = std::cmp::Reverse(**node);
-            (self.can_take_over(leader, **node), progress.matched, silent, id)
+            let applied = progress.applied().min(self.health.recent.commit);
+            (self.can_take_over(leader, **node), applied, progress.matched, silent, id)
         };
         leader.peers.iter().filter(is_fit).max_by_key(rank).map(|(node, _)| *node)
     }
 
-    /// Whether `node` could win an election now, judging by the voters' heartbeat responses. A
-    /// voter that has not responded yet is assumed to be able to vote; if `node` cannot, it says so
-    /// in response to `TimeoutNow`.
+    /// Whether `peer` has yet to apply entries that this node had applied a moment ago. As leader,
+    /// it would make clients wait for them.
+    fn lags_in_applying(&self, peer: &Progress) -> bool {
+        peer.applied() < self.health.recent.applied
+    }
+
+    /// Whether `node` could win an election and serve clients now, judging by the voters' heartbeat
+    /// responses. A voter that has not responded yet is assumed to be able to vote; if `node`
+    /// cannot, it says so in response to `TimeoutNow`.
     pub(crate) fn can_take_over(&self, leader: &Leader, node: NodeId) -> bool {
         let timeout = self.config.election_timeout_ticks;
         let may_vote = |voter: NodeId| {
@@ -120,9 +129,10 @@ impl Raft {
                 may_vote(peer) && (voter == node || peer.silent_ticks < timeout)
             })
         };
-        let full =
-            leader.peers.get(&node).and_then(|peer| peer.health).is_some_and(|peer| peer.full);
-        !full && may_vote(node) && quorum::has_quorum(&self.membership(), may_vote)
+        let Some(peer) = leader.peers.get(&node) else { return false };
+        let full = peer.health.is_some_and(|health| health.full);
+        let lags = self.lags_in_applying(peer);
+        !full && !lags && may_vote(node) && quorum::has_quorum(&self.membership(), may_vote)
     }
 
     /// Advances the leadership transfer, if there is one. The transfer begins once a successor can
@@ -194,7 +204,14 @@ impl Raft {
             let Transfer { ticket, to, .. } = *transfer;
             leader.transfer = None;
             leader.health.step_down_reason = None;
-            let end = AdminOutcome::Refused(AdminRefusal::TransferTimedOut { to });
+            let is_replaying = |peer: &Progress| {
+                peer.silent_ticks < timeout && peer.health.is_some() && self.lags_in_applying(peer)
+            };
+            let end = if self.role.expect_leader().peers.get(&to).is_some_and(is_replaying) {
+                AdminOutcome::Refused(AdminRefusal::Replaying(to))
+            } else {
+                AdminOutcome::Refused(AdminRefusal::TransferTimedOut { to })
+            };
             self.out.admin_outcomes.extend(ticket.map(|ticket| (ticket, end)));
             if self.is_paused() {
                 self.become_follower(None, DISK_FULL);

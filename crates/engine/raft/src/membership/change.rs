@@ -118,6 +118,9 @@ pub enum AdminRefusal {
         /// How far the clocks are ahead of that time, in milliseconds; negative if they are behind.
         ahead_ms: i64,
     },
+    /// The successor is still applying its log, and could not serve clients. The old leader
+    /// remains.
+    Replaying(NodeId),
 }
 
 impl std::error::Error for AdminRefusal {}
@@ -193,6 +196,11 @@ impl std::fmt::Display for AdminRefusal {
                 f,
                 "node {} did not take over within an election timeout; the leader is unchanged",
                 to.get()
+            ),
+            AdminRefusal::Replaying(node) => write!(
+                f,
+                "node {} is still replaying its log, so it cannot lead yet; the leader is unchanged",
+                node.get()
             ),
             AdminRefusal::TimeMismatch { ahead_ms } => {
                 let seconds = ahead_ms.unsigned_abs() / 1_000;

@@ -97,6 +97,11 @@ pub(crate) enum ProgressState {
 }
 
 impl Progress {
+    /// The applied index in the peer's last heartbeat response; 0 before the first one.
+    pub(crate) fn applied(&self) -> Index {
+        self.health.map_or(Index(0), |health| health.applied)
+    }
+
     /// Optimistically assumes that the peer's log equals the leader's. The first probe checks that.
     pub(crate) fn new(leader_last: Index) -> Progress {
         Progress { matched: Index(0), next: leader_last.next(), ..Progress::default() }

@@ -64,6 +64,8 @@ pub struct PeerHealth {
     /// false for a while after each start, because the peer may have forgotten a promise not to
     /// vote.
     pub may_vote: bool,
+    /// The last entry that the peer's state machine has applied.
+    pub applied: Index,
 }
 
 impl Default for PeerHealth {
@@ -75,6 +77,7 @@ impl Default for PeerHealth {
             in_cooldown: false,
             full: false,
             may_vote: true,
+            applied: Index(0),
         }
     }
 }

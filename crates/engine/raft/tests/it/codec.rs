@@ -99,7 +99,14 @@ fn envelopes() -> Vec<Envelope> {
 fn heartbeat_response(in_cooldown: bool, full: bool) -> Message {
     Message::HeartbeatResponse {
         round: 1,
-        health: PeerHealth { priority: 2, disk_ticks: 3, in_cooldown, full, may_vote: false },
+        health: PeerHealth {
+            priority: 2,
+            disk_ticks: 3,
+            in_cooldown,
+            full,
+            may_vote: false,
+            applied: Index(8),
+        },
         wall_ms: 4,
         features: Level::FIRST,
         promise_us: 5,

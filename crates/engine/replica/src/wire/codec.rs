@@ -225,6 +225,7 @@ wire! { extensible enum AdminRefusal {
     16 => TransferTimedOut { to },
     17 => TimeMismatch { ahead_ms },
     18 => LevelUnsupported { level, members },
+    19 => Replaying(node),
 } }
 
 /// The initial capacity of the encoding buffer, in bytes. It is enough for most messages.

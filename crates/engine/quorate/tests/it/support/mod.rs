@@ -243,7 +243,9 @@ pub(crate) async fn transfer_to(node: &Node<Words>, target: NodeId) {
                 Ok(leader) if leader == target => return,
                 Ok(_) | Err(ClusterError::TimedOut | ClusterError::NoLeader { .. }) => {}
                 Err(ClusterError::Refused(
-                    AdminRefusal::TransferTimedOut { .. } | AdminRefusal::TransferInProgress { .. },
+                    AdminRefusal::TransferTimedOut { .. }
+                    | AdminRefusal::Replaying(_)
+                    | AdminRefusal::TransferInProgress { .. },
                 )) => {}
                 Err(error) => panic!("{target} cannot lead: {error}"),
             }

@@ -3,9 +3,9 @@
 //! leadership back immediately.
 
 use quorate_raft::entry::{Entry, HardState, Membership};
-use quorate_raft::membership::Change;
+use quorate_raft::membership::{AdminRefusal, Change};
 use quorate_raft::message::{Envelope, Message};
-use quorate_raft::ready::{Input, RaftEvent};
+use quorate_raft::ready::{AdminOutcome, Input, RaftEvent};
 use quorate_raft::status::Role;
 use quorate_raft::types::{Index, Term};
 
@@ -352,4 +352,90 @@ fn a_leader_with_damaged_storage_yields_to_an_intact_voter_and_stays_if_there_is
     cluster.step(2, Input::StateDamaged(false));
     cluster.tick(10);
     assert_eq!(cluster.leaders(), [2]);
+}
+
+/// Restarts the nodes in `slow`, which then apply nothing, and lets one election timeout pass.
+fn replay(cluster: &mut Cluster, slow: &[u64]) {
+    cluster.tick(10);
+    for node in slow {
+        cluster.slow_appliers.insert(id(*node));
+        cluster.crash(*node);
+        cluster.restart(*node);
+    }
+    cluster.tick(12);
+}
+
+#[test]
+fn transfer_prefers_a_voter_that_has_caught_up() {
+    let mut cluster = led_by_one();
+    replay(&mut cluster, &[2]);
+    cluster.step(1, Input::Transfer { ticket: 5, to: None });
+    cluster.settle();
+    assert_eq!(cluster.leaders(), [3]);
+}
+
+#[test]
+fn transfer_to_a_replaying_voter_is_refused() {
+    let mut cluster = led_by_one();
+    replay(&mut cluster, &[2]);
+    cluster.step(1, Input::Transfer { ticket: 5, to: Some(id(2)) });
+    cluster.tick(20);
+    assert_eq!(cluster.node(1).ended, [(5, AdminOutcome::Refused(AdminRefusal::Replaying(id(2))))]);
+    assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
+}
+
+#[test]
+fn higher_priority_takes_over_only_after_its_replay() {
+    let mut cluster = with_priorities([50, 100, 50]);
+    cluster.elect(1);
+    replay(&mut cluster, &[2]);
+    cluster.tick(100);
+    assert_eq!(cluster.raft(1).term(), Term(1));
+    cluster.slow_appliers.clear();
+    cluster.tick(6);
+    assert_eq!(cluster.leaders(), [2]);
+}
+
+#[test]
+fn election_prefers_a_voter_that_has_caught_up() {
+    for (slow, other) in [(2, 3), (3, 2)] {
+        let mut cluster = led_by_one();
+        replay(&mut cluster, &[slow]);
+        cluster.crash(1);
+        cluster.tick(25);
+        assert_eq!((cluster.leaders(), cluster.raft(other).term()), (vec![other], Term(2)));
+    }
+}
+
+#[test]
+fn replaying_voter_goes_last_in_a_fast_failover() {
+    let mut cluster = led_by_one();
+    replay(&mut cluster, &[2]);
+    cluster.crash(1);
+    cluster.step(2, Input::ConnectionRefused { peer: id(1) });
+    cluster.step(3, Input::ConnectionRefused { peer: id(1) });
+    cluster.tick(3);
+    assert_eq!(cluster.leaders(), [3]);
+}
+
+#[test]
+fn election_succeeds_and_lasts_if_all_voters_are_replaying() {
+    let mut cluster = led_by_one();
+    replay(&mut cluster, &[2, 3]);
+    cluster.crash(1);
+    cluster.tick(60);
+    let (leaders, term) = (cluster.leaders(), cluster.raft(2).term());
+    assert_eq!(leaders.len(), 1);
+    cluster.tick(100);
+    assert_eq!((cluster.leaders(), cluster.raft(2).term()), (leaders, term));
+}
+
+#[test]
+fn leader_that_was_elected_while_replaying_yields() {
+    let mut cluster = led_by_one();
+    replay(&mut cluster, &[2]);
+    cluster.elect(2);
+    cluster.tick(10);
+    assert_eq!(yield_reasons(&cluster, 2), ["this node is still replaying its log"]);
+    assert_eq!(cluster.leaders(), [1]);
 }

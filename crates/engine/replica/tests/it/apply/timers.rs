@@ -191,6 +191,7 @@ fn a_timer_fires_soon_after_a_failed_transfer() {
     let due_ms = driver.replica.raft().next_entry_ms().expect("a leader gives a time") + 10;
     driver.turn(vec![propose(1, None, TIMER + due_ms, false)]);
     step(&mut driver);
+    driver.report_caught_up();
     let request = AdminRequest::Transfer { to: Some(PEER) };
     driver.turn(vec![Input::Admin { ticket: Ticket(2), request }]);
     while driver.admin_responses.is_empty() {

@@ -148,6 +148,15 @@ impl SingleNode {
         driver
     }
 
+    /// Node 2 reports to this leader that it has applied the whole log.
+    pub(crate) fn report_caught_up(&mut self) {
+        let mut response = heartbeat_response(0, 0);
+        if let Message::HeartbeatResponse { health, .. } = &mut response {
+            health.applied = self.replica.raft().last().index;
+        }
+        self.turn(vec![raft(PEER, 1, response)]);
+    }
+
     /// All other voters acknowledge the log of this leader.
     pub(crate) fn acknowledge_all(&mut self, voters: u64) {
         let matched = self.replica.raft().last().index;

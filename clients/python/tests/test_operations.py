@@ -257,6 +257,7 @@ def use_cluster(client: Client) -> None:
         node = client.add_member(peer, voter=False, id=2)["id"]
         with pytest.raises(quorate.QuorateError, match="refused"):
             client.promote_member(9)
+        assert client.demote_member(node)["id"] == node
         assert client.remove_member(node)["id"] == node
 
 

@@ -164,6 +164,7 @@ test("the cluster and the node", async () => {
   await assert.rejects(cluster.advanceTestClock({ to_ms: 1 }), { code: "refused" });
   assert.equal((await cluster.transferLeadership({ to: 1 })).leader, 1);
   const { id } = await cluster.addMember({ peer: "127.0.0.1:1", voter: false });
+  assert.equal((await cluster.demoteMember(id)).id, id);
   assert.equal((await cluster.removeMember(id)).id, id);
   await assert.rejects(cluster.promoteMember(id), { code: "refused" });
   await cluster.setStorage({ feed_max_age_ms: 86_400_000 });

@@ -94,6 +94,10 @@ pub enum NodeError {
     /// node, and [`Node::stopped`](crate::Node::stopped), return `Ok(())` instead.
     #[error("the node was stopped")]
     Stopped,
+    /// The node was removed from its cluster, so [`Node::ready`](crate::Node::ready) cannot succeed.
+    /// The node runs until the application stops it.
+    #[error("this node was removed from the cluster: stop it, and join with a new data directory")]
+    Removed,
     /// Reading or writing the data directory failed, so its contents can no longer be trusted.
     /// Acknowledged writes are safe on the quorum. Repair or replace the disk, then restart the
     /// node.

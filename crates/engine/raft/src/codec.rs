@@ -197,7 +197,7 @@ impl Membership {
         if voters.is_empty() {
             return Err(DecodeError::Invalid("voter set"));
         }
-        if !learners.is_disjoint(&voters) || !learners.is_disjoint(&voters_outgoing) {
+        if !learners.is_disjoint(&voters) {
             return Err(DecodeError::Invalid("learner set"));
         }
         let promotions = from.by_node(Reader::optional_node)?;

@@ -36,7 +36,8 @@ pub struct NewMember {
     pub address: String,
     /// Whether the node becomes a voter once it has caught up.
     pub voter: bool,
-    /// The id of the node. By default the cluster assigns the next unused one.
+    /// The id of the node. Each id can be used once, in any order. By default the cluster assigns
+    /// the id after the highest one.
     pub id: Option<NodeId>,
     /// A voter to remove in the same step in which this node becomes a voter.
     pub replaces: Option<NodeId>,
@@ -96,13 +97,12 @@ impl<S> Node<S> {
         self.admin_request_for_id(AdminRequest::Transfer { to: None }).await
     }
 
-    /// Transfers leadership to `target`, and returns the new leader. That can be a third node if an
-    /// election started at the same time.
+    /// Transfers leadership to `target`, and returns its id once it leads.
     ///
     /// # Errors
     ///
-    /// Fails if `target` is not a voter, is still replaying its log after two election timeouts, or
-    /// does not take over within one.
+    /// Fails if `target` is not a voter, is still replaying its log after two election timeouts,
+    /// does not take over within one, or loses to a concurrent candidate.
     ///
     /// # Examples
     ///
@@ -156,7 +156,8 @@ impl<S> Node<S> {
     /// # Errors
     ///
     /// Fails if the leader rejects the change or cannot be reached. If [`ClusterError::applied`]
-    /// says that the outcome is unknown, check the membership before you retry.
+    /// says that the outcome is unknown, check the membership before you retry. Adding a member again
+    /// succeeds only with its id, its address and its role.
     ///
     /// Fails with [`ClusterError::ImplicitInit`] if the address is not listed and this node was
     /// started without [`NodeBuilder::init`](crate::NodeBuilder::init), which explains why.
@@ -216,6 +217,30 @@ impl<S> Node<S> {
     /// ```
     pub async fn promote_member(&self, id: NodeId) -> Result<(), ClusterError> {
         self.admin_request(AdminRequest::Change(Change::Promote { node: id })).await.map(drop)
+    }
+
+    /// Makes a voter a learner, and returns once that is committed. A leader then transfers its
+    /// leadership. For a learner, the call only cancels a pending promotion.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`add_member`](Self::add_member). The last voter cannot be demoted.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use quorate::testing::{Counter, TestCluster};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = TestCluster::start(3, Counter::default).await?;
+    /// # let node = cluster.node(cluster.leader().await);
+    /// node.demote_member(node.id()).await?;
+    /// node.wait(|status| !status.voter && !status.is_leader()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn demote_member(&self, id: NodeId) -> Result<(), ClusterError> {
+        self.admin_request(AdminRequest::Change(Change::Demote { node: id })).await.map(drop)
     }
 
     /// Removes a node permanently; its id is never reused. A leader transfers leadership before it

@@ -226,7 +226,7 @@ impl<S> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails if the node stops first.
+    /// Fails if the node stops first, and with [`NodeError::Removed`] if it is no longer a member.
     ///
     /// # Examples
     ///
@@ -244,7 +244,8 @@ impl<S> Node<S> {
     /// ```
     pub async fn ready(&self) -> Result<(), NodeError> {
         self.until_recovered().await?;
-        self.wait(|status| status.leader.is_some()).await.map(drop)
+        let status = self.wait(|status| status.leader.is_some() || status.removed).await?;
+        if status.removed { Err(NodeError::Removed) } else { Ok(()) }
     }
 
     /// Returns the voters and learners according to this node's log, in order of id.

@@ -25,9 +25,10 @@ impl<S> Node<S> {
     }
 
     pub(super) async fn until_recovered(&self) -> Result<(), NodeError> {
-        match self.inner.recovered.run_until_cancelled(self.stopped()).await {
+        let removal = self.wait(|status| status.removed);
+        match self.inner.recovered.run_until_cancelled(removal).await {
             None => Ok(()),
-            Some(stopped) => stopped.and(Err(NodeError::Stopped)),
+            Some(removal) => removal.and(Err(NodeError::Removed)),
         }
     }
 }
@@ -87,9 +88,10 @@ impl<S: StateMachine> Node<S> {
         condition: impl FnMut(&S, Index) -> Option<T> + Send + 'static,
     ) -> Result<T, ReadError> {
         let _permit = permits.try_acquire().map_err(|_| self.read_overloaded())?;
-        let removal = self.wait(|status| status.removed);
-        if let Some(removal) = self.inner.recovered.run_until_cancelled(removal).await {
-            return Err(removal.map_or(ReadError::Stopped, |_| ReadError::Removed));
+        match self.until_recovered().await {
+            Ok(()) => {}
+            Err(NodeError::Removed) => return Err(ReadError::Removed),
+            Err(_) => return Err(ReadError::Stopped),
         }
         let (waiter, result) = waiter(condition);
         self.enqueue_read(Event::WaitFor(waiter, self.read_permit()?))?;

@@ -166,7 +166,7 @@ fn root_cause(errors: Vec<NodeError>) -> NodeError {
         | NodeError::Bootstrap(_)
         | NodeError::QueueFull { .. } => 1,
         NodeError::Exited { .. } => 2,
-        NodeError::Stopped => 3,
+        NodeError::Stopped | NodeError::Removed => 3,
     };
     errors.into_iter().min_by_key(rank).unwrap_or(NodeError::Stopped)
 }

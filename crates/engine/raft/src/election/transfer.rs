@@ -167,9 +167,9 @@ impl Raft {
             leader.revoke_lease();
             self.send(to, Message::TimeoutNow { round });
             if !self.may_campaign() {
-                // This leader was removed from the cluster, so it will get no vote request that
-                // tells it the new term. It must step down by itself.
-                self.become_follower(None, "this node was removed and has transferred leadership");
+                // This leader is no longer a voter, so it will get no vote request that tells it
+                // the new term. It must step down by itself.
+                self.become_follower(None, "this node was removed or demoted");
             }
         }
     }
@@ -218,7 +218,7 @@ impl Raft {
             } else if self.may_campaign() {
                 self.out.events.push(RaftEvent::TransferAborted { to });
             } else {
-                self.become_follower(None, "this node was removed");
+                self.become_follower(None, "this node was removed or demoted");
             }
         }
     }

@@ -5,7 +5,8 @@
 //! alone. Learners never count in a quorum, so they are added and removed in one step.
 //!
 //! Node ids are never reused within a cluster: a new node gets an id that is higher than all
-//! earlier ids, or one that a recovery has reserved.
+//! earlier ids, or a reserved one. The ids that a new node skips are reserved, so that nodes can
+//! join in any order, unless more than [`MAX_MEMBERS`] ids would then be reserved.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +19,8 @@ use crate::types::{MAX_NODE_ID, NodeId};
 pub enum Change {
     /// Adds a node as a learner.
     Add {
-        /// The id of the new node, which must be higher than all earlier ones. With `None`, the
-        /// leader assigns the next id.
+        /// The id of the new node, which must be [unused](Membership::is_unused). With `None`, the
+        /// leader assigns the id after the highest one.
         node: Option<NodeId>,
         /// The address at which peers reach the new node.
         address: String,
@@ -31,6 +32,11 @@ pub enum Change {
     /// Makes a learner a voter once it has caught up.
     Promote {
         /// The learner to promote.
+        node: NodeId,
+    },
+    /// Makes a voter a learner, or cancels the pending promotion of a learner.
+    Demote {
+        /// The member to demote.
         node: NodeId,
     },
     /// Removes a node permanently. Its id cannot be used again.
@@ -57,11 +63,11 @@ pub enum AdminRefusal {
     /// The new node id would be above [`MAX_NODE_ID`], or more than `MAX_ID_STEP` above the highest
     /// id used so far.
     InvalidId,
-    /// The new node id is not higher than all ids used so far.
+    /// The new node id was used before, or was skipped without being reserved.
     IdUsed {
         /// The refused node id.
         node: NodeId,
-        /// The lowest node id that a new node can get.
+        /// The id after the highest one that the cluster has used.
         next: NodeId,
     },
     /// The node is already a member, with a different address.
@@ -75,7 +81,7 @@ pub enum AdminRefusal {
     InvalidAddress,
     /// The node is not a member, or not a voter where a voter is needed.
     NotMember(NodeId),
-    /// The node cannot be removed, because it is the last voter.
+    /// The node cannot be removed or demoted, because it is the last voter.
     LastVoter,
     /// There would be more than [`MAX_MEMBERS`] members.
     TooManyMembers,
@@ -121,6 +127,14 @@ pub enum AdminRefusal {
     /// The successor is still applying its log, and could not serve clients. The old leader
     /// remains.
     Replaying(NodeId),
+    /// This node won the election, and not the requested successor.
+    OtherLeader(NodeId),
+    /// The node to add as a learner is already a voter, or waits for its promotion.
+    AlreadyVoter(NodeId),
+    /// The node to add as a voter is already a learner.
+    AlreadyLearner(NodeId),
+    /// This voter would not be replaced, because the node to add is a learner or already a member.
+    CannotReplace(NodeId),
 }
 
 impl std::error::Error for AdminRefusal {}
@@ -141,7 +155,7 @@ impl std::fmt::Display for AdminRefusal {
             ),
             AdminRefusal::IdUsed { node, next } => write!(
                 f,
-                "id {} is not above all earlier ids, and ids are never reused; the next free id is {}",
+                "id {} is no longer available, and ids are never reused; the next free id is {}",
                 node.get(),
                 next.get()
             ),
@@ -162,7 +176,7 @@ impl std::fmt::Display for AdminRefusal {
                 )
             }
             AdminRefusal::LastVoter => {
-                f.write_str("the last voter cannot be removed; add another voter first")
+                f.write_str("the last voter cannot be removed or demoted; add another voter first")
             }
             AdminRefusal::TooManyMembers => {
                 write!(f, "a cluster can have at most {MAX_MEMBERS} members")
@@ -202,6 +216,22 @@ impl std::fmt::Display for AdminRefusal {
                 "node {} is still replaying its log, so it cannot lead yet; the leader is unchanged",
                 node.get()
             ),
+            AdminRefusal::OtherLeader(node) => {
+                write!(f, "node {} won a concurrent election; try again", node.get())
+            }
+            AdminRefusal::AlreadyVoter(node) => write!(
+                f,
+                "node {} is already a voter or about to become one; demote it instead",
+                node.get()
+            ),
+            AdminRefusal::AlreadyLearner(node) => {
+                write!(f, "node {} is already a learner; promote it instead", node.get())
+            }
+            AdminRefusal::CannotReplace(node) => write!(
+                f,
+                "only a new voter can replace node {}; promote and remove in separate steps",
+                node.get()
+            ),
             AdminRefusal::TimeMismatch { ahead_ms } => {
                 let seconds = ahead_ms.unsigned_abs() / 1_000;
                 let direction = if *ahead_ms > 0 { "ahead of" } else { "behind" };
@@ -227,8 +257,8 @@ impl Membership {
         node.get() > self.highest_id() || self.reserved_ids.contains(&node)
     }
 
-    /// The membership to append for `change`; a joint one if a voter is removed. `None` if there is
-    /// nothing to change.
+    /// The membership to append for `change`; a joint one if a voter is removed or demoted. `None`
+    /// if there is nothing to change.
     ///
     /// # Errors
     /// If this membership does not allow the change.
@@ -237,8 +267,11 @@ impl Membership {
             return Err(AdminRefusal::ChangeInProgress);
         }
         match change {
+            Change::Add { voter: false, replaces: Some(replaced), .. } => {
+                Err(AdminRefusal::CannotReplace(*replaced))
+            }
             Change::Add { node, address, voter, replaces } => {
-                self.with_added(*node, address, *voter || replaces.is_some(), *replaces)
+                self.with_added(*node, address, *voter, *replaces)
             }
             Change::Promote { node } if self.voters.contains(node) => Ok(None),
             Change::Promote { node } if !self.learners.contains(node) => {
@@ -250,6 +283,7 @@ impl Membership {
                 next.promotions.insert(*node, None);
                 Ok(Some(next))
             }
+            Change::Demote { node } => self.with_demoted(*node),
             Change::Remove { node } => self.with_removed(*node).map(Some),
         }
     }
@@ -261,8 +295,8 @@ impl Membership {
         promote: bool,
         replaces: Option<NodeId>,
     ) -> Result<Option<Membership>, AdminRefusal> {
-        // A new node id must be higher than all earlier ids, but by at most `MAX_ID_STEP`.
-        // Otherwise one mistyped, huge id could use up all remaining ids.
+        // A new node id may exceed all earlier ids by at most `MAX_ID_STEP`. Otherwise one
+        // mistyped, huge id could use up all remaining ids.
         let Some(lowest) = NodeId::checked(self.highest_id() + 1) else {
             return Err(AdminRefusal::InvalidId);
         };
@@ -276,8 +310,7 @@ impl Membership {
         if self.members().contains(&node) {
             // A node that joins with an empty directory assumes that it has lost data, so even a
             // voter may repeat its request.
-            let is_repeated = self.addresses.get(&node).is_some_and(|known| known == address);
-            return if is_repeated { Ok(None) } else { Err(AdminRefusal::AlreadyMember(node)) };
+            return self.check_repeated_add(node, address, promote, replaces).map(|()| None);
         }
         if !self.is_unused(node) {
             return Err(AdminRefusal::IdUsed { node, next: lowest });
@@ -299,6 +332,45 @@ impl Membership {
         next.addresses.insert(node, address.to_owned());
         next.max_used_id = self.highest_id().max(node.get());
         next.reserved_ids.remove(&node);
+        let skipped = lowest.get()..node.get();
+        let free_slots = MAX_MEMBERS.saturating_sub(next.reserved_ids.len()) as u64;
+        if skipped.end.saturating_sub(skipped.start) <= free_slots {
+            next.reserved_ids.extend(skipped.map(NodeId::new));
+        }
+        Ok(Some(next))
+    }
+
+    /// Checks that a request to add the member `node` asks only for what is already done or pending.
+    fn check_repeated_add(
+        &self,
+        node: NodeId,
+        address: &str,
+        promote: bool,
+        replaces: Option<NodeId>,
+    ) -> Result<(), AdminRefusal> {
+        if self.addresses.get(&node).is_none_or(|known| known != address) {
+            return Err(AdminRefusal::AlreadyMember(node));
+        }
+        let promotion = self.promotions.get(&node);
+        let will_vote = self.voters.contains(&node) || promotion.is_some();
+        let will_stay = |replaced: &NodeId| {
+            self.members().contains(replaced) && promotion != Some(&Some(*replaced))
+        };
+        match (will_vote, promote, replaces.filter(will_stay)) {
+            (true, false, _) => Err(AdminRefusal::AlreadyVoter(node)),
+            (false, true, _) => Err(AdminRefusal::AlreadyLearner(node)),
+            (_, _, Some(replaced)) => Err(AdminRefusal::CannotReplace(replaced)),
+            (_, _, None) => Ok(()),
+        }
+    }
+
+    fn with_demoted(&self, node: NodeId) -> Result<Option<Membership>, AdminRefusal> {
+        if self.learners.contains(&node) {
+            let mut next = self.clone();
+            return Ok(next.promotions.remove(&node).map(|_| next));
+        }
+        let mut next = self.with_removed(node)?;
+        next.learners.insert(node);
         Ok(Some(next))
     }
 
@@ -376,13 +448,13 @@ impl Membership {
     }
 
     /// Whether this membership is a valid successor of `before`: voters change only through a joint
-    /// membership (thesis 4.3), and the highest used node id never decreases.
+    /// membership (thesis 4.3), and no used node id becomes available again.
     pub(crate) fn follows(&self, before: &Membership) -> bool {
         let enters = self.is_joint() && self.voters_outgoing == before.voters && !before.is_joint();
         let leaves_or_keeps = !self.is_joint() && self.voters == before.voters;
         (enters || leaves_or_keeps)
             && self.highest_id() >= before.highest_id()
-            && self.reserved_ids.is_subset(&before.reserved_ids)
+            && self.reserved_ids.iter().all(|node| before.is_unused(*node))
     }
 
     /// Whether the parts of this membership are consistent.
@@ -391,7 +463,6 @@ impl Membership {
         let members = self.members();
         !self.voters.is_empty()
             && self.learners.is_disjoint(&self.voters)
-            && self.learners.is_disjoint(&self.voters_outgoing)
             && self.promotions.keys().all(is_learner)
             && self.promotions.values().flatten().all(|node| self.is_voter(*node))
             && self.addresses.keys().all(|node| members.contains(node))

@@ -12,8 +12,8 @@
 //! single-server membership changes", raft-dev, 2015).
 //!
 //! New nodes join as learners and are promoted once they have caught up (thesis 4.2.1). A leader
-//! that removes itself serves until the new membership is committed, then transfers leadership and
-//! steps down (thesis 4.2.2).
+//! that removes or demotes itself serves until the new membership is committed, then transfers
+//! leadership and steps down (thesis 4.2.2).
 
 use std::sync::Arc;
 
@@ -81,7 +81,7 @@ impl Raft {
                 return self.out.admin_outcomes.push((ticket, AdminOutcome::Refused(refusal)));
             }
         };
-        let added = next.learners.difference(&self.membership().learners).next().copied();
+        let added = next.members().difference(&self.membership().members()).next().copied();
         self.append_membership(next);
         let before = self.role.expect_leader_mut().pending_change.replace((ticket, added));
         assert!(before.is_none(), "one change at a time");
@@ -177,7 +177,7 @@ impl Raft {
             match self.choose_successor(None) {
                 Ok(to) => self.prepare_transfer(Transfer::new(None, to, false)),
                 Err(AdminRefusal::TransferInProgress { .. }) => {}
-                Err(_) => self.become_follower(None, "this node was removed"),
+                Err(_) => self.become_follower(None, "this node was removed or demoted"),
             }
         } else if let Some(learner) = self.next_promotion(self.role.expect_leader(), &membership) {
             self.append_membership(membership.promoted(learner));

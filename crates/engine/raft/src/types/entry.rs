@@ -48,8 +48,8 @@ pub struct Membership {
     pub voters: BTreeSet<NodeId>,
     /// The old voters while a change is in progress, else empty.
     pub voters_outgoing: BTreeSet<NodeId>,
-    /// Nodes that receive the log but never count in quorums. Invariant: disjoint from both voter
-    /// sets.
+    /// Nodes that receive the log but never count in quorums. Invariant: disjoint from `voters`. A
+    /// node that is being demoted is also in `voters_outgoing`, and counts there.
     pub learners: BTreeSet<NodeId>,
     /// Learners that become voters automatically once they have caught up, each with the voter that
     /// it replaces, if any.
@@ -60,8 +60,9 @@ pub struct Membership {
     /// The highest node id in use or used before, as recorded by the last membership change; see
     /// [`Membership::highest_id`].
     pub max_used_id: u64,
-    /// Ids up to `max_used_id` that were never used in this cluster: the members of the cluster
-    /// from which it was recovered. Each may join once, so that existing certificates stay usable.
+    /// Ids up to `max_used_id` that were never used in this cluster, and may each join once: ids
+    /// that a new node has skipped, and the members of the cluster from which this one was
+    /// recovered, whose certificates thus stay usable.
     pub reserved_ids: BTreeSet<NodeId>,
 }
 

@@ -171,7 +171,11 @@ impl Replica {
         let is_complete = |caller: &PendingRequest<AdminCall>| matches!(caller.request.stage, AdminStage::SteppedDown(from) if from < term);
         let Some(leader) = leader else { return };
         for number in self.admin_requests.all(is_complete) {
-            self.complete_admin_request(number, Ok(Some(leader)));
+            let caller = self.admin_requests.get_mut(number).expect("the request is pending");
+            let is_other = matches!(caller.request.request, AdminRequest::Transfer { to: Some(to) } if to != leader);
+            let refusal = ClusterError::Refused(AdminRefusal::OtherLeader(leader));
+            let result = if is_other { Err(refusal) } else { Ok(Some(leader)) };
+            self.complete_admin_request(number, result);
         }
     }
 

@@ -193,6 +193,7 @@ wire! { extensible enum Change {
     0 => Add { node, address, voter, replaces },
     1 => Promote { node },
     2 => Remove { node },
+    3 => Demote { node },
 } }
 
 wire! { extensible enum ClusterError {
@@ -226,6 +227,10 @@ wire! { extensible enum AdminRefusal {
     17 => TimeMismatch { ahead_ms },
     18 => LevelUnsupported { level, members },
     19 => Replaying(node),
+    20 => OtherLeader(node),
+    21 => AlreadyVoter(node),
+    22 => AlreadyLearner(node),
+    23 => CannotReplace(node),
 } }
 
 /// The initial capacity of the encoding buffer, in bytes. It is enough for most messages.

@@ -134,6 +134,15 @@ fn a_request_that_times_out_unsent_was_not_applied() {
 }
 
 #[test]
+fn a_transfer_fails_if_another_node_wins() {
+    let mut driver = leader_of_three();
+    driver.turn(vec![ask(1, Some(3))]);
+    driver.turn(vec![raft(PEER, 2, heartbeat(1, 1))]);
+    let refused = ClusterError::Refused(AdminRefusal::OtherLeader(PEER));
+    assert_eq!(driver.admin_responses, [(Ticket(1), Err(refused))]);
+}
+
+#[test]
 fn a_transfer_returns_the_new_leader() {
     let mut driver = leader_of_three();
     driver.turn(vec![ask(1, Some(2))]);

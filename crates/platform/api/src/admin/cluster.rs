@@ -347,8 +347,8 @@ pub struct TimeConfirmed {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AddMember {
-    /// The node id. It must be higher than every id that the cluster has ever used. If it is
-    /// absent, the cluster chooses the next one.
+    /// The node id. Each id can be used once, in any order. If it is absent, the cluster chooses
+    /// the id after the highest one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<NodeId>,
     /// The address at which the other nodes reach the new node.

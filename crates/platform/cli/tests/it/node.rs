@@ -373,6 +373,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let words =
         ["out:n5", "err:must support feature level 1", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
+    dev.run(&["cluster", "demote", "5"]).check(0, &["out:n5 was demoted"]);
     // A new node cannot take the address of a member that runs.
     let status = dev.run(&["cluster", "status", "--output", "json"]);
     let status: serde_json::Value = serde_json::from_str(&status.stdout).expect("JSON");

@@ -157,6 +157,20 @@ impl Client {
         self.call_admin(&operation).await
     }
 
+    /// Demotes a voter to a learner.
+    ///
+    /// It needs the role `operator`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `refused` if the node is not a member or is the last voter, or if the remaining
+    /// voters would have no quorum. See also the [common errors](Client#errors).
+    pub async fn demote_member(&self, node: NodeId) -> Result<MemberChanged, ClientError> {
+        let operation = Operation::post(&["v1", "cluster", "members", &node.to_string(), "demote"])
+            .idempotent();
+        self.call_admin(&operation).await
+    }
+
     /// Removes a node permanently.
     ///
     /// It needs the role `operator`, and is not retried after an unknown outcome.

@@ -55,6 +55,8 @@ async fn cluster_grows_to_three_and_shrinks_to_a_different_node() {
     transfer_to(&nodes[0], n(1)).await;
     bounded(nodes[1].remove_member(n(1))).await.expect("it is removed");
     wait(&nodes[1], |status| status.leader.is_some_and(|leader| leader != n(1))).await;
+    wait(&nodes[0], |status| status.removed).await;
+    assert!(matches!(bounded(nodes[0].ready()).await, Err(quorate::NodeError::Removed)));
     stop(&nodes.remove(0)).await;
     bounded(nodes[0].remove_member(n(2))).await.expect("it is removed");
     stop(&nodes.remove(0)).await;

@@ -185,6 +185,7 @@ async fn a_removed_node_says_why_it_cannot_recover() {
     let removed = start(&mut cluster, n(3)).await;
     assert_eq!(bounded(wait_for_len(&removed, 1)).await, Err(ReadError::Removed));
     assert_eq!(removed.read_stale(len).await, Err(ReadError::Removed));
+    assert!(matches!(bounded(removed.ready()).await, Err(quorate::NodeError::Removed)));
 }
 
 #[tokio::test]

@@ -240,11 +240,12 @@ pub(crate) async fn transfer_to(node: &Node<Words>, target: NodeId) {
     bounded(async {
         loop {
             match node.transfer_leadership_to(target).await {
-                Ok(leader) if leader == target => return,
-                Ok(_) | Err(ClusterError::TimedOut | ClusterError::NoLeader { .. }) => {}
+                Ok(_) => return,
+                Err(ClusterError::TimedOut | ClusterError::NoLeader { .. }) => {}
                 Err(ClusterError::Refused(
                     AdminRefusal::TransferTimedOut { .. }
                     | AdminRefusal::Replaying(_)
+                    | AdminRefusal::OtherLeader(_)
                     | AdminRefusal::TransferInProgress { .. },
                 )) => {}
                 Err(error) => panic!("{target} cannot lead: {error}"),

@@ -27,6 +27,17 @@ fn remove(node: u64) -> Change {
     Change::Remove { node: id(node) }
 }
 
+fn demote(node: u64) -> Change {
+    Change::Demote { node: id(node) }
+}
+
+/// The membership of the voters 1 and 2 after `changes`.
+fn after(changes: &[Change]) -> Membership {
+    changes.iter().fold(Membership::from_voters([id(1), id(2)]), |members, change| {
+        members.with_change(change).expect("it is allowed").expect("it changes something")
+    })
+}
+
 /// Requests a membership change at node `at`, and runs the cluster for a few ticks. Returns the
 /// node's response, if there is one.
 fn change(cluster: &mut Cluster, at: u64, change: Change) -> Option<AdminOutcome> {
@@ -233,15 +244,14 @@ fn s4_1_joining_node_is_not_removed_by_older_memberships() {
     assert!(cluster.raft(4).was_removed(), "now it was");
 }
 
-/// A node id is never reused. The cluster refuses to add a node with the id of a removed node. It
-/// also refuses an unused id that is lower than the highest id so far.
+/// A node id is never reused. The cluster refuses to add a node with the id of a removed node.
 #[test]
 fn s4_ids_are_never_reused() {
     let mut cluster = led_by_one(3);
     cluster.join(7);
     assert_eq!(change(&mut cluster, 1, learner(7)), done(Some(7)));
     assert_eq!(change(&mut cluster, 1, remove(7)), done(None));
-    for node in [2, 7, 5] {
+    for node in [2, 7] {
         let refusal = match node {
             2 => AdminRefusal::AlreadyMember(id(2)),
             _ => AdminRefusal::IdUsed { node: id(node), next: id(8) },
@@ -260,6 +270,63 @@ fn s4_ids_are_never_reused() {
         done(Some(9)),
         "also after a restart, under another leader"
     );
+}
+
+#[test]
+fn skipped_ids_can_join_later() {
+    let mut cluster = led_by_one(3);
+    assert_eq!(change(&mut cluster, 1, learner(6)), done(Some(6)));
+    assert_eq!(change(&mut cluster, 1, learner(4)), done(Some(4)));
+    assert_eq!(cluster.raft(2).membership().reserved_ids, [id(5)].into());
+}
+
+#[test]
+fn reserved_ids_are_limited() {
+    let last = 3 + MAX_MEMBERS as u64;
+    assert_eq!(after(&[learner(last), learner(last + 2)]).reserved_ids.len(), MAX_MEMBERS);
+    assert!(after(&[learner(last + 1)]).reserved_ids.is_empty());
+}
+
+#[test]
+fn demoted_leader_hands_over_and_stays_a_learner() {
+    let mut cluster = led_by_one(3);
+    assert_eq!(change(&mut cluster, 1, demote(1)), done(None));
+    assert_eq!((cluster.leaders(), voters(&cluster, 1)), (vec![2], vec![2, 3]));
+    assert_eq!(cluster.raft(1).last(), cluster.raft(2).last(), "it still receives entries");
+    assert!(!cluster.raft(1).was_removed());
+    assert_eq!(change(&mut cluster, 2, Change::Promote { node: id(1) }), done(None));
+    assert_eq!(voters(&cluster, 2), [1, 2, 3]);
+}
+
+#[test]
+fn last_voter_is_not_demoted() {
+    assert_eq!(change(&mut led_by_one(1), 1, demote(1)), refused(AdminRefusal::LastVoter));
+}
+
+#[test]
+fn demoting_a_learner_cancels_its_promotion() {
+    let members = after(&[add(3), demote(3)]);
+    assert_eq!(members, after(&[learner(3)]));
+    assert_eq!(members.with_change(&demote(3)), Ok(None));
+}
+
+#[test]
+fn repeated_add_succeeds_only_if_it_asks_for_the_same() {
+    let replace = |replaced, voter| Change::Add {
+        node: Some(id(3)),
+        address: "n3:1".into(),
+        voter,
+        replaces: Some(id(replaced)),
+    };
+    let as_learner = after(&[learner(3)]);
+    assert_eq!(as_learner.with_change(&add(3)), Err(AdminRefusal::AlreadyLearner(id(3))));
+    let pending = after(&[replace(1, true)]);
+    for members in [pending.promoted(id(3)).leave_joint(), pending] {
+        assert_eq!(members.with_change(&replace(1, true)), Ok(None));
+        assert_eq!(members.with_change(&learner(3)), Err(AdminRefusal::AlreadyVoter(id(3))));
+        assert_eq!(members.with_change(&replace(2, true)), Err(AdminRefusal::CannotReplace(id(2))));
+    }
+    assert_eq!(after(&[]).with_change(&replace(1, false)), Err(AdminRefusal::CannotReplace(id(1))));
 }
 
 #[test]
@@ -475,7 +542,7 @@ fn s4_3_every_sequence_of_changes_is_valid() {
             let address = format!("n{}:1", membership.highest_id() + 1);
             Change::Add { node: None, address, voter: true, replaces }
         });
-        let changes = nodes().map(|node| Change::Remove { node });
+        let changes = nodes().flat_map(|node| [Change::Remove { node }, Change::Demote { node }]);
         let changes = changes.chain(nodes().map(|node| Change::Promote { node })).chain(adds);
         let mut following: Vec<Membership> =
             changes.filter_map(|change| membership.with_change(&change).ok().flatten()).collect();

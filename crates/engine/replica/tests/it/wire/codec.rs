@@ -210,6 +210,11 @@ fn cluster_messages() -> Vec<PeerMessage> {
         AdminRefusal::NoSuccessor,
         AdminRefusal::TransferTimedOut { to: node },
         AdminRefusal::TimeMismatch { ahead_ms: -600_000 },
+        AdminRefusal::Replaying(node),
+        AdminRefusal::OtherLeader(node),
+        AdminRefusal::AlreadyVoter(node),
+        AdminRefusal::AlreadyLearner(node),
+        AdminRefusal::CannotReplace(node),
     ];
     results.extend(reasons.map(|reason| Err(ClusterError::Refused(reason))));
     let responses =
@@ -225,6 +230,7 @@ fn cluster_messages() -> Vec<PeerMessage> {
         Change::Add { node: None, address: String::new(), voter: false, replaces: None },
         Change::Promote { node },
         Change::Remove { node },
+        Change::Demote { node },
     ];
     let requests = [None, Some(node)].map(|to| AdminRequest::Transfer { to }).into_iter();
     let joins = changes

@@ -27,7 +27,7 @@ pub(crate) enum ClusterCommand {
         /// The new node's peer address
         #[arg(value_name = "HOST:PORT")]
         peer: String,
-        /// The new node's id; must be higher than any id used before [default: the next one]
+        /// The new node's id, which must not have been used before [default: the next one]
         #[arg(long, value_name = "N")]
         id: Option<NodeId>,
         /// Add the node as a learner, which does not vote until it is promoted
@@ -39,6 +39,11 @@ pub(crate) enum ClusterCommand {
     },
     /// Promote a learner to voter once it has caught up
     Promote {
+        /// The node id
+        node: NodeId,
+    },
+    /// Demote a voter to learner, which keeps its data but does not vote
+    Demote {
         /// The node id
         node: NodeId,
     },
@@ -77,6 +82,7 @@ pub(crate) async fn run(
             add(context, &AddMember { id, peer, voter: !learner, replaces }).await
         }
         ClusterCommand::Promote { node } => promote(context, node).await,
+        ClusterCommand::Demote { node } => demote(context, node).await,
         ClusterCommand::Remove { node } => remove(context, node).await,
         ClusterCommand::Transfer { node } => transfer(context, node).await,
         ClusterCommand::ConfirmTime { time_ms } => confirm_time(context, time_ms).await,
@@ -169,6 +175,11 @@ async fn promote(context: &mut Context, node: NodeId) -> Result<Exit, CliError> 
     print_change(context, &changed, "was promoted; it votes as soon as it has caught up")
 }
 
+async fn demote(context: &mut Context, node: NodeId) -> Result<Exit, CliError> {
+    let changed = context.client.demote_member(node).await.map_err(CliError::from_write)?;
+    print_change(context, &changed, "was demoted; it no longer votes")
+}
+
 async fn remove(context: &mut Context, node: NodeId) -> Result<Exit, CliError> {
     let changed = context.client.remove_member(node).await.map_err(CliError::from_write)?;
     print_change(context, &changed, "was removed; stop it and delete its data")
@@ -186,7 +197,6 @@ fn print_change(
     Ok(Exit::Ok)
 }
 
-/// Fails if a node other than the requested one became the leader.
 async fn transfer(context: &mut Context, node: Option<NodeId>) -> Result<Exit, CliError> {
     let now = context.client.transfer_leadership(node).await;
     let now = now.map_err(CliError::from_write)?;
@@ -196,10 +206,6 @@ async fn transfer(context: &mut Context, node: Option<NodeId>) -> Result<Exit, C
             let row = vec![format!("n{}", now.leader), "leader".to_owned()];
             context.output.table(&["NODE", "ROLE"], vec![row])?;
         }
-    }
-    if node.is_some_and(|node| node != now.leader) {
-        warn("another node won a concurrent election; try again");
-        return Ok(Exit::Unavailable);
     }
     Ok(Exit::Ok)
 }

@@ -27,6 +27,7 @@ resource![
     confirm_time,
     add_member,
     promote_member,
+    demote_member,
     remove_member
 ];
 
@@ -127,9 +128,8 @@ async fn init_cluster(
 
 /// Transfer the leadership
 ///
-/// Check the response: another node may win the election.
-///
-/// Fails with `refused` if the node is not a voter, or no voter can take over.
+/// Fails with `refused` if the node is not a voter, is still replaying its log or loses the
+/// election, or if no voter can take over.
 #[cfg_attr(feature = "schemas", utoipa::path(
     post, path = "/v1/cluster/transfer", tag = "cluster", params(Timeout), request_body = Transfer,
     responses((status = 200, description = "The new leader.", body = LeadershipTransferred)),
@@ -173,7 +173,7 @@ async fn confirm_time(
 
 /// Add a node
 ///
-/// Adding a learner again with the same id and address succeeds; adding a voter again is refused.
+/// Adding a member again succeeds only with the same id, address and role.
 ///
 /// Fails with `invalid_argument` if the address is malformed. Fails with `refused` if the id or the
 /// address is in use, the cluster is full, or an earlier change is not complete.
@@ -210,6 +210,28 @@ async fn promote_member(
     Path(path): Path<NodePath>,
 ) -> Result<Json<MemberChanged>> {
     service.promote_member(&context, path.node).await.map(Json)
+}
+
+/// Demote a voter to a learner
+///
+/// For a learner, this only cancels a pending promotion.
+///
+/// Fails with `refused` if the node is not a member or is the last voter, or if the remaining
+/// voters would have no quorum.
+#[cfg_attr(feature = "schemas", utoipa::path(
+    post, path = "/v1/cluster/members/{node}/demote", tag = "cluster", params(NodePath, Timeout),
+    responses((status = 200, description = "The node was demoted.", body = MemberChanged)),
+    extensions(
+        ("x-role" = json!("operator")), ("x-method" = json!("cluster.demoteMember")),
+        ("x-idempotent" = json!(true)), ("x-waits-for" = json!("leader")),
+    ),
+))]
+async fn demote_member(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<NodePath>,
+) -> Result<Json<MemberChanged>> {
+    service.demote_member(&context, path.node).await.map(Json)
 }
 
 /// Remove a node permanently

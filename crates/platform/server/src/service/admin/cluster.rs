@@ -213,6 +213,17 @@ impl Service {
         Ok(MemberChanged { id })
     }
 
+    /// Makes a voter a learner.
+    pub(crate) async fn demote_member(
+        &self,
+        context: &RequestContext,
+        id: api::NodeId,
+    ) -> Result<MemberChanged> {
+        self.authorize_operator(context, &id.to_string())?;
+        self.ask_leader(context, self.node.demote_member(node_id(id)?)).await?;
+        Ok(MemberChanged { id })
+    }
+
     pub(crate) async fn remove_member(
         &self,
         context: &RequestContext,

@@ -147,7 +147,7 @@ async fn the_leadership_moves_to_the_chosen_node_or_to_any_other() {
     }
 }
 
-/// A node is added as a learner, promoted and removed. Invalid requests are refused.
+/// A node is added as a learner, promoted, demoted and removed. Invalid requests are refused.
 #[tokio::test]
 async fn members_are_added_and_removed() {
     let mut cluster = Cluster::new(3).start().await;
@@ -176,6 +176,8 @@ async fn members_are_added_and_removed() {
         assert_eq!((status, response), (200, json!({ "id": 4 })));
     }
     node.wait(|status| status.voter).await.unwrap();
+    assert_eq!(cluster.post("/v1/cluster/members/4/demote", "").await, (200, json!({ "id": 4 })));
+    node.wait(|status| !status.voter).await.unwrap();
     for (ask, status, code) in [
         (post("/v1/cluster/members", &body), 409, "refused"),
         (post("/v1/cluster/members", r#"{"peer":"node-4"}"#), 400, "invalid_argument"),

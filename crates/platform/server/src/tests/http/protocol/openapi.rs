@@ -259,6 +259,7 @@ async fn each_response_matches_the_schema_of_its_status() {
         (200, post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","voter":false}"#)),
         (200, get("/v1/cluster/findings")),
         (409, get("/v1/cluster/members/7/promote").method("POST")),
+        (200, post("/v1/cluster/members/2/demote", "")),
         (200, delete("/v1/cluster/members/2")),
         (409, put("/v1/principals/ann", r#"{"roles":["operator"]}"#)),
         (409, delete("/v1/principals/ann")),

@@ -92,7 +92,8 @@ impl Node<()> {
         };
         added.await.map_err(|error| match &error {
             ClusterError::Refused(AdminRefusal::ChangeInProgress) => unavailable(error),
-            // An earlier request of the same node has added it, and this node does not know yet.
+            // The node has been added already, and this node does not know yet.
+            ClusterError::Refused(AdminRefusal::AlreadyLearner(_)) => unavailable(error),
             ClusterError::Refused(AdminRefusal::AddressUsed { by })
                 if self.members().iter().all(|member| member.node != *by) =>
             {

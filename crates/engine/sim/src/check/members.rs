@@ -81,7 +81,7 @@ impl Members {
         own.retain(|(id, _)| id.index < first.id.index);
         for (id, membership) in memberships(&write.expect("it has entries").entries) {
             if seen.leads && id.term == seen.term {
-                check_change(seen, id, own.last(), &membership, log)?;
+                check_change(seen, id, own, &membership, log)?;
             }
             self.in_turn.push(Arc::clone(&membership));
             self.known.insert(id, Arc::clone(&membership));
@@ -131,16 +131,16 @@ fn memberships(log: &[Entry]) -> impl Iterator<Item = (EntryId, Arc<Membership>)
     })
 }
 
-/// Checks that a leader may append the membership `after`, given `before`, the newest membership in
-/// its log.
+/// Checks that a leader may append the membership `after`, given the `earlier` memberships in its
+/// log.
 fn check_change(
     seen: NodeView,
     id: EntryId,
-    before: Option<&(EntryId, Arc<Membership>)>,
+    earlier: &[(EntryId, Arc<Membership>)],
     after: &Membership,
     log: &[EntryId],
 ) -> Result<(), Violation> {
-    let Some((known, before)) = before else {
+    let Some((known, before)) = earlier.last() else {
         return Err(Violation::safety(
             "a leader is a member",
             format!("{} made the first membership", seen.node),
@@ -172,7 +172,7 @@ fn check_change(
     let reused = after
         .members()
         .difference(&before.members())
-        .find(|node| node.get() <= before.highest_id())
+        .find(|node| earlier.iter().any(|(_, old)| old.members().contains(node)))
         .copied();
     match reused {
         Some(node) => {

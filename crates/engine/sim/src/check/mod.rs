@@ -24,6 +24,7 @@ mod rejoin;
 pub(crate) mod replay;
 mod rounds;
 mod stores;
+pub(crate) mod successor;
 pub(crate) mod upgrade;
 pub(crate) mod user_machine;
 mod violation;
@@ -53,6 +54,7 @@ use self::rejoin::Rejoins;
 use self::replay::Replay;
 use self::rounds::Rounds;
 use self::stores::StoreContents;
+use self::successor::Successors;
 
 pub use self::violation::{NodeView, Violation, ViolationKind};
 
@@ -73,6 +75,7 @@ pub struct Checks {
     acknowledged: Acknowledged,
     pub(crate) replay: Replay,
     pub(crate) stores: StoreContents,
+    pub(crate) successors: Successors,
     /// The votes (voter, term, candidate) that were safe when the voter decided on them: they did
     /// not conflict with data that the voter had lost.
     safe_votes: BTreeSet<(NodeId, Term, NodeId)>,

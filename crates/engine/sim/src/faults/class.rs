@@ -65,6 +65,8 @@ pub enum Class {
     DiskStall,
     /// A checkpoint hangs until its node has fallen behind and installed a snapshot.
     StalledCheckpoint,
+    /// One process restarts, and applies entries slowly for seconds.
+    SlowReplay,
     /// One disk is slow for a while.
     SlowDisk,
     /// The leader's disk is slow for seconds, and the others are not.
@@ -103,7 +105,7 @@ pub enum Class {
     Wipe,
     /// An operator requests a leadership transfer, to a named node or to any node.
     Transfer,
-    /// An operator changes the members: a new node, a promotion, a removal.
+    /// An operator changes the members: a new node, a promotion, a demotion, a removal.
     Members,
     /// Some nodes lose power, and entries or a snapshot on their disks are damaged. Another node
     /// always keeps an intact copy.
@@ -121,7 +123,7 @@ pub enum Class {
 }
 
 /// All classes of fault that the simulator can schedule.
-pub const CLASSES: [Class; 52] = [
+pub const CLASSES: [Class; 53] = [
     Class::PowerLoss,
     Class::Kill,
     Class::PowerLossOfLeader,
@@ -174,6 +176,7 @@ pub const CLASSES: [Class; 52] = [
     Class::SecondProcess,
     Class::FalseRefusal,
     Class::StalledCheckpoint,
+    Class::SlowReplay,
 ];
 
 impl Class {
@@ -208,6 +211,7 @@ impl Class {
             Class::Suspend => "suspended",
             Class::DiskStall => "disk stall",
             Class::StalledCheckpoint => "checkpoint stalled",
+            Class::SlowReplay => "slow replay",
             Class::SlowDisk => "disk becomes slow",
             Class::SlowDiskOfLeader => "disk of the leader becomes slow",
             Class::WallJump => "wall clock jump",

@@ -236,6 +236,7 @@ impl FaultInjector {
             ),
             Class::DivergentLog => self.grow_divergent_log(env, members, target),
             Class::StalledCheckpoint => self.stall_checkpoint(env, members, anyone),
+            Class::SlowReplay => self.replay_slowly(env, members, anyone),
             Class::Corruption => self.corrupt(env, members),
             Class::LeaseAttack => self.start_lease_attack(env, members),
             Class::Forgery => forgery::send_burst(env, members, anyone, &mut self.rng),
@@ -344,18 +345,20 @@ impl FaultInjector {
                 Change::Add { node: Some(node), address: node.to_string(), voter, replaces }
             }
             0..6 => Change::Promote { node: self.pick(env) },
+            6..8 if self.rng.chance(400) => Change::Demote { node: self.pick(env) },
             6..8 => Change::Remove { node: self.pick(env) },
+            _ if self.rng.chance(400) => Change::Demote { node: target },
             _ => Change::Remove { node: target },
         };
         let asked = members.get_mut(&asked).expect("the node exists");
         asked.on_cluster(env, AdminRequest::Change(change))
     }
 
-    /// Creates a node with an empty disk and the next id, and schedules its start. The node is not
-    /// a member yet.
+    /// Creates a node with an empty disk and one of the two lowest free ids, and schedules its
+    /// start. The node is not a member yet.
     fn new_node(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) -> NodeId {
-        let last = env.nodes.last().expect("there are nodes");
-        let node = NodeId::new(last.get() + 1);
+        let mut free = (1..).map(NodeId::new).filter(|node| !members.contains_key(node));
+        let node = free.nth(usize::from(self.rng.chance(300))).expect("ids do not run out");
         let drift = env.profile.faults.clock_rate_per_mille;
         let clock_per_mille = self.rng.between(1000 - drift, 1000 + drift);
         let disk = SimDisk::new(Rng::new(self.rng.next_u64()));
@@ -366,6 +369,7 @@ impl FaultInjector {
             SimNode::new(node, disk, clock_per_mille).with_monotonic_clock(monotonic),
         );
         env.nodes.push(node);
+        env.nodes.sort_unstable();
         env.after(self.rng.below(SECOND_US), Event::Restart(node));
         node
     }
@@ -400,6 +404,24 @@ impl FaultInjector {
         let short = self.rng.chance(500);
         let down_us = if short { self.rng.below(20_000) } else { self.rng.below(2 * SECOND_US) };
         env.after(down_us, Event::Restart(node));
+        true
+    }
+
+    /// Restarts a node with a slow applier. Meanwhile, the node is sometimes made to campaign.
+    fn replay_slowly(
+        &mut self,
+        env: &mut Env,
+        members: &mut BTreeMap<NodeId, SimNode>,
+        node: NodeId,
+    ) -> bool {
+        if !self.crash(env, members, node, false) {
+            return false;
+        }
+        let lasts_us = self.rng.between(3 * SECOND_US, 8 * SECOND_US);
+        env.slow_appliers.insert(node, env.profile.faulty_us.min(env.now_us + lasts_us));
+        if self.rng.chance(300) {
+            env.after(self.rng.below(lasts_us), Event::ForceCampaign { by: node, muted: None });
+        }
         true
     }
 

@@ -1,7 +1,8 @@
 //! Counts the events that nodes report. `coverage.rs` lists the events that must occur at least
 //! once over many runs.
 
-use quorate_raft::membership::AdminRefusal;
+use quorate_raft::entry::Membership;
+use quorate_raft::membership::{AdminRefusal, Change};
 use quorate_raft::ready::RaftEvent;
 use quorate_replica::admin::{AdminRequest, AdminResult, ClusterError};
 
@@ -60,14 +61,24 @@ pub(crate) fn count_event(env: &mut Env, event: &RaftEvent) {
     }
 }
 
-/// Returns the name of the counter for the `result` of an operator's `request`.
-pub(crate) fn admin_counter(request: &AdminRequest, result: &AdminResult) -> &'static str {
+/// Returns the name of the counter for the `result` of an operator's `request`. `members` is the
+/// membership of the node that responds.
+pub(crate) fn admin_counter(
+    request: &AdminRequest,
+    result: &AdminResult,
+    members: &Membership,
+) -> &'static str {
     let is_transfer = matches!(request, AdminRequest::Transfer { .. });
     match result {
         Ok(_) if matches!(request, AdminRequest::ConfirmTime { .. }) => "clock: time confirmed",
         Err(ClusterError::Refused(AdminRefusal::TimeMismatch { .. })) => "clock: time refused",
         Ok(_) if is_transfer => "transfer: completed",
+        Ok(_) if matches!(request, AdminRequest::Change(Change::Demote { .. })) => {
+            "members: demoted"
+        }
+        Ok(Some(added)) if added.get() < members.highest_id() => "members: skipped id added",
         Ok(_) => "members: changed",
+        Err(ClusterError::Refused(AdminRefusal::Replaying(_))) => "transfer: successor replaying",
         Err(ClusterError::Refused(AdminRefusal::TransferTimedOut { .. })) => "transfer: timed out",
         Err(ClusterError::Refused(_)) if is_transfer => "transfer: refused",
         Err(ClusterError::Refused(_)) => "members: refused",
@@ -76,10 +87,11 @@ pub(crate) fn admin_counter(request: &AdminRequest, result: &AdminResult) -> &'s
 }
 
 /// The reasons for which a leader steps down voluntarily, each with the name of its counter.
-const STEP_DOWN_REASONS: [(&str, &str); 5] = [
+const STEP_DOWN_REASONS: [(&str, &str); 6] = [
     ("the state machine's storage is damaged", "stepped down: damaged store"),
     ("the local disk is slower than those of the peers", "stepped down: slow disk"),
     ("the local disk has not responded for four election timeouts", "stepped down: stalled disk"),
     ("heartbeats reach the followers but entries do not", "stepped down: lost entries"),
     ("a healthy node has a higher priority", "stepped down: lower priority"),
+    ("this node is still replaying its log", "stepped down: replaying"),
 ];

@@ -50,7 +50,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 125] = [
+const CONSEQUENCES: [&str; 129] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
@@ -125,6 +125,7 @@ const CONSEQUENCES: [&str; 125] = [
     "fetch of a snapshot skipped a stored file",
     "stepped down: lost entries",
     "stepped down: lower priority",
+    "stepped down: replaying",
     "stepped down: stalled disk",
     "stepped down: slow disk",
     "healed: all",
@@ -145,9 +146,11 @@ const CONSEQUENCES: [&str; 125] = [
     "lease: vote withheld",
     "log compacted",
     "members: changed",
+    "members: demoted",
     "members: joint",
     "members: leader removed",
     "members: refused",
+    "members: skipped id added",
     "message lost in a reset",
     "message lost",
     "message dropped by a partition",
@@ -168,6 +171,7 @@ const CONSEQUENCES: [&str; 125] = [
     "transfer: completed",
     "transfer: timed out",
     "transfer: refused",
+    "transfer: successor replaying",
     "wiped node rejoined",
     "wiped node accepted by a peer",
     "bootstrap: disk wiped",

@@ -250,11 +250,11 @@ impl Profile {
         self
     }
 
-    /// Enables long node outages and false hints of a dead leader, each in half of the runs. A
-    /// separate random generator keeps the other settings unchanged.
+    /// Enables long node outages, false hints of a dead leader and slow replays, each in half of
+    /// the runs. A separate random generator keeps the other settings unchanged.
     fn with_outages(mut self, rng: &mut Rng) -> Profile {
         for (class, weight) in CLASSES.iter().zip(&mut self.faults.weights) {
-            if matches!(class, Class::Outage | Class::FalseRefusal) {
+            if matches!(class, Class::Outage | Class::FalseRefusal | Class::SlowReplay) {
                 *weight = half(rng, |rng| rng.between(1, 10));
             }
         }
@@ -673,6 +673,7 @@ fn draw_weight(class: Class, rng: &mut Rng, lease_attack: u64) -> u64 {
         | Class::Outage
         | Class::DivergentLog
         | Class::FalseRefusal
+        | Class::SlowReplay
         | Class::StalledCheckpoint => 0,
         _ => half(rng, |rng| rng.between(1, 10)),
     }

@@ -65,6 +65,8 @@ pub struct Env {
     pub counters: BTreeMap<&'static str, u64>,
     /// Until when a node's disk is slow.
     pub slow_disks: BTreeMap<NodeId, u64>,
+    /// Until when a node's applier is slow, in microseconds.
+    pub(crate) slow_appliers: BTreeMap<NodeId, u64>,
     /// A running hash of the times and the order of all events so far.
     pub order: u64,
     faulty: bool,
@@ -111,6 +113,7 @@ impl Env {
             delays: Rng::stream(seed, "delays"),
             counters: BTreeMap::new(),
             slow_disks: BTreeMap::new(),
+            slow_appliers: BTreeMap::new(),
             order: HASH_START,
             faulty: true,
             queue: Queue::new(),

@@ -2,6 +2,7 @@
 
 mod database;
 mod disk;
+mod leadership;
 mod linearizability;
 mod network;
 mod on_disk;

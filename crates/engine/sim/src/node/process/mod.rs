@@ -41,9 +41,10 @@ use quorate_wal::{
 use self::checkpoints::{Stall, WrittenCheckpoint};
 use self::rollback::RollbackMonitor;
 use self::snapshots::ChunkJob;
+use crate::check::successor::AppliedEarlier;
 use crate::check::{NodeView, Violation};
 use crate::disk::{SimDisk, SimFile, StoreDamage};
-use crate::node::clock::{Clock, Timer};
+use crate::node::clock::{Clock, TICK_US, Timer};
 use crate::node::config;
 use crate::node::levels;
 use crate::node::rollout::Stage;
@@ -91,6 +92,7 @@ pub(crate) struct Process {
     pub(crate) refused: Option<WriteNumber>,
     to_apply: VecDeque<ToApply>,
     applier_is_busy: bool,
+    applied_earlier: AppliedEarlier,
     /// The state machine records a hash of its state after each command. This field counts the
     /// hashes already compared with those of other nodes.
     pub(crate) fingerprints_seen: usize,
@@ -267,6 +269,7 @@ impl Process {
             refused: None,
             to_apply: VecDeque::new(),
             applier_is_busy: false,
+            applied_earlier: AppliedEarlier::default(),
             fingerprints_seen: 0,
             records_seen: 0,
             snapshots: SnapshotWork::default(),
@@ -442,6 +445,9 @@ impl Process {
         env.checks.on_match_indexes(seen, raft.match_indexes())?;
         self.rollback.check_noticed(env, raft)?;
         env.checks.on_ticks(seen, ticks, env.profile.limits.election_timeout_ticks)?;
+        self.applied_earlier.on_turn(raft, ticks);
+        let applied = env.checks.applied(node).max(raft.snapshot().index);
+        env.checks.successors.on_applied(node, applied);
         self.check_budgets(env)?;
         let reads_by_round = self.replica.metrics().reads_by_round;
         if reads_by_round > self.reads_checked {
@@ -556,7 +562,7 @@ impl Process {
                 let request = self.cluster_tickets.remove(&ticket);
                 let request = request.expect("each ticket gets exactly one response");
                 env.log(node, || format!("{ticket:?}: {result:?}"));
-                env.count(admin_counter(&request, &result));
+                env.count(admin_counter(&request, &result, &self.raft().membership()));
             }
             Effect::RaiseStartNumber { known } => {
                 // Reconnect with a start number above the number that the peer knows. If storing it
@@ -856,6 +862,9 @@ impl Process {
             );
             env.checks.on_sent(envelope)?;
             env.checks.on_heartbeat(envelope, env.now_us, self.log.base().index)?;
+            if let Message::TimeoutNow { .. } = envelope.message {
+                env.checks.successors.check(&self.applied_earlier, to)?;
+            }
         }
         let (kind, body) = wire::encode(message);
         let packet = Packet { from, to, kind: MessageKind::of(message), len: body.len() };
@@ -910,7 +919,10 @@ impl Process {
         self.fail_waiting_callers(env);
         if !self.applier_is_busy && self.next_to_apply().is_some() {
             self.applier_is_busy = true;
-            let delay = env.delays.between(1, 100);
+            let slow_until_us = env.slow_appliers.get(&self.pid.node).copied().unwrap_or(0);
+            let timeout_us = self.limits.election_timeout_ticks * TICK_US;
+            let max_delay_us = slow_until_us.saturating_sub(env.now_us).min(4 * timeout_us);
+            let delay = env.delays.between(1, max_delay_us.max(100));
             env.after(delay, Event::Work(self.pid, Work::Apply));
         }
     }

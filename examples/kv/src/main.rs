@@ -3,7 +3,7 @@
 use std::{error::Error, io};
 
 use quorate::testing::TestCluster;
-use quorate::{Context, Json, Node, OnDisk, Snapshot, StateMachine, storage_failed};
+use quorate::{Context, Index, Json, Node, OnDisk, Snapshot, StateMachine, storage_failed};
 use quorate_store::{LsmStore, Slice, Store, Table};
 use serde::{Deserialize, Serialize};
 
@@ -95,7 +95,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     for id in cluster.ids() {
         let node = cluster.restart_node(id).await?;
-        let has_checkpoint = node.status().snapshot_index > 0;
+        let has_checkpoint = node.status().snapshot_index > Index(0);
         println!("{id} has restarted from a checkpoint: {has_checkpoint}");
         for key in ["user/1", "user/2"] {
             println!("  {key} = {:?}", get(&node, key).await?.as_deref().map(str::trim));

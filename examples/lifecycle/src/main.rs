@@ -2,7 +2,8 @@
 //! `cargo run -p lifecycle`.
 
 use quorate::testing::TestCluster;
-use quorate::{BoxError, Context, Json, Node, Proposal, SerdeStateMachine, StepKind};
+use quorate::trace::StepKind;
+use quorate::{BoxError, Context, Json, Node, Proposal, SerdeStateMachine};
 use serde::{Deserialize, Serialize};
 
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]

@@ -184,7 +184,7 @@ pub struct Config {
     /// for its whole log. It may otherwise remove entries before the first call. Defaults to false.
     pub retain_log: bool,
     /// The watermark: with less free disk space than this many bytes, the node reports
-    /// [low space](crate::StorageStatus::is_space_low), and keeps as little log as it can. Refusing
+    /// [low space](crate::status::StorageStatus::is_space_low), and keeps as little log as it can. Refusing
     /// new work is up to the application. Defaults to `None`: a tenth of the disk, but at most 4 GiB.
     pub reserved_bytes: Option<u64>,
     /// The rate at which this node sends snapshots to all peers together, in bytes per second.

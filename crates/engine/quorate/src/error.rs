@@ -1,4 +1,5 @@
-//! The errors that this crate defines. Errors of proposals and reads come from `quorate-replica`.
+//! The errors of the less common calls, and the causes within other errors. Those of starting,
+//! proposing and reading are at the root of the crate.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -6,12 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+pub use quorate_raft::membership::AdminRefusal;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId};
-use quorate_replica::apply::UndecodableCommand;
+pub use quorate_raft::types::{InvalidClusterId, InvalidNodeId};
+pub use quorate_replica::apply::{ParseSkippedEntryError, SkippedEntry, UndecodableCommand};
+pub use quorate_replica::error::{CommandError, ReplyError};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::state_machine::DecodeError;
 use quorate_transport::LinkStatus;
-use quorate_wal::error::LogError;
+pub use quorate_wal::error::LogError;
 
 use crate::runtime::state_dir;
 
@@ -113,7 +117,7 @@ pub enum NodeError {
         message: String,
         /// What to give to [`NodeBuilder::skip_entry`](crate::NodeBuilder::skip_entry), as text, if
         /// that gets a node past the panic.
-        skip: Option<Box<crate::SkippedEntry>>,
+        skip: Option<Box<crate::error::SkippedEntry>>,
     },
     /// A worker thread fell tens of thousands of jobs behind.
     #[error(
@@ -244,7 +248,7 @@ pub enum StatusError {
     #[error("not connected: {}", .last_error.as_ref().map_or("connecting", |error| &error.message))]
     NotConnected {
         /// Why the last connection attempt failed, as in
-        /// [`PeerStatus::last_error`](crate::PeerStatus::last_error).
+        /// [`PeerStatus::last_error`](crate::status::PeerStatus::last_error).
         last_error: Option<ConnectionError>,
     },
     /// The member did not respond within the timeout.
@@ -260,7 +264,8 @@ pub enum StatusError {
 
 /// The value for [`Node::set_metadata`](crate::Node::set_metadata) is too long.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the metadata has {bytes} bytes, and the limit is {}", crate::MAX_METADATA_BYTES)]
+#[error("the metadata has {bytes} bytes, and the limit is {}", crate::internal::MAX_METADATA_BYTES)]
+#[doc(hidden)]
 pub struct MetadataTooLarge {
     /// The size of the value.
     pub bytes: usize,

@@ -51,6 +51,7 @@
 //! - [`Database`] keeps the state in a database of your own, such as SQLite. The crate
 //!   `quorate-store` has a key-value table that is ready to use.
 //! - [`Proposal`] makes retries safe across client and node restarts.
+//! - [`status`] has the details of a node's status and metrics, and [`error`] those of its errors.
 //! - [`recovery`] rebuilds a cluster from a backup or after the loss of a quorum.
 //! - `testing::TestCluster` runs a cluster inside a test, with partitions and restarts.
 //! - `docs/guides/library.md` in the repository covers timers, side effects and rolling upgrades.
@@ -67,7 +68,7 @@
 
 mod builder;
 mod config;
-mod error;
+pub mod error;
 #[cfg(feature = "serde")]
 mod json;
 mod net;
@@ -75,7 +76,7 @@ mod node;
 pub mod on_disk;
 pub mod recovery;
 mod runtime;
-mod status;
+pub mod status;
 mod telemetry;
 #[cfg(feature = "test-util")]
 pub mod testing;
@@ -83,20 +84,10 @@ pub mod testing;
 pub mod tls;
 
 pub use bytes::Bytes;
-#[cfg(feature = "prometheus")]
-pub use prometheus_client::registry::Registry as MetricsRegistry;
-pub use quorate_raft::entry::{Entry, Membership};
-pub use quorate_raft::level::Level;
-pub use quorate_raft::membership::AdminRefusal;
-pub use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta};
 pub use quorate_raft::status::Role;
-pub use quorate_raft::types::{
-    ClusterId, EntryId, FORMAT_VERSION, Index, InvalidClusterId, InvalidNodeId, NodeId, Term,
-};
+pub use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
 pub use quorate_replica::admin::ClusterError;
-pub use quorate_replica::apply::UndecodableCommand;
-pub use quorate_replica::apply::{ParseSkippedEntryError, SkippedEntry};
-pub use quorate_replica::error::{CommandError, ProposeError, ReadError, ReplyError, WasApplied};
+pub use quorate_replica::error::{ProposeError, ReadError, WasApplied};
 pub use quorate_replica::request::{PrincipalId, RequestId};
 #[cfg(feature = "serde")]
 pub use quorate_replica::serde_state::SerdeStateMachine;
@@ -104,28 +95,42 @@ pub use quorate_replica::state_machine::{
     BoxError, Codec, Context, Database, DecodeError, Digest, OnDisk, Snapshot, StateMachine,
     storage_failed,
 };
-pub use quorate_replica::status::Histogram;
-pub use quorate_replica::trace::{Step, StepKind};
-pub use quorate_replica::wire::group::MAX_GROUP_LEN;
-pub use quorate_transport::bind_listener;
-pub use quorate_wal::error::LogError;
-pub use quorate_wal::{Export, read_verified};
 
 pub use crate::builder::{NodeBuilder, Peer};
 pub use crate::config::{Config, ReadMode};
-pub use crate::error::{
-    BackupError, CompactError, ConfigError, ConnectionError, InitError, MetadataTooLarge,
-    NodeError, StartError, StatusError,
-};
+#[doc(inline)]
+pub use crate::error::{NodeError, StartError};
 #[cfg(feature = "serde")]
 pub use crate::json::Json;
-pub use crate::net::identity::NodeIdentity;
-pub use crate::node::{
-    Backup, GroupCommand, NewMember, Node, Pending, PendingGroup, Proposal, Proposed, Stale,
-};
-pub use crate::status::{
-    Election, Latency, MAX_ELECTIONS, MAX_METADATA_BYTES, Member, MemberStatus, NodeStatus,
-    PeerStatus, StateChecksum, StorageStatus, Verification,
-};
-pub use crate::telemetry::metrics::Metrics;
-pub use crate::telemetry::traces::{ProposalTrace, TraceReceiver};
+pub use crate::node::{Backup, NewMember, Node, Pending, Proposal, Proposed, Stale};
+#[doc(inline)]
+pub use crate::status::{Member, NodeStatus};
+
+/// Several commands in one log entry. See [`Node::submit_group`].
+pub mod group {
+    pub use quorate_replica::wire::group::MAX_GROUP_LEN;
+
+    pub use crate::node::{GroupCommand, PendingGroup};
+}
+
+/// The steps of a proposal, from its arrival to its reply. See [`Proposal::explained`].
+pub mod trace {
+    pub use quorate_replica::trace::{Step, StepKind};
+
+    pub use crate::telemetry::traces::{ProposalTrace, TraceReceiver};
+}
+
+/// What only Quorate's server and its CLI need. Like the hidden methods of [`Node`], it may change in
+/// any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use quorate_raft::entry::{Entry, Membership};
+    pub use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta};
+    pub use quorate_raft::types::FORMAT_VERSION;
+    pub use quorate_transport::bind_listener;
+    pub use quorate_wal::{Export, read_verified};
+
+    pub use crate::error::MetadataTooLarge;
+    pub use crate::net::identity::NodeIdentity;
+    pub use crate::status::MAX_METADATA_BYTES;
+}

@@ -1,6 +1,6 @@
 //! Errors of proposals and reads.
 
-use quorate_raft::types::{NodeId, Term};
+use quorate_raft::types::{Index, NodeId, Term};
 
 use crate::state_machine::DecodeError;
 
@@ -210,7 +210,7 @@ pub enum ReadError {
     #[error("timed out waiting for this node to apply entry {index}")]
     Behind {
         /// The log index that the read asks for.
-        index: u64,
+        index: Index,
     },
     /// The read needs data that this node cannot read from its storage, and has called
     /// [`storage_failed`](crate::state_machine::storage_failed). The node keeps running, and its log

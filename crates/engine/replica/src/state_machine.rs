@@ -3,10 +3,10 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_raft::types::EntryId;
 pub use quorate_raft::types::on_disk::{
     Checkpoint, FileInfo, Files, KeyValue, OnDisk, PeerScan, Pinned, Snapshot, Storage,
 };
+use quorate_raft::types::{EntryId, Index};
 
 pub use crate::database::Database;
 use crate::request::RequestId;
@@ -143,8 +143,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// With a [`Database`], the node erases only from its log and its cached replies. It then calls
     /// [`commit`](Database::commit), in which you must erase from the files of the database.
-    fn compaction_index(&self) -> u64 {
-        0
+    fn compaction_index(&self) -> Index {
+        Index(0)
     }
 
     /// Removes data that has been erased since from a cached reply, and returns whether it has

@@ -16,7 +16,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use http::HeaderMap;
-use quorate::ProposalTrace;
+use quorate::trace::ProposalTrace;
 use quorate_server::ServerConfig;
 use quorate_server::integration::{ProposalContext, TraceExport, TraceExporter};
 use tracing::{Level, Span};

@@ -11,7 +11,7 @@ use opentelemetry::trace::{Span, SpanBuilder, TraceContextExt};
 use opentelemetry::{Context, KeyValue};
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::SdkTracer;
-use quorate::{ProposalTrace, Step, StepKind};
+use quorate::trace::{ProposalTrace, Step, StepKind};
 use quorate_api::header::TRACEPARENT;
 
 use super::baggage::Baggage;

@@ -1,8 +1,7 @@
 //! [`ApiError`], the error of every operation, and its conversions from the errors of the node.
 
-use quorate::{
-    AdminRefusal, BackupError, ClusterError, CommandError, InitError, ProposeError, ReadError,
-};
+use quorate::error::{AdminRefusal, BackupError, CommandError, InitError};
+use quorate::{ClusterError, ProposeError, ReadError};
 use quorate_api::problem::{HintCode, Location, Problem, ProblemCode, WasApplied};
 use quorate_machine::QueryError;
 
@@ -429,21 +428,24 @@ mod tests {
             ProposeError::TooLarge { bytes: 2, max_bytes: 1 },
             ProposeError::IdempotencyConflict,
             ProposeError::LevelTooLow { required: 2, level: 1 },
-            quorate::CommandError::Check { message: "too long".to_owned() }.into(),
-            quorate::CommandError::Skipped.into(),
+            quorate::error::CommandError::Check { message: "too long".to_owned() }.into(),
+            quorate::error::CommandError::Skipped.into(),
             ProposeError::Stopped { sent: false },
             ProposeError::TimedOut,
             ProposeError::RequestIdExpired,
             ProposeError::SessionUnknown,
             ProposeError::Stopped { sent: true },
-            ProposeError::InvalidReply(quorate::ReplyError::TooLarge { bytes: 2, max_bytes: 1 }),
+            ProposeError::InvalidReply(quorate::error::ReplyError::TooLarge {
+                bytes: 2,
+                max_bytes: 1,
+            }),
         ]);
         assert_documented([
             ReadError::NoLeader { leader: None },
             ReadError::Overloaded,
             ReadError::DiskFull,
             ReadError::Recovering,
-            ReadError::Behind { index: 7 },
+            ReadError::Behind { index: quorate::Index(7) },
             ReadError::Removed,
             ReadError::TimedOut,
             ReadError::Stopped,

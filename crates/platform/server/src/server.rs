@@ -8,7 +8,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate::{InitError, Node, NodeError, NodeId, Peer};
+use quorate::error::InitError;
+use quorate::{Node, NodeError, NodeId, Peer};
 use quorate_client::{Client, ClientConfig, Endpoint};
 use quorate_machine::{Limits, Registry};
 use quorate_store::LsmStore;
@@ -388,7 +389,7 @@ fn bind<T>(
     convert: fn(TcpListener) -> io::Result<T>,
 ) -> Result<(T, SocketAddr), StartError> {
     let listen = || {
-        let listener = bound.map_or_else(|| quorate::bind_listener(address), Ok)?;
+        let listener = bound.map_or_else(|| quorate::internal::bind_listener(address), Ok)?;
         // The kernel caps this. With the default backlog of 128, a burst of clients would have to
         // wait a second for a TCP retransmission.
         socket2::SockRef::from(&listener).listen(i32::MAX)?;

@@ -4,9 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate::error::BackupError;
 use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
-use quorate::{BackupError, BoxError, Node, NodeError, NodeId, NodeStatus};
+use quorate::{BoxError, Index, Node, NodeError, NodeId, NodeStatus};
 use sqlite::Bank;
 
 use crate::deposit;
@@ -27,7 +28,7 @@ async fn compacted_cluster() -> Result<TestCluster<Bank>, BoxError> {
     nodes[0].propose(deposit("ada", 7)).await?;
     for _ in 0..1_000 {
         nodes[0].propose(deposit(&"x".repeat(10_000), 1)).await?;
-        if nodes.iter().all(|node| node.status().base_index > 0) {
+        if nodes.iter().all(|node| node.status().base_index > Index(0)) {
             return Ok(cluster);
         }
     }

@@ -5,7 +5,7 @@ use std::io;
 
 use bytes::Bytes;
 use quorate_machine::{Command, LogPosition, MAX_FEATURE_LEVEL, QueryError, Registry, Reply};
-use quorate_raft::types::EntryId;
+use quorate_raft::types::{EntryId, Index};
 use quorate_replica::state_machine::{Context, Files, OnDisk, Snapshot, StateMachine};
 use quorate_sim::rng::Rng;
 use quorate_sim::runner::tuning::draw_table;
@@ -157,7 +157,7 @@ impl ExtensionMachine for Node {
         self.registry.is_entry_full()
     }
 
-    fn compaction_index(&self) -> u64 {
+    fn compaction_index(&self) -> Index {
         self.registry.compaction_index()
     }
 

@@ -24,7 +24,8 @@ use crate::error::StartError;
 /// # Examples
 ///
 /// ```
-/// use quorate::{Node, NodeIdentity};
+/// use quorate::internal::NodeIdentity;
+/// use quorate::Node;
 /// # use quorate::testing::Counter;
 ///
 /// # #[tokio::main]

@@ -283,7 +283,7 @@ impl<S> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails with [`AdminRefusal::TimeMismatch`](crate::AdminRefusal::TimeMismatch) if the clocks
+    /// Fails with [`AdminRefusal::TimeMismatch`](crate::error::AdminRefusal::TimeMismatch) if the clocks
     /// of a quorum are more than `max_clock_leap` away from `time`, and if the leader cannot be
     /// reached. A retry is always safe.
     ///
@@ -319,7 +319,7 @@ impl<S> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails with [`AdminRefusal::LevelUnsupported`](crate::AdminRefusal::LevelUnsupported), which names
+    /// Fails with [`AdminRefusal::LevelUnsupported`](crate::error::AdminRefusal::LevelUnsupported), which names
     /// the members that are too old or unreachable, and if the leader cannot be reached. A retry is
     /// always safe.
     ///

@@ -87,7 +87,7 @@ impl<S: StateMachine> Node<S> {
     /// # let node = cluster.node(cluster.leader().await);
     /// node.propose(1).await?;
     /// let saved = node.snapshot().await?;
-    /// assert!(node.status().snapshot_index >= saved.0);
+    /// assert!(node.status().snapshot_index >= saved);
     /// # Ok(())
     /// # }
     /// ```
@@ -164,6 +164,7 @@ impl<S: StateMachine> Node<S> {
     ///
     /// Fails with [`BackupError::NoFiles`] for any other state machine. See [`BackupError`] for the
     /// other causes.
+    #[doc(hidden)]
     pub async fn export(&self) -> Result<Export, BackupError> {
         let storage = self.inner.backups.storage.clone().ok_or(BackupError::NoFiles)?;
         if storage.is_damaged() {
@@ -232,8 +233,8 @@ impl<S: StateMachine> Node<S> {
         let request = Event::Input(Input::SnapshotWanted { through });
         self.inner.inbox.send(request).await.map_err(|_| ReadError::Stopped)?;
         let finished = published
-            .wait_for(|now| now.snapshot_through >= through.0 || failures(now) > failures_before);
-        if finished.await.map_err(|_| ReadError::Stopped)?.snapshot_through < through.0 {
+            .wait_for(|now| now.snapshot_through >= through || failures(now) > failures_before);
+        if finished.await.map_err(|_| ReadError::Stopped)?.snapshot_through < through {
             return Err(BackupError::SnapshotFailed);
         }
         Ok(())
@@ -253,6 +254,7 @@ impl Backup {
 
     /// Returns the checkpoint, for a caller that writes it in a format of its own. `None` if the state is
     /// not in a store. Call [`check_disk`](Self::check_disk) between its reads.
+    #[doc(hidden)]
     pub fn export(&self) -> Option<&Export> {
         match &self.source {
             Outgoing::File(_) => None,

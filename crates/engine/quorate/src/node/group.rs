@@ -107,7 +107,8 @@ impl<S: StateMachine> Node<S> {
     /// # Examples
     ///
     /// ```
-    /// use quorate::{GroupCommand, Proposal, RequestId};
+    /// use quorate::group::GroupCommand;
+    /// use quorate::{Proposal, RequestId};
     ///
     /// # use quorate::testing::{Counter, TestCluster};
     /// # #[tokio::main]

@@ -27,7 +27,8 @@ impl<S> Node<S> {
     /// # Examples
     ///
     /// ```
-    /// # use quorate::{InitError, Node, testing::Counter};
+    /// # use quorate::error::InitError;
+    /// # use quorate::{Node, testing::Counter};
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let data_dir = tempfile::tempdir()?;

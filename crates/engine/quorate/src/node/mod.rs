@@ -286,7 +286,7 @@ impl<S> Node<S> {
     /// # let node = cluster.node(cluster.leader().await);
     /// for member in node.cluster_status(Duration::from_secs(1)).await {
     ///     match member.status {
-    ///         Ok(status) => println!("{}: {} in term {}", member.node, status.role, status.term),
+    ///         Ok(status) => println!("{}: {} in term {}", member.node, status.role, status.term.0),
     ///         Err(error) => println!("{}: {error}", member.node),
     ///     }
     /// }
@@ -343,6 +343,7 @@ impl<S> Node<S> {
     /// # Errors
     ///
     /// Fails, and keeps the previous value, if `metadata` is longer than [`MAX_METADATA_BYTES`].
+    #[doc(hidden)]
     pub fn set_metadata(&self, metadata: Bytes) -> Result<(), MetadataTooLarge> {
         if metadata.len() > MAX_METADATA_BYTES {
             return Err(MetadataTooLarge { bytes: metadata.len() });
@@ -395,7 +396,7 @@ impl<S> Node<S> {
     /// ```
     #[cfg(feature = "prometheus")]
     pub fn metrics_text(&self) -> String {
-        let mut registry = crate::MetricsRegistry::default();
+        let mut registry = crate::status::MetricsRegistry::default();
         self.register_metrics(&mut registry);
         let mut page = String::new();
         prometheus_client::encoding::text::encode(&mut page, &registry)
@@ -406,7 +407,7 @@ impl<S> Node<S> {
     /// Adds the metrics of [`metrics_text`](Self::metrics_text) to a `prometheus-client` registry,
     /// which reads their current values whenever it is encoded.
     #[cfg(feature = "prometheus")]
-    pub fn register_metrics(&self, registry: &mut crate::MetricsRegistry) {
+    pub fn register_metrics(&self, registry: &mut crate::status::MetricsRegistry) {
         let exporter = crate::telemetry::prometheus::Exporter {
             counters: Arc::clone(&self.inner.counters),
             published: self.inner.published.clone(),

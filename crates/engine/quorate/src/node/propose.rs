@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_raft::types::Term;
+use quorate_raft::types::{Index, Term};
 use quorate_replica::apply::decode_command;
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::{CommandError, ProposeError, ReplyError};
@@ -130,7 +130,7 @@ impl<C> Proposal<C> {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let mut cluster = TestCluster::start(1, Counter::default).await?;
     /// # let node = cluster.node(cluster.leader().await);
-    /// let term = quorate::Term(node.status().term);
+    /// let term = node.status().term;
     /// node.propose_with(Proposal::new(1).in_term(term)).await?;
     ///
     /// // A restart leads to an election, which ends the term.
@@ -185,7 +185,7 @@ pub struct Proposed<R> {
     /// effect.
     ///
     /// A retry has an entry of its own, so this can be higher than the index that `apply` saw.
-    pub index: u64,
+    pub index: Index,
     /// The steps that the proposal went through, if [`Proposal::explain`] was set.
     pub steps: Option<Vec<Step>>,
 }
@@ -210,7 +210,7 @@ impl<R: Codec> Future for Pending<R> {
             let response = response.map_err(|_| ProposeError::Stopped { sent: true })?;
             let reply = R::decode(&response.outcome?)
                 .map_err(|error| ProposeError::InvalidReply(ReplyError::Decode(error)))?;
-            Ok(Proposed { reply, index: response.index.0, steps: response.trace })
+            Ok(Proposed { reply, index: response.index, steps: response.trace })
         })
     }
 }
@@ -259,7 +259,8 @@ impl<S: StateMachine> Node<S> {
     ///
     /// ```
     /// # use std::time::Duration;
-    /// use quorate::{Proposal, StepKind};
+    /// use quorate::trace::StepKind;
+    /// use quorate::Proposal;
     ///
     /// # use quorate::testing::{Counter, TestCluster};
     /// # #[tokio::main]
@@ -403,6 +404,7 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     ///
     /// Same as [`open_session`](Self::open_session).
+    #[doc(hidden)]
     pub async fn open_session_for(
         &self,
         id: u128,
@@ -424,6 +426,7 @@ impl<S: StateMachine> Node<S> {
     /// keys or 5 MiB a second, which the principals share. One that goes on writing faster, through any
     /// nodes, gets [`ProposeError::RequestIdExpired`] for early retries, and beyond that number of keys
     /// even for new ones. Sessions have no such limit.
+    #[doc(hidden)]
     pub fn key_delay(&self, principal: PrincipalId) -> Option<Duration> {
         self.inner.counters.key_delay(principal)
     }

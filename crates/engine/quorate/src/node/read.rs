@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_raft::types::EntryId;
+use quorate_raft::types::{EntryId, Index};
 use quorate_replica::apply::Applier;
 use quorate_replica::error::ReadError;
 use quorate_replica::request::RequestId;
@@ -101,6 +101,7 @@ impl<S: StateMachine> Node<S> {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(hidden)]
     pub async fn read_with_time<T: Send + 'static>(
         &self,
         f: impl FnOnce(&S, u64) -> T + Send + 'static,
@@ -203,13 +204,13 @@ impl<S: StateMachine> Node<S> {
     /// ```
     pub async fn read_at_least<T: Send + 'static>(
         &self,
-        index: u64,
+        index: Index,
         f: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Result<Stale<T>, ReadError> {
         let read = async {
             if !self.has_recovered() || self.inspect(|status| status.applied_index) < index {
                 let permits = &self.inner.index_wait_permits;
-                self.wait_with_index(permits, move |_, applied| (applied.0 >= index).then_some(()))
+                self.wait_with_index(permits, move |_, applied| (applied >= index).then_some(()))
                     .await?;
             }
             self.peek(f).await
@@ -256,6 +257,7 @@ impl<S: StateMachine> Node<S> {
     /// # Ok(())
     /// # }
     /// ```
+    #[doc(hidden)]
     pub async fn has_reply(&self, request_id: RequestId) -> Result<bool, ReadError> {
         self.read_applier(move |applier, _| applier.has_reply(&request_id)).await
     }

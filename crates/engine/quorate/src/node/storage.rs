@@ -19,7 +19,7 @@ use crate::runtime::event::{Event, LogPlan, LogRequest};
 impl<S: StateMachine> Node<S> {
     /// Makes all nodes hash their whole state at one log index, and returns that index at once.
     ///
-    /// Each node reports the result in [`StorageStatus::verification`](crate::StorageStatus), and
+    /// Each node reports the result in [`StorageStatus::verification`](crate::status::StorageStatus), and
     /// compares it with those of its peers. A difference is logged and counted, but stops no node. A
     /// node that restarts meanwhile reports an error, and one that skips the entry by a snapshot has
     /// no result.
@@ -50,14 +50,14 @@ impl<S: StateMachine> Node<S> {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn verify_storage(&self) -> Result<u64, ProposeError> {
-        self.propose_internal(Maintenance::Verify.command()).await
+    pub async fn verify_storage(&self) -> Result<Index, ProposeError> {
+        self.propose_internal(Maintenance::Verify.command()).await.map(Index)
     }
 
     /// Makes all nodes remove the data that has been deleted or replaced so far from their files,
     /// both of the storage and of the log. Returns the index of the request at once.
     ///
-    /// A node is finished when its [`StorageStatus::compacted_index`](crate::StorageStatus) has
+    /// A node is finished when its [`StorageStatus::compacted_index`](crate::status::StorageStatus) has
     /// reached that index. A node that is down does the work when it returns, and then needs a
     /// snapshot, because the others no longer have the log.
     ///
@@ -65,11 +65,11 @@ impl<S: StateMachine> Node<S> {
     ///
     /// Fails with [`CompactError::Unsupported`] unless the state machine is
     /// [`OnDisk`](crate::OnDisk), and otherwise like [`propose`](Self::propose).
-    pub async fn compact_storage(&self) -> Result<u64, CompactError> {
+    pub async fn compact_storage(&self) -> Result<Index, CompactError> {
         if self.inner.backups.storage.is_none() {
             return Err(CompactError::Unsupported);
         }
-        Ok(self.propose_internal(Maintenance::Compact.command()).await?)
+        Ok(Index(self.propose_internal(Maintenance::Compact.command()).await?))
     }
 
     /// Reads committed entries from this node's log, starting at the index `from`: at least one,
@@ -82,10 +82,11 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     ///
     /// Fails if the log cannot be read, or if the node has stopped.
-    pub async fn read_log(&self, from: u64, max_bytes: usize) -> io::Result<Option<Vec<Entry>>> {
+    #[doc(hidden)]
+    pub async fn read_log(&self, from: Index, max_bytes: usize) -> io::Result<Option<Vec<Entry>>> {
         let stopped = || io::Error::other(NodeError::Stopped);
         let (reply, plan) = oneshot::channel();
-        let request = LogRequest { from: Index(from), max_bytes, reply };
+        let request = LogRequest { from, max_bytes, reply };
         self.inner.inbox.send(Event::ReadLog(request)).await.map_err(|_| stopped())?;
         let plan = match plan.await.map_err(|_| stopped())? {
             LogPlan::NotYet => return Ok(Some(Vec::new())),
@@ -105,8 +106,9 @@ impl<S: StateMachine> Node<S> {
     /// ends that, and so does a restart; see [`Config::retain_log`](crate::Config::retain_log).
     ///
     /// The node gives the entries up if they exceed 8 GiB, or if its disk is nearly full.
-    pub async fn retain_log(&self, after: Option<u64>) {
+    #[doc(hidden)]
+    pub async fn retain_log(&self, after: Option<Index>) {
         // A node that has stopped removes nothing.
-        let _ = self.inner.inbox.send(Event::Input(Input::RetainLog(after.map(Index)))).await;
+        let _ = self.inner.inbox.send(Event::Input(Input::RetainLog(after))).await;
     }
 }

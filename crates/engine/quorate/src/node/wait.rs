@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use quorate_raft::types::Index;
+use quorate_raft::types::{Index, Term};
 use quorate_replica::error::ReadError;
 use quorate_replica::state_machine::StateMachine;
 use tokio::sync::Semaphore;
@@ -20,6 +20,7 @@ impl<S> Node<S> {
     /// A node starts from its last snapshot, and needs a quorum to learn how much of its log is
     /// committed. Until then, its state may be empty or long out of date. Once this is true, it stays
     /// true, even if the node is cut off. [`ready`](Self::ready) waits for it.
+    #[doc(hidden)]
     pub fn has_recovered(&self) -> bool {
         self.inner.recovered.is_cancelled()
     }
@@ -137,7 +138,7 @@ impl<S: StateMachine> Node<S> {
     /// ```
     pub async fn while_leader<F: Future>(
         &self,
-        mut task: impl FnMut(u64) -> F,
+        mut task: impl FnMut(Term) -> F,
     ) -> Result<F::Output, NodeError> {
         loop {
             let term = self.wait(NodeStatus::is_leader).await?.term;

@@ -59,7 +59,7 @@ impl EventLoop {
     pub(super) fn request_verifications(&mut self) {
         let Some(own) = self.maintenance.status().verification.clone() else { return };
         if own.hash.is_none()
-            || !is_due(&mut self.comparison.requested, own.index, REQUEST_INTERVAL)
+            || !is_due(&mut self.comparison.requested, own.index.0, REQUEST_INTERVAL)
         {
             return;
         }
@@ -93,7 +93,7 @@ impl EventLoop {
             tracing::error!(
                 node = self.replica.raft().node().get(),
                 peer = peer.get(),
-                index = theirs.index,
+                index = theirs.index.0,
                 "the verification has found different states: the nodes have diverged, unless they run releases with different snapshots"
             );
         }

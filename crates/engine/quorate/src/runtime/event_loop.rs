@@ -13,7 +13,7 @@ use quorate_raft::entry::Membership;
 use quorate_raft::quorum;
 use quorate_raft::ready::RaftEvent;
 use quorate_raft::status::Status;
-use quorate_raft::types::NodeId;
+use quorate_raft::types::{Index, NodeId, Term};
 use quorate_replica::admin::AdminResult;
 use quorate_replica::effect::{Effect, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError};
@@ -321,7 +321,7 @@ impl EventLoop {
         }
     }
 
-    fn record_election(&mut self, term: u64) {
+    fn record_election(&mut self, term: Term) {
         let leader = self.replica.raft().node();
         let time_ms = self.clock.now().wall_ms;
         merge_elections(&mut self.elections, &[Election { term, leader, time_ms }]);
@@ -428,7 +428,7 @@ impl EventLoop {
                     self.update_links(members);
                 }
                 if let RaftEvent::BecameLeader(term) = &event {
-                    self.record_election(term.0);
+                    self.record_election(*term);
                 }
                 log_event(&self.replica.raft().status(), &event);
             }
@@ -546,7 +546,7 @@ impl EventLoop {
             members: Member::list(&self.replica.raft().membership(), &self.addresses),
             is_membership_committed: self.replica.raft().is_membership_committed(),
             replica,
-            snapshot_through: snapshot_through.0,
+            snapshot_through: snapshot_through,
         }));
     }
 
@@ -555,9 +555,9 @@ impl EventLoop {
         let expiry = self.tls.as_ref().map(Tls::expiry).unwrap_or_default();
         let time = |seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
         let mut storage = self.maintenance.status().clone();
-        if replica.raft.base.index.0 < storage.compacted_index {
+        if replica.raft.base.index.0 < storage.compacted_index.0 {
             // The log still has the data. What an earlier compaction has removed is not known.
-            storage.compacted_index = 0;
+            storage.compacted_index = Index(0);
         }
         NodeStatus {
             storage,
@@ -582,14 +582,14 @@ impl EventLoop {
     fn peer_status(&self, peer: NodeId, raft: &Status) -> Option<PeerStatus> {
         let link = self.peers.status(peer)?;
         let progress = raft.peers.iter().find(|progress| progress.node == peer);
-        let matched_index = progress.map(|progress| progress.matched.0);
+        let matched_index = progress.map(|progress| progress.matched);
         Some(PeerStatus {
             node: peer,
             address: link.address.clone(),
             connected: link.connected,
             last_error: ConnectionError::of(&link),
             matched_index,
-            lag_entries: matched_index.map(|matched| raft.last.index.0.saturating_sub(matched)),
+            lag_entries: matched_index.map(|matched| raft.last.index.0.saturating_sub(matched.0)),
             send_failures: link.frames_dropped,
             sent_bytes: link.bytes_sent,
             clock_skew_ms: progress.and_then(|progress| progress.clock_skew_ms),

@@ -302,7 +302,7 @@ fn assemble<S: StateMachine>(
         replica: replica.status().metrics,
         members: Member::list(&replica.raft().membership(), &addresses),
         is_membership_committed: false,
-        snapshot_through: 0,
+        snapshot_through: Index(0),
     }));
     let (exit_sender, exit) = watch::channel(None);
     let inner = Inner {

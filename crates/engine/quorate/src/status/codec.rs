@@ -79,6 +79,7 @@ impl NodeStatus {
 
 #[cfg(test)]
 mod tests {
+    use quorate_raft::types::{Index, Term};
     use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
     use quorate_raft::status::Role;
@@ -104,14 +105,14 @@ mod tests {
             disk_full: true,
             catching_up: true,
             bootstrapping: true,
-            term: 7,
+            term: Term(7),
             leader: Some(NodeId::new(2)),
-            last_index: 100,
-            persisted_index: 99,
-            commit_index: 98,
-            applied_index: 97,
-            base_index: 3,
-            snapshot_index: 5,
+            last_index: Index(100),
+            persisted_index: Index(99),
+            commit_index: Index(98),
+            applied_index: Index(97),
+            base_index: Index(3),
+            snapshot_index: Index(5),
             lease: Some(Duration::from_millis(800)),
             damaged_entries: 4,
             snapshot_lost: true,
@@ -124,9 +125,9 @@ mod tests {
                 trend_period: Duration::from_secs(8),
                 snapshot_needs_bytes: Some(40),
                 scrubbed_at: Some(UNIX_EPOCH + Duration::from_secs(9)),
-                compacted_index: 5,
+                compacted_index: Index(5),
                 verification: Some(Verification {
-                    index: 6,
+                    index: Index(6),
                     bytes: 50,
                     hash: Some(u64::MAX),
                     error: Some("damaged".to_owned()),
@@ -140,7 +141,7 @@ mod tests {
             timer_lag: Duration::from_millis(9),
             log_time_offset_ms: -8,
             divergences: 1,
-            state_checksum: Some(StateChecksum { index: 96, value: 0xfeed }),
+            state_checksum: Some(StateChecksum { index: Index(96), value: 0xfeed }),
             certificate_expiry: Some(UNIX_EPOCH + Duration::from_secs(1_800_000_000)),
             ca_expiry: Some(UNIX_EPOCH + Duration::from_secs(1_900_000_000)),
             fsync_latency: latency(64),
@@ -152,13 +153,13 @@ mod tests {
                 address: "a:1".into(),
                 connected: true,
                 last_error: Some(ConnectionError { message: "refused".into(), rejected: true }),
-                matched_index: Some(90),
+                matched_index: Some(Index(90)),
                 lag_entries: Some(10),
                 send_failures: 8,
                 sent_bytes: 11,
                 clock_skew_ms: Some(-7),
             }],
-            elections: vec![Election { term: 7, leader: NodeId::new(2), time_ms: 9 }],
+            elections: vec![Election { term: Term(7), leader: NodeId::new(2), time_ms: 9 }],
             entries_to_replay: 3,
         }
     }

@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 
-use quorate_raft::types::NodeId;
+use quorate_raft::types::{NodeId, Term};
 
 /// The most elections that a node remembers.
 pub const MAX_ELECTIONS: usize = 100;
@@ -16,7 +16,7 @@ pub const MAX_ELECTIONS: usize = 100;
 #[non_exhaustive]
 pub struct Election {
     /// The term.
-    pub term: u64,
+    pub term: Term,
     /// The winner.
     pub leader: NodeId,
     /// When it won, by its own clock, in milliseconds since the Unix epoch.
@@ -33,11 +33,11 @@ pub(crate) fn merge_elections(known: &mut Vec<Election>, learned: &[Election]) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Election, NodeId, merge_elections};
+    use super::{Election, NodeId, Term, merge_elections};
 
     #[test]
     fn the_newest_elections_are_kept_and_never_change() {
-        let won = |term, time_ms| Election { term, leader: NodeId::new(1), time_ms };
+        let won = |term, time_ms| Election { term: Term(term), leader: NodeId::new(1), time_ms };
         let mut known = vec![won(150, 1)];
         merge_elections(&mut known, &(1..=150).map(|term| won(term, 2)).collect::<Vec<_>>());
         assert_eq!((known.len(), known[0], known[99]), (100, won(150, 1), won(51, 2)));

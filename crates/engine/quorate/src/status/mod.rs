@@ -1,4 +1,4 @@
-//! The status of a node, as plain data. [`codec`] encodes it for peers.
+//! The status and the metrics of a node, as plain data.
 
 mod codec;
 mod elections;
@@ -8,11 +8,15 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+#[cfg(feature = "prometheus")]
+pub use prometheus_client::registry::Registry as MetricsRegistry;
 use quorate_raft::entry::Membership;
+pub use quorate_raft::level::Level;
 use quorate_raft::status::Role;
-use quorate_raft::types::NodeId;
+use quorate_raft::types::{Index, NodeId, Term};
 use quorate_replica::replica::Replica;
-use quorate_replica::status::{Histogram, ReplicaMetrics};
+pub use quorate_replica::status::Histogram;
+use quorate_replica::status::ReplicaMetrics;
 use tokio::sync::watch;
 
 pub(crate) use self::elections::merge_elections;
@@ -20,8 +24,10 @@ pub use self::elections::{Election, MAX_ELECTIONS};
 pub use self::storage::{StorageStatus, Verification};
 use crate::error::StatusError;
 use crate::net::address_book::AddressBook;
+pub use crate::telemetry::metrics::Metrics;
 
 /// The largest value for [`Node::set_metadata`](crate::Node::set_metadata), in bytes.
+#[doc(hidden)]
 pub const MAX_METADATA_BYTES: usize = 256 << 10;
 /// A sole voter's lease never expires, so the status needs a cap.
 const MAX_REPORTED_LEASE: Duration = Duration::from_secs(3_600);
@@ -66,21 +72,21 @@ pub struct NodeStatus {
     /// Whether the node has an empty data directory and is waiting to form or find its cluster.
     pub bootstrapping: bool,
     /// The current term.
-    pub term: u64,
+    pub term: Term,
     /// The leader, if the node knows one.
     pub leader: Option<NodeId>,
     /// The index of the last entry in the log.
-    pub last_index: u64,
+    pub last_index: Index,
     /// The index of the last entry that is durable on this node.
-    pub persisted_index: u64,
+    pub persisted_index: Index,
     /// The index of the last entry that the node knows to be committed.
-    pub commit_index: u64,
+    pub commit_index: Index,
     /// The index of the last entry that the state machine has applied.
-    pub applied_index: u64,
+    pub applied_index: Index,
     /// The index of the last compacted entry. The log starts after it.
-    pub base_index: u64,
+    pub base_index: Index,
     /// The index of the last entry that the latest snapshot covers.
-    pub snapshot_index: u64,
+    pub snapshot_index: Index,
     /// The time left on the leader lease, if the node holds one. Capped at one hour.
     pub lease: Option<Duration>,
     /// The number of damaged entries that peers have yet to resend. Until they are repaired, the
@@ -148,9 +154,9 @@ pub struct PeerStatus {
     /// Whether the connection is up.
     pub connected: bool,
     /// Why the connection is down, once an attempt has failed.
-    pub last_error: Option<crate::ConnectionError>,
+    pub last_error: Option<crate::error::ConnectionError>,
     /// On the leader, the index of the last entry that the peer is known to have.
-    pub matched_index: Option<u64>,
+    pub matched_index: Option<Index>,
     /// On the leader, the number of entries that the peer is missing.
     pub lag_entries: Option<u64>,
     /// The number of messages to the peer that were dropped.
@@ -205,7 +211,7 @@ pub struct MemberStatus {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct StateChecksum {
     /// The index of the last entry that the checksum covers.
-    pub index: u64,
+    pub index: Index,
     /// The checksum.
     pub value: u64,
 }
@@ -244,7 +250,7 @@ pub(crate) struct Published {
     pub(crate) is_membership_committed: bool,
     pub(crate) replica: ReplicaMetrics,
     /// The last index of the newest snapshot or checkpoint that a backup can use.
-    pub(crate) snapshot_through: u64,
+    pub(crate) snapshot_through: Index,
 }
 
 /// The parts of the status that the application provides.
@@ -288,14 +294,14 @@ impl NodeStatus {
             disk_full: raft.paused,
             catching_up: replica.raft().is_rolled_back(),
             bootstrapping: false,
-            term: raft.term.0,
+            term: raft.term,
             leader: raft.leader,
-            last_index: raft.last.index.0,
-            persisted_index: raft.persisted.0,
-            commit_index: raft.commit.0,
-            applied_index: status.applied_through.0,
-            base_index: raft.base.index.0,
-            snapshot_index: raft.snapshot.index.0,
+            last_index: raft.last.index,
+            persisted_index: raft.persisted,
+            commit_index: raft.commit,
+            applied_index: status.applied_through,
+            base_index: raft.base.index,
+            snapshot_index: raft.snapshot.index,
             lease: raft.lease_left_us.map(|us| Duration::from_micros(us).min(MAX_REPORTED_LEASE)),
             damaged_entries: raft.damaged_entries,
             snapshot_lost: raft.snapshot_lost,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorate_raft::types::NodeId;
+use quorate_raft::types::{Index, NodeId};
 
 /// The disk of a node, and the maintenance of its storage. Part of
 /// [`NodeStatus`](crate::NodeStatus).
@@ -30,7 +30,7 @@ pub struct StorageStatus {
     pub scrubbed_at: Option<SystemTime>,
     /// The index of the last [compaction](crate::Node::compact_storage) that is complete on this
     /// node, in both the storage and the log.
-    pub compacted_index: u64,
+    pub compacted_index: Index,
     /// The result of the last [verification](crate::Node::verify_storage) since the node started.
     pub verification: Option<Verification>,
 }
@@ -40,7 +40,7 @@ pub struct StorageStatus {
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Verification {
     /// The log index at which the state was read.
-    pub index: u64,
+    pub index: Index,
     /// The size of the files or of the snapshot, in bytes.
     pub bytes: u64,
     /// A hash of the whole state, unless some of it was unreadable. It should be the same on all

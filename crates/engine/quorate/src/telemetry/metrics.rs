@@ -85,7 +85,7 @@ impl Counters {
     /// Records the applier's running hash. The term is mixed in, so that different histories have
     /// different checksums even if their replies are equal.
     pub(crate) fn set_state_checksum(&self, applied: EntryId, hash: u64) {
-        let checksum = StateChecksum { index: applied.index.0, value: hash ^ applied.term.0 };
+        let checksum = StateChecksum { index: applied.index, value: hash ^ applied.term.0 };
         *self.state_checksum.lock().unwrap_or_else(PoisonError::into_inner) = Some(checksum);
     }
 

@@ -217,6 +217,18 @@ impl fmt::Debug for NodeId {
     }
 }
 
+impl From<Term> for u64 {
+    fn from(term: Term) -> u64 {
+        term.0
+    }
+}
+
+impl From<Index> for u64 {
+    fn from(index: Index) -> u64 {
+        index.0
+    }
+}
+
 impl fmt::Display for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "t{}", self.0)

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_raft::types::{EntryId, NodeId};
+use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::apply::decode_record;
 use quorate_replica::state_machine::{
     Checkpoint, Codec, Context, Database, DecodeError, Digest, Files, KeyValue, OnDisk, Snapshot,
@@ -169,7 +169,7 @@ impl StateMachine for CombinedMachine {
         self.user.is_none().then_some(Digest::Replies)
     }
 
-    fn compaction_index(&self) -> u64 {
+    fn compaction_index(&self) -> Index {
         self.ledger.compaction_index()
     }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_raft::types::EntryId;
+use quorate_raft::types::{EntryId, Index};
 use quorate_replica::state_machine::{Context, Files, OnDisk, Snapshot};
 
 use crate::check::Violation;
@@ -107,8 +107,8 @@ pub trait ExtensionMachine: Any + Send + fmt::Debug {
     }
 
     /// The index of the last entry that has asked for a compaction, or 0.
-    fn compaction_index(&self) -> u64 {
-        0
+    fn compaction_index(&self) -> Index {
+        Index(0)
     }
 
     /// Returns a cached reply without the data that has been erased since, if that changes it.

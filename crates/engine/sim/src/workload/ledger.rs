@@ -307,8 +307,8 @@ impl StateMachine for Ledger {
         self.is_entry_full
     }
 
-    fn compaction_index(&self) -> u64 {
-        self.extension().map_or(0, ExtensionMachine::compaction_index)
+    fn compaction_index(&self) -> Index {
+        self.extension().map_or(Index(0), ExtensionMachine::compaction_index)
     }
 
     fn redact(&self, appended: &mut Appended) -> bool {

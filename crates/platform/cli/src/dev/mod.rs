@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate::NodeIdentity;
+use quorate::internal::NodeIdentity;
 use quorate_api::problem::ProblemCode;
 use quorate_api::status_codes::Exit;
 use quorate_client::{ClientConfig, ClientTls, Endpoint};

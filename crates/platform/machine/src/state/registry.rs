@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_api::definition::HOUSEKEEPING;
 use quorate_definition::Definition;
 use quorate_definition::meter::Meter;
-use quorate_raft::types::EntryId;
+use quorate_raft::types::{EntryId, Index};
 use quorate_replica::state_machine::{
     self, Checkpoint, Context, Files, KeyValue, OnDisk, Snapshot, StateMachine,
 };
@@ -389,8 +389,8 @@ impl StateMachine for Registry {
         self.entry_work.units >= self.db.limits().max_units_per_group
     }
 
-    fn compaction_index(&self) -> u64 {
-        self.db.events.purges.compaction_index
+    fn compaction_index(&self) -> Index {
+        Index(self.db.events.purges.compaction_index)
     }
 
     fn redact(&self, reply: &mut Reply) -> bool {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, header};
-use quorate::{Node, NodeStatus, ReadError};
+use quorate::{Index, Node, NodeStatus, ReadError};
 use quorate_api::access::Grant;
 use quorate_api::problem::ProblemCode;
 use quorate_machine::{Hash, Principals, Registry};
@@ -183,7 +183,7 @@ impl Authenticator {
         let applied_everywhere = async {
             loop {
                 let members = self.node.cluster_status(MAX_TABLE_AGE).await;
-                let has_applied = |status: &NodeStatus| status.applied_index >= index;
+                let has_applied = |status: &NodeStatus| status.applied_index >= Index(index);
                 if members.iter().all(|member| member.status.as_ref().is_ok_and(has_applied)) {
                     return;
                 }

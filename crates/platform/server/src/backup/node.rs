@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::error::{LogError, SkippedEntry};
+use quorate::internal::{Entry, Export, SnapshotMeta};
 use quorate::on_disk::FileInfo;
-use quorate::{
-    Backup, ClusterId, Entry, Export, LogError, Node, NodeStatus, SkippedEntry, SnapshotMeta,
-};
+use quorate::{Backup, ClusterId, Index, Node, NodeStatus, Term};
 use quorate_api::feed::Position;
 use quorate_api::storage::BackupStatus;
 use quorate_machine::{Command, Purge, Registry};
@@ -90,7 +90,7 @@ async fn follow(service: &Service) {
         ..service.backup.borrow().clone().unwrap_or_default()
     });
     if let Some(index) = status.archived_index {
-        service.node.retain_log(Some(index)).await;
+        service.node.retain_log(Some(Index(index))).await;
     }
     service.backup.send_replace(Some(status));
 }
@@ -118,7 +118,7 @@ async fn lead(
 /// The node during one term in which it leads.
 struct Leader<'a> {
     node: &'a Node<Registry>,
-    term: u64,
+    term: Term,
     url: &'a str,
     skipped: &'a [SkippedEntry],
 }
@@ -155,7 +155,7 @@ impl Source for Leader<'_> {
             complete_ms: now_ms.saturating_sub(1),
             position: read.value.feed_end(),
             purges: read.value.purge_count(),
-            compacted_index: status.storage.compacted_index,
+            compacted_index: status.storage.compacted_index.0,
             knows_location: read.value.backup_location() == Some(self.location()),
         })
     }
@@ -172,7 +172,8 @@ impl Source for Leader<'_> {
 
     async fn entries(&self, from: u64) -> Result<Vec<Entry>> {
         let entries =
-            match self.node.read_log(from, SEGMENT_BYTES).await.map_err(io::Error::downcast) {
+            match self.node.read_log(Index(from), SEGMENT_BYTES).await.map_err(io::Error::downcast)
+            {
                 Ok(Some(entries)) => entries,
                 Ok(None) => return Ok(Vec::new()),
                 // The state has those entries, so a new base gets the backup past them.
@@ -192,7 +193,7 @@ impl Source for Leader<'_> {
     }
 
     async fn retain_log(&self, after: u64) {
-        self.node.retain_log(Some(after)).await;
+        self.node.retain_log(Some(Index(after))).await;
     }
 
     async fn purges(&self, first: u64) -> Result<Vec<Purge>> {

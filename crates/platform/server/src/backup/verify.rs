@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
-use quorate::Level;
+use quorate::status::Level;
 use quorate_machine::{MAX_FEATURE_LEVEL, snapshot_totals};
 use serde::Serialize;
 

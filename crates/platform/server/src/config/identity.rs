@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use quorate::NodeIdentity;
+use quorate::internal::NodeIdentity;
 use quorate_tls::{Holder, Tls};
 
 use super::{ConfigError, MemberSettings, Origin, ServerConfig};

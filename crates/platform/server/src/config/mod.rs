@@ -23,7 +23,6 @@ mod value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use quorate::ClusterId;
 use serde::{Deserialize, Serialize};
 
 pub use self::error::{ConfigError, InvalidSetting};

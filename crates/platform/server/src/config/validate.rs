@@ -5,7 +5,6 @@ use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 use quorate_api::access::check_principal;
-use quorate_client::Endpoint;
 use tracing_subscriber::filter::Targets;
 
 use super::identity::host_and_port;
@@ -44,7 +43,7 @@ impl ServerConfig {
             errors.require(!is_empty, key, "must not be empty");
         }
         for name in &self.node.skip {
-            errors.check("node.skip", name.parse::<quorate::SkippedEntry>());
+            errors.check("node.skip", name.parse::<quorate::error::SkippedEntry>());
         }
         for address in &self.cluster.join {
             errors.check("cluster.join", host_and_port(address));

@@ -5,7 +5,7 @@ use std::sync::{LazyLock, OnceLock};
 
 use axum::http::{HeaderMap, HeaderName, Method};
 use prometheus_client::metrics::counter::Counter;
-use quorate::ProposalTrace;
+use quorate::trace::ProposalTrace;
 use quorate_api::header::{BAGGAGE, TRACEPARENT, TraceContext};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;

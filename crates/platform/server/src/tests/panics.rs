@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_all;
+use quorate::error::CommandError;
+use quorate::group::GroupCommand;
 use quorate::recovery::RestoreOptions;
-use quorate::{CommandError, Context, GroupCommand, Proposal, ProposeError, RequestId};
+use quorate::{Context, Proposal, ProposeError, RequestId};
 use quorate_api::diagnosis::{FindingCode, findings};
 use quorate_api::task::{LeasedTask, ReportStatus};
 use quorate_client::{Client, ClientConfig, Endpoint};
@@ -189,7 +191,7 @@ async fn a_restore_never_applies_a_skipped_command() {
     let restore = async |point, name: &str| {
         archive.restore(point, cluster.path(name), RestoreOptions::default()).await
     };
-    let skipped = skip[0].parse::<quorate::SkippedEntry>().unwrap().entry().index.0;
+    let skipped = skip[0].parse::<quorate::error::SkippedEntry>().unwrap().entry().index.0;
     restore(RestorePoint::Index(skipped - 1), "before").await.unwrap();
     let refused = restore(RestorePoint::Index(skipped), "at").await;
     assert!(matches!(refused, Err(ArchiveError::NotCovered { .. })), "{refused:?}");

@@ -71,7 +71,7 @@ impl RepairWorker {
             }
             self.shared.expire_pins();
             let compacted = self.storage.compacted();
-            self.shared.status().compacted_index = compacted.0;
+            self.shared.status().compacted_index = compacted;
 
             let is_damaged = self.storage.is_damaged();
             // Not compared with the previous round: the applier may have reported damage that was
@@ -124,7 +124,7 @@ impl RepairWorker {
         let hash = self.hash(pinned).map_err(|error| errors.push(error)).ok();
         let bytes = pinned.list().iter().map(|file| file.bytes).sum();
         let error = errors.first().map(ToString::to_string);
-        Verification { index: index.0, bytes, hash, error, ..Verification::default() }
+        Verification { index: index, bytes, hash, error, ..Verification::default() }
     }
 
     fn hash(&self, pinned: &dyn Pinned) -> io::Result<u64> {

@@ -214,7 +214,7 @@ impl<S: StateMachine> ApplierWorker<S> {
             let error =
                 "the node has restarted since this verification was requested: verify again";
             self.maintenance.status().verification = Some(Verification {
-                index: entry.index.0,
+                index: entry.index,
                 error: Some(error.to_owned()),
                 ..Verification::default()
             });

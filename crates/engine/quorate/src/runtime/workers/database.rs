@@ -103,11 +103,8 @@ impl<S: StateMachine> ApplierWorker<S> {
                 self.fail_exports();
                 if must_verify {
                     let error = Some(error.to_string());
-                    self.maintenance.status().verification = Some(Verification {
-                        index: last.index.0,
-                        error,
-                        ..Verification::default()
-                    });
+                    self.maintenance.status().verification =
+                        Some(Verification { index: last.index, error, ..Verification::default() });
                 }
                 return Ok(());
             }

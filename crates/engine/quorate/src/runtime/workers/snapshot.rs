@@ -110,11 +110,11 @@ impl SnapshotWorker {
     }
 
     fn verify(&self) {
-        let Some((Index(index), write)) = self.shared.unverified().take() else { return };
+        let Some((index, write)) = self.shared.unverified().take() else { return };
         let mut out = HashWriter { hasher: Xxh3Default::new(), bytes: 0 };
         let error = write(&mut out).err().map(|error| error.to_string());
         if let Some(error) = &error {
-            tracing::warn!(index, error, "cannot verify the state");
+            tracing::warn!(%index, error, "cannot verify the state");
         }
         let hash = error.is_none().then(|| out.hasher.digest());
         self.shared.status().verification =

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use quorate::error::{InitError, LogError};
 use quorate::recovery::{RestoreOptions, restore};
-use quorate::{ClusterError, InitError, LogError, NewMember, Node, StartError};
+use quorate::{ClusterError, NewMember, Node, StartError};
 
 use crate::support::{
     Cluster, Words, all_connected, bounded, join, n, new_cluster, shutdown, start, start_all,

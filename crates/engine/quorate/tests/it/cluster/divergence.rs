@@ -1,7 +1,9 @@
 //! Releases that give other replies or other states, and the way back from them.
 
+use quorate::error::LogError;
 use quorate::recovery::Survey;
-use quorate::{LogError, Node, NodeError, StartError, Verification};
+use quorate::status::Verification;
+use quorate::{Index, Node, NodeError, StartError};
 
 use crate::support::{
     Cluster, Release, Words, bounded, failure, n, new_cluster, propose, shutdown, start_all,
@@ -169,7 +171,7 @@ async fn the_snapshot_of_a_faulty_majority_does_not_replace_the_state_that_it_ha
         bounded(first.propose("a".into())).await.unwrap();
     }
     assert!(matches!(failure(&healthy).await, NodeError::Diverged { .. }));
-    while [&first, &second].iter().any(|node| node.status().base_index < 200) {
+    while [&first, &second].iter().any(|node| node.status().base_index < Index(200)) {
         propose(&first, 0, 200).await;
     }
     let healthy = run(&mut cluster, 3, Release::Current).await;

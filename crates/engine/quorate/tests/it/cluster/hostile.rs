@@ -39,7 +39,7 @@ async fn hostile_member_cannot_stop_the_others() {
     let mut hostile = Attacker::new(&addresses(&cluster), steal_identity(&cluster.data_dir(n(3))));
     let look = |id: NodeId| {
         let node = nodes.iter().find(|node| node.id() == id).expect("the node runs");
-        (node.status().term, node.status().last_index)
+        (node.status().term.0, node.status().last_index.0)
     };
     let mut entropy = Entropy::new(seed);
     let mut sent = 0;

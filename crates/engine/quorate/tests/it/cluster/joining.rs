@@ -2,8 +2,9 @@
 
 use std::net::TcpListener;
 
+use quorate::error::LogError;
 use quorate::testing::Counter;
-use quorate::{LogError, NewMember, Node, NodeBuilder, StartError};
+use quorate::{NewMember, Node, NodeBuilder, StartError};
 use tempfile::TempDir;
 
 use crate::support::{Words, bounded, n, new_cluster, settled, shutdown, socket, words};

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use quorate::{AdminRefusal, ClusterError, Node, NodeStatus, Role, WasApplied};
+use quorate::error::AdminRefusal;
+use quorate::{ClusterError, Node, NodeStatus, Role, WasApplied};
 use tokio::sync::mpsc;
 
 use crate::support::{
@@ -73,7 +74,7 @@ async fn status_shows_the_new_leader_before_a_transfer_returns() {
         let seen = bounded(woken.recv()).await.expect("the waker exists");
         if let Poll::Ready(Ok(leader)) = transfer.poll(&mut context)
             && before.is_leader()
-            && seen.term <= before.term + 1
+            && seen.term <= before.term.next()
         {
             return assert_eq!(seen.leader, Some(leader));
         }
@@ -110,7 +111,7 @@ async fn stopping_the_leader_transfers_leadership() {
     let last = old.status();
     let next = nodes.iter().find(|node| Some(node.id()) == last.leader);
     let next = next.expect("another node leads when the old leader has stopped");
-    assert_eq!(last.term, before.term + 1, "exactly one election took place");
+    assert_eq!(last.term, before.term.next(), "exactly one election took place");
     assert_eq!(bounded(next.propose("served".into())).await, Ok(1));
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate::{AdminRefusal, ClusterError, NewMember, Role};
+use quorate::error::AdminRefusal;
+use quorate::{ClusterError, NewMember, Role};
 
 use crate::support::{
     BOUND, Words, all_connected, bounded, join, joining, leader, n, new_cluster, settled, start,

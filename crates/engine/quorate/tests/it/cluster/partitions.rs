@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{Proposal, RequestId, WasApplied};
+use quorate::{Index, Proposal, RequestId, WasApplied};
 
 use crate::support::{all_connected, bounded, n, new_cluster, start, start_all, wait, words};
 
@@ -96,7 +96,7 @@ async fn stopped_leader_is_replaced_and_restarts_with_its_data() {
 
     cluster.isolate(id);
     let restarted = start(&mut cluster, id).await;
-    assert!(restarted.status().last_index >= commit, "the entries come from its own disk");
+    assert!(restarted.status().last_index >= Index(commit), "the entries come from its own disk");
     cluster.heal();
     assert_eq!(words(&restarted).await, ["kept"]);
 }

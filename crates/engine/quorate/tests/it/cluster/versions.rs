@@ -1,9 +1,8 @@
 //! Clusters that mix two releases. The older release is the same binary with a lower feature level.
 
+use quorate::group::GroupCommand;
 use quorate::recovery::Survey;
-use quorate::{
-    GroupCommand, NewMember, Node, NodeError, NodeId, Proposal, ProposeError, RequestId,
-};
+use quorate::{Index, NewMember, Node, NodeError, NodeId, Proposal, ProposeError, RequestId};
 
 use crate::support::{
     Cluster, Release, Words, bounded, failure, joining, n, new_cluster, propose, shutdown, socket,
@@ -92,7 +91,7 @@ async fn one_at_level_two() -> (Cluster, Node<Words>) {
     let node = start(&mut cluster, n(1)).await;
     at_level(std::slice::from_ref(&node), 2).await;
     let mut proposed = 0;
-    while node.status().base_index == 0 {
+    while node.status().base_index == Index(0) {
         propose(&node, proposed, 200).await;
         proposed += 200;
     }

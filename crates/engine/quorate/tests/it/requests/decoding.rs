@@ -3,9 +3,11 @@
 use std::io;
 use std::marker::PhantomData;
 
+use quorate::error::CommandError;
+use quorate::group::GroupCommand;
 use quorate::{
-    Bytes, Codec, CommandError, Context, DecodeError, GroupCommand, Json, Node, NodeError,
-    ProposeError, Snapshot, StateMachine, WasApplied,
+    Bytes, Codec, Context, DecodeError, Json, Node, NodeError, ProposeError, Snapshot,
+    StateMachine, WasApplied,
 };
 
 use crate::support::{Cluster, bounded, n, new_cluster, start, words};

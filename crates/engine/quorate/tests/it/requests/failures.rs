@@ -2,7 +2,8 @@
 //! its own code.
 
 use bytes::Bytes;
-use quorate::{LogError, Node, NodeError, ProposeError, ReadError, StartError, WasApplied};
+use quorate::error::LogError;
+use quorate::{Index, Node, NodeError, ProposeError, ReadError, StartError, WasApplied};
 
 use crate::support::{
     BOUND, Words, applied_index, bounded, failure, n, new_cluster, start, start_all, wait,
@@ -125,9 +126,13 @@ async fn excess_reads_are_rejected_without_stopping_the_node() {
     }
     let proposer = node.clone();
     let proposed = tokio::spawn(async move { proposer.propose("second".into()).await });
-    bounded(node.wait(|status| status.commit_index == status.last_index && status.last_index > 4))
-        .await
-        .ok();
+    bounded(
+        node.wait(|status| {
+            status.commit_index == status.last_index && status.last_index > Index(4)
+        }),
+    )
+    .await
+    .ok();
     drop(release);
     assert_eq!(bounded(proposed).await.expect("no panic"), Ok(2));
     assert_eq!(bounded(slow).await.expect("no panic"), Ok(true));

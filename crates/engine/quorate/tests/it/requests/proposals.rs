@@ -1,6 +1,7 @@
 //! Proposals and reads on a healthy cluster and across the loss of its leader.
 
-use quorate::{Proposal, ProposeError, ReadError, RequestId, StepKind};
+use quorate::trace::StepKind;
+use quorate::{Proposal, ProposeError, ReadError, RequestId};
 
 use crate::support::{
     BOUND, all_connected, bounded, leader, n, new_cluster, start, start_all, stop, wait, words,

@@ -4,7 +4,8 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use quorate::{NewMember, Node, NodeError, Proposal, ReadError, RequestId, Step, StepKind};
+use quorate::trace::{Step, StepKind};
+use quorate::{Index, NewMember, Node, NodeError, Proposal, ReadError, RequestId, Term};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::support::{
@@ -31,7 +32,7 @@ async fn the_index_of_a_proposal_shows_its_effect_on_every_node() {
     let proposal = Proposal::new("word".to_owned()).with_request_id(RequestId::Key("key".into()));
     for node in &nodes {
         let proposed = bounded(node.propose_with(proposal.clone().explained())).await.unwrap();
-        let has_index = |step: &Step| matches!(step.kind, StepKind::Appended { entry } if entry.index.0 == proposed.index);
+        let has_index = |step: &Step| matches!(step.kind, StepKind::Appended { entry } if entry.index == proposed.index);
         assert!(proposed.steps.iter().flatten().any(has_index), "{proposed:?}");
         assert_eq!(nodes[2].read_at_least(proposed.index, len).await.unwrap().value, 1);
     }
@@ -52,7 +53,10 @@ async fn a_read_of_an_entry_that_never_comes_times_out() {
     cluster.config_mut().read_timeout = Duration::from_millis(200);
     let node = start_all(&mut cluster).await.remove(0);
     let index = u64::MAX;
-    assert_eq!(bounded(node.read_at_least(index, len)).await, Err(ReadError::Behind { index }));
+    assert_eq!(
+        bounded(node.read_at_least(Index(index), len)).await,
+        Err(ReadError::Behind { index: Index(index) })
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +108,10 @@ async fn waits_are_limited_and_survive_each_others_panics() {
     let mut waits: Vec<_> = (0..4_096).map(|_| Box::pin(wait_for_len(&node, 2))).collect();
     assert!(waits.iter_mut().all(|wait| is_pending(wait.as_mut())));
     assert_eq!(wait_for_len(&node, 0).await, Err(ReadError::Overloaded));
-    assert!(is_pending(pin!(node.read_at_least(u64::MAX, len))), "it has a limit of its own");
+    assert!(
+        is_pending(pin!(node.read_at_least(Index(u64::MAX), len))),
+        "it has a limit of its own"
+    );
     waits.truncate(1);
 
     let handle = node.clone();
@@ -132,7 +139,7 @@ async fn a_task_runs_in_each_term_that_its_node_leads() {
         }
     });
     let change_leaders = async {
-        let mut last_term = 0;
+        let mut last_term = Term(0);
         for _ in 0..2 {
             transfer_to(&node, n(1)).await;
             let (term, dropped) = runs.recv().await.unwrap();

@@ -8,11 +8,12 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, SystemTime};
 use std::{fs, future};
 
+use quorate::error::{BackupError, CompactError, StatusError};
+use quorate::group::GroupCommand;
+use quorate::internal::{MAX_METADATA_BYTES, NodeIdentity};
 use quorate::recovery::{RestoreOptions, Survey, restore};
-use quorate::{
-    BackupError, Bytes, CompactError, GroupCommand, MAX_METADATA_BYTES, MetricsRegistry, NewMember,
-    Node, NodeIdentity, PrincipalId, Proposal, RequestId, StatusError,
-};
+use quorate::status::MetricsRegistry;
+use quorate::{Bytes, Index, NewMember, Node, PrincipalId, Proposal, RequestId};
 
 use crate::support::{BOUND, Cluster, Words, elect_quickly, n, new_cluster};
 
@@ -69,13 +70,13 @@ fn call_with_good_input(node: &Node<Words>, is_running: bool) {
     check!(node.read_with_time(|_, _| ()));
     check!(node.read_stale(|_| ()));
     check!(node.peek(|_| ()));
-    check!(node.read_at_least(0, |_| ()));
+    check!(node.read_at_least(Index(0), |_| ()));
     check!(node.wait_for(|_| Some(())));
     check!(node.while_leader(future::ready));
     for from in [0, 1, u64::MAX] {
-        block_on(node.retain_log(Some(from)));
-        check!(node.read_log(from, 0));
-        check!(node.read_log(from, usize::MAX));
+        block_on(node.retain_log(Some(Index(from))));
+        check!(node.read_log(Index(from), 0));
+        check!(node.read_log(Index(from), usize::MAX));
     }
     check!(node.snapshot());
     check!(node.raise_feature_level(2));

@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate::error::BackupError;
 use quorate::recovery::{RestoreOptions, restore};
-use quorate::{Backup, BackupError, Level, Node, StateMachine, Term};
+use quorate::status::Level;
+use quorate::{Backup, Node, StateMachine, Term};
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::types::{ClusterId, EntryId, GroupId, NodeId};
 use quorate_replica::apply::Applier;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use quorate::Index;
 use quorate::Node;
 
 use crate::support::{
@@ -89,7 +90,7 @@ async fn damaged_snapshot_is_fetched_from_peers() {
     use_small_snapshots(&mut cluster);
     let mut nodes = start_all(&mut cluster).await;
     let mut proposed = 0;
-    while nodes.iter().any(|node| node.status().base_index < 200) {
+    while nodes.iter().any(|node| node.status().base_index < Index(200)) {
         propose(&nodes[0], proposed, 200).await;
         proposed += 200;
         assert!(proposed < 20_000, "the log is never compacted");

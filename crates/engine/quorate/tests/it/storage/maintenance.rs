@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate::recovery::{BackupContents, Damage, RestoreOptions, Survey, restore, restore_parts};
+use quorate::status::Verification;
 use quorate::testing::TestCluster;
 use quorate::{
-    Context, Node, NodeStatus, OnDisk, Proposal, RequestId, Snapshot, StateMachine, Verification,
+    Context, Index, Node, NodeStatus, OnDisk, Proposal, RequestId, Snapshot, StateMachine,
     storage_failed,
 };
 use quorate_store::{LsmStore, Slice, Table};
@@ -142,7 +143,7 @@ async fn wiped_node_rejoins_from_the_files_of_a_peer() {
 
     for _ in 0..2 {
         nodes[2] = bounded(cluster.start_node(n(3))).await.expect("the node starts");
-        wait(&nodes[2], |status| status.applied_index > 210).await;
+        wait(&nodes[2], |status| status.applied_index > Index(210)).await;
         assert_eq!(put_once(&nodes[2]).await, first, "the files have the idempotency keys");
         assert_eq!(entries(&nodes[2]).await.len(), 211);
         assert_ne!(verify(&nodes).await, before);
@@ -175,7 +176,7 @@ async fn a_node_catches_up_although_its_source_dies_during_the_transfer() {
     for id in [n(1), n(2)] {
         bounded(cluster.restart_node(id)).await.expect("the node restarts");
     }
-    wait(&receiver, |status| status.applied_index > 400 && !status.catching_up).await;
+    wait(&receiver, |status| status.applied_index > Index(400) && !status.catching_up).await;
     assert_eq!(entries(&receiver).await, expected);
 }
 
@@ -279,7 +280,7 @@ async fn an_export_and_the_log_after_it_restore_to_any_entry() {
     let mut cluster = new_cluster(1);
     let node = start_all(&mut cluster).await.remove(0);
     put(&node, 0..20).await;
-    node.retain_log(Some(0)).await;
+    node.retain_log(Some(Index(0))).await;
     let export = bounded(node.export()).await.expect("the node runs");
     let base = export.meta().last.index.0;
     put(&node, 20..400).await;
@@ -295,11 +296,11 @@ async fn an_export_and_the_log_after_it_restore_to_any_entry() {
     while let from = base + 1 + log.len() as u64
         && from <= end
     {
-        let page = bounded(node.read_log(from, 10_000)).await.expect("the log is readable");
+        let page = bounded(node.read_log(Index(from), 10_000)).await.expect("the log is readable");
         log.extend(page.expect("the log is retained"));
     }
     log.retain(|entry| entry.id.index.0 <= end);
-    assert_eq!(bounded(node.read_log(end + 100, 1)).await.unwrap(), Some(Vec::new()));
+    assert_eq!(bounded(node.read_log(Index(end + 100), 1)).await.unwrap(), Some(Vec::new()));
 
     let dir = tempfile::tempdir().expect("a temporary directory");
     for (entries, reason) in [(&log[1..], "cannot follow"), (&log[..1], "instead of")] {
@@ -334,7 +335,7 @@ async fn an_export_and_the_log_after_it_restore_to_any_entry() {
     drop(export);
     node.retain_log(None).await;
     compact(std::slice::from_ref(&node)).await;
-    assert_eq!(bounded(node.read_log(base + 1, 1)).await.unwrap(), None);
+    assert_eq!(bounded(node.read_log(Index(base + 1), 1)).await.unwrap(), None);
     shutdown(&node).await;
 }
 

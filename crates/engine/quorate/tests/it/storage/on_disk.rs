@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate::error::BackupError;
 use quorate::on_disk::{Checkpoint, FileInfo, Files, KeyValue, PeerScan, Pinned, Storage};
 use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
 use quorate::{
-    BackupError, Context, EntryId, Index, Node, NodeError, NodeId, OnDisk, Proposal, ReadError,
-    RequestId, Snapshot, StateMachine, WasApplied, storage_failed,
+    Context, EntryId, Index, Node, NodeError, NodeId, OnDisk, Proposal, ReadError, RequestId,
+    Snapshot, StateMachine, WasApplied, storage_failed,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -312,7 +313,7 @@ async fn propose(node: &Node<Count>, count: u64) {
 /// Proposes until all `nodes` have compacted the entry `index`. Returns the number of commands.
 async fn propose_until_compacted(nodes: &[&Node<Count>], index: u64) -> u64 {
     let mut proposed = 0;
-    while nodes.iter().any(|node| node.status().base_index < index) {
+    while nodes.iter().any(|node| node.status().base_index < Index(index)) {
         propose(nodes[0], 100).await;
         proposed += 100;
         assert!(proposed < 20_000, "the log is never compacted");
@@ -377,7 +378,7 @@ async fn commands_wait_while_too_many_changes_are_unsaved() {
     let (node, probe) = start_all(&cluster).await.remove(0);
     let gate = probe.checkpoint_gate.lock().await;
     let release = async {
-        wait(&node, |status| status.commit_index >= 200).await;
+        wait(&node, |status| status.commit_index >= Index(200)).await;
         until(|| probe.applied.load(SeqCst) >= 40).await;
         let applied = bounded(node.read_stale(|machine| machine.count)).await;
         assert_eq!(applied.expect("stale reads do not wait").value, 40);
@@ -400,7 +401,7 @@ async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
     propose(&node, 2 * MAX_UNSAVED_BYTES / CHANGE_BYTES).await;
     let applied = applied_index(&node).await;
     let waiting: Vec<_> = (0..5).map(submit).collect();
-    wait(&node, |status| status.commit_index >= applied + 5).await;
+    wait(&node, |status| status.commit_index >= Index(applied + 5)).await;
     probe.fail_writes(Some(ErrorKind::StorageFull));
     drop(gate);
     for pending in waiting {
@@ -494,11 +495,11 @@ async fn a_node_without_room_for_a_snapshot_reports_a_full_disk_and_pins_no_log(
         propose(running[0], 50).await;
     }
     for node in running {
-        wait(node, |status| status.base_index > total + 100).await;
+        wait(node, |status| status.base_index > Index(total + 100)).await;
     }
 
     nodes.iter().for_each(|(_, probe)| probe.is_huge.store(false, SeqCst));
-    wait(&late, |status| status.applied_index > total + 500).await;
+    wait(&late, |status| status.applied_index > Index(total + 500)).await;
     assert!(!is_disk_full());
     for node in running.into_iter().chain([&late]) {
         shutdown(node).await;
@@ -605,7 +606,7 @@ async fn follower_gets_its_snapshot_from_another_node_if_the_leader_is_damaged()
     probe.is_damaged.store(true, SeqCst);
 
     let late = start(&cluster, late.id(), Count::default()).await;
-    wait(&late, |status| status.applied_index >= total).await;
+    wait(&late, |status| status.applied_index >= Index(total)).await;
     for node in running.into_iter().chain([&late]) {
         assert_eq!(count(node).await, total);
     }

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate::error::LogError;
 use quorate::recovery::{Recovered, RecoveryError, RecoveryRefusal, Survey};
-use quorate::{ClusterId, LogError, Node, StartError, Term};
+use quorate::{ClusterId, Index, Node, StartError, Term};
 use quorate_raft::entry::HardState;
 use quorate_raft::types::WriteNumber;
 use quorate_wal::{DataDir, Log, LogOptions, RealDisk, WriteRequest};
@@ -46,7 +47,7 @@ async fn survivors(dir: &Path) -> Vec<PathBuf> {
     }
     let all = applied_index(&nodes[0]).await;
     for node in &nodes {
-        wait(node, |status| status.persisted_index >= all).await;
+        wait(node, |status| status.persisted_index >= Index(all)).await;
     }
     for node in nodes {
         shutdown(&node).await;

@@ -7,6 +7,7 @@ use crate::support::{
     bounded, elect_quickly, leader, n, new_cluster, propose, shutdown, start, start_all, stop,
     use_small_snapshots, wait, words,
 };
+use quorate::Index;
 
 fn files(directory: &Path) -> Vec<String> {
     let names = std::fs::read_dir(directory).expect("the directory exists");
@@ -33,7 +34,7 @@ async fn log_stays_bounded_and_restart_uses_the_latest_snapshot() {
         expected.len()
     );
     // Snapshots are written and the log is compacted in the background.
-    wait(&node, |status| status.base_index > 0).await;
+    wait(&node, |status| status.base_index > Index(0)).await;
     stop(&node).await;
 
     let snapshots = files(&cluster.data_dir(n(1)).join("snapshot"));
@@ -44,7 +45,10 @@ async fn log_stays_bounded_and_restart_uses_the_latest_snapshot() {
     );
     let node = start(&mut cluster, n(1)).await;
     let status = node.status();
-    assert!(status.base_index > 0 && status.snapshot_index >= status.base_index, "{status:?}");
+    assert!(
+        status.base_index > Index(0) && status.snapshot_index >= status.base_index,
+        "{status:?}"
+    );
     bounded(node.ready()).await.expect("the node runs");
     assert_eq!(bounded(node.read(|words| words.list.clone())).await, Ok(expected));
     propose(&node, 3000, 10).await;
@@ -62,7 +66,7 @@ async fn lagging_node_catches_up_from_a_snapshot() {
     let id = nodes[behind].id();
     stop(&nodes.remove(behind)).await;
     let mut proposed = 10;
-    while nodes.iter().any(|node| node.status().base_index < 200) {
+    while nodes.iter().any(|node| node.status().base_index < Index(200)) {
         propose(&nodes[0], proposed, 200).await;
         proposed += 200;
         assert!(proposed < 20_000, "the log is never compacted");
@@ -75,7 +79,7 @@ async fn lagging_node_catches_up_from_a_snapshot() {
     let others = words(&nodes[0]).await;
     assert!(own == others && own.len() == proposed, "{} of {proposed}", own.len());
     let status = late.status();
-    assert!(status.base_index >= 200, "the log starts after the snapshot: {status:?}");
+    assert!(status.base_index >= Index(200), "the log starts after the snapshot: {status:?}");
     propose(&late, proposed, 10).await;
 }
 
@@ -90,10 +94,10 @@ async fn a_restart_replays_only_what_neither_a_call_nor_a_graceful_stop_has_save
     shutdown(&node).await;
 
     let node = start(&mut cluster, n(1)).await;
-    assert_eq!(node.status().snapshot_index, saved.0);
+    assert_eq!(node.status().snapshot_index, saved);
     assert_eq!(words(&node).await.len(), 15);
     stop(&node).await;
 
     let status = start(&mut cluster, n(1)).await.status();
-    assert!(status.snapshot_index >= saved.0 + 5 && status.entries_to_replay == 0, "{status:?}");
+    assert!(status.snapshot_index >= saved.plus(5) && status.entries_to_replay == 0, "{status:?}");
 }

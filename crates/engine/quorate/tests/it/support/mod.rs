@@ -9,11 +9,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use quorate::error::AdminRefusal;
 use quorate::recovery::Recovered;
 use quorate::testing::TestCluster;
 use quorate::{
-    AdminRefusal, ClusterError, Config, Context, Digest, NewMember, Node, NodeBuilder, NodeError,
-    NodeId, NodeStatus, Snapshot, StateMachine,
+    ClusterError, Config, Context, Digest, NewMember, Node, NodeBuilder, NodeError, NodeId,
+    NodeStatus, Snapshot, StateMachine,
 };
 
 /// A guard against hanging tests, not a measure of speed.

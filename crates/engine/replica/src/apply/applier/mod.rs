@@ -296,7 +296,7 @@ impl<S: StateMachine> Applier<S> {
                 let outcome = applied.as_ref().map(|()| &self.reply[..]);
                 self.recent_replies =
                     mix_outcome(mix(self.recent_replies, entry.id.index.0), outcome);
-                if self.machine.compaction_index() == entry.id.index.0 {
+                if self.machine.compaction_index() == entry.id.index {
                     self.begin_maintenance(Maintenance::Compact);
                 }
                 Some(applied)

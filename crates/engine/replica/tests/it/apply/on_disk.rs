@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::snapshot::SnapshotMeta;
-use quorate_raft::types::{EntryId, Term};
+use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::apply::Applier;
 use quorate_replica::effect::{ApplyBatch, Waiter};
 use quorate_replica::input::Ticket;
@@ -43,8 +43,8 @@ impl StateMachine for Echo {
         command
     }
 
-    fn compaction_index(&self) -> u64 {
-        self.compaction_index
+    fn compaction_index(&self) -> Index {
+        Index(self.compaction_index)
     }
 
     fn redact(&self, reply: &mut String) -> bool {

@@ -5,7 +5,7 @@ mod watch;
 use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged, NodeId};
 use quorate_api::diagnosis::findings;
 use quorate_api::status_codes::Exit;
-use quorate_client::{ClientError, Endpoint};
+use quorate_client::ClientError;
 
 use crate::context::Context;
 use crate::error::CliError;

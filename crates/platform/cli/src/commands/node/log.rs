@@ -3,7 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::{Level, LevelTooNew};
+use quorate::internal::LevelTooNew;
+use quorate::status::Level;
 use quorate_api::status_codes::Exit;
 use quorate_wal::RealDisk;
 use quorate_wal::inspect::{Detail, Finding, FindingState, Totals, inspect};

@@ -225,7 +225,7 @@ fn status_line(running: &RunningServer) -> String {
         "SIGUSR1: node {} is {}, term {}, leader {}, last {}, commit {}, applied {}, snapshot {}, log from {}",
         status.node.get(),
         status.role,
-        status.term,
+        status.term.0,
         match status.leader {
             None => "none".to_owned(),
             Some(leader) => leader.get().to_string(),
@@ -234,7 +234,7 @@ fn status_line(running: &RunningServer) -> String {
         status.commit_index,
         status.applied_index,
         status.snapshot_index,
-        status.base_index + 1
+        status.base_index.next()
     )
 }
 

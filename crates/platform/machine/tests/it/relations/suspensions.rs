@@ -158,7 +158,7 @@ fn machines_run_while_housekeeping_is_suspended() {
     machines.apply(&Command::Compact);
     machines.wait(5_000);
     assert_eq!(machines.state("order/1"), "Late");
-    assert_eq!(machines.driver.registry.compaction_index(), 0);
+    assert_eq!(machines.driver.registry.compaction_index().0, 0);
     machines.resume(HOUSEKEEPING);
-    assert!(machines.driver.registry.compaction_index() > 0);
+    assert!(machines.driver.registry.compaction_index().0 > 0);
 }

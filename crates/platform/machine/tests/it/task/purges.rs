@@ -110,10 +110,10 @@ fn a_compaction_follows_within_a_day_and_the_purge_is_listed_for_a_week() {
     jobs.purge("a");
     jobs.wait(COMPACTION_DELAY_MS - 1);
     assert!(jobs.stores_secret());
-    assert_eq!(jobs.driver.registry.compaction_index(), 0);
+    assert_eq!(jobs.driver.registry.compaction_index().0, 0);
     jobs.wait(1);
     assert!(!jobs.stores_secret());
-    assert_eq!(jobs.driver.registry.compaction_index(), jobs.driver.index);
+    assert_eq!(jobs.driver.registry.compaction_index().0, jobs.driver.index);
 
     jobs.wait(6 * COMPACTION_DELAY_MS - 1);
     assert_eq!(jobs.driver.registry.purges(0, 10).unwrap()[0].id, "a");

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::Entry;
+use quorate::internal::Entry;
 use serde::Serialize;
 use tokio::time::Instant;
 

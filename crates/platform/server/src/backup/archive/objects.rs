@@ -11,8 +11,9 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use quorate::ClusterId;
+use quorate::internal::{Entry, FORMAT_VERSION, SnapshotMeta};
 use quorate::on_disk::FileInfo;
-use quorate::{ClusterId, Entry, FORMAT_VERSION, SnapshotMeta};
 use quorate_api::feed::Position;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

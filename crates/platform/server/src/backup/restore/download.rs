@@ -5,7 +5,7 @@ use std::io;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use quorate::Entry;
+use quorate::internal::Entry;
 use quorate::on_disk::{FileInfo, Files};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;

@@ -9,7 +9,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate::Entry;
+use quorate::internal::Entry;
 use quorate::recovery::{BackupContents, Recovered, RestoreOptions, restore_parts};
 use quorate_machine::Command;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::Entry;
+use quorate::internal::Entry;
 use quorate_machine::{Command, Purge};
 
 use super::RestorePoint;

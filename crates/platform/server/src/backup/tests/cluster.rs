@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate::internal::{Entry, Membership, SnapshotMeta, read_verified};
 use quorate::on_disk::FileInfo;
-use quorate::{
-    ClusterId, Entry, EntryId, Index, Level, Membership, NodeId, SnapshotMeta, read_verified,
-};
+use quorate::status::Level;
+use quorate::{ClusterId, EntryId, Index, NodeId};
 use quorate_api::feed::{LogPosition, Position};
 use quorate_api::storage::BackupStatus;
 use quorate_machine::Purge;

@@ -1,7 +1,8 @@
 //! What the upload needs from its cluster. The tests put a simulated one in its place.
 
+use quorate::ClusterId;
+use quorate::internal::{Entry, SnapshotMeta};
 use quorate::on_disk::FileInfo;
-use quorate::{ClusterId, Entry, SnapshotMeta};
 use quorate_api::feed::Position;
 use quorate_machine::Purge;
 

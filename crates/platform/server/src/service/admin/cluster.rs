@@ -4,9 +4,9 @@
 use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate::{
-    ClusterError, InitError, Level, NewMember, NodeId, NodeStatus, PeerStatus, ProposeError,
-};
+use quorate::error::InitError;
+use quorate::status::PeerStatus;
+use quorate::{ClusterError, NewMember, NodeId, NodeStatus, ProposeError};
 use quorate_api::access::Role;
 use quorate_api::cluster::{
     self as api, AddMember, ClusterInitialized, ClusterStatus, ConfirmTime, LeadershipTransferred,
@@ -81,7 +81,7 @@ impl Service {
             self.local_usage(timeout)
         );
         let statuses = || reports.iter().filter_map(|report| report.status.as_ref().ok());
-        let commit = statuses().map(|status| status.commit_index).max().unwrap_or(0);
+        let commit = statuses().map(|status| status.commit_index).max().unwrap_or_default();
         let newest = statuses()
             .max_by_key(|status| (status.leader.is_some(), status.term, status.last_index));
         let leader = newest.and_then(|status| status.leader);
@@ -130,7 +130,7 @@ impl Service {
                     cluster.members.push(Member {
                         peer,
                         clock_skew_ms,
-                        ..self.member(status, commit)
+                        ..self.member(status, commit.0)
                     });
                 }
                 Err(error) => cluster.failed.push(MemberFailure {
@@ -143,7 +143,7 @@ impl Service {
                         .iter()
                         .filter(|link| link.node == id)
                         .filter_map(|link| link.last_error.as_ref())
-                        .any(quorate::ConnectionError::is_rejection),
+                        .any(quorate::error::ConnectionError::is_rejection),
                 }),
             }
         }
@@ -291,17 +291,17 @@ impl Service {
             snapshot_lost: status.snapshot_lost,
             store_damaged: status.store_damaged,
             storage: node_storage(&status.storage),
-            term: status.term,
-            last: status.last_index,
-            commit: status.commit_index,
-            applied: status.applied_index,
-            snapshot: Some(status.snapshot_index).filter(|index| *index > 0),
-            base: Some(status.base_index).filter(|index| *index > 0),
-            lag: commit.saturating_sub(status.applied_index),
+            term: status.term.0,
+            last: status.last_index.0,
+            commit: status.commit_index.0,
+            applied: status.applied_index.0,
+            snapshot: Some(status.snapshot_index.0).filter(|index| *index > 0),
+            base: Some(status.base_index.0).filter(|index| *index > 0),
+            lag: commit.saturating_sub(status.applied_index.0),
             clock_skew_ms: None,
             divergences: status.divergences,
             checksum: status.state_checksum.map(|checksum| StateChecksum {
-                index: checksum.index,
+                index: checksum.index.0,
                 value: format!("{:016x}", checksum.value),
             }),
             unreachable: status.peers.iter().filter_map(failed_link).collect(),

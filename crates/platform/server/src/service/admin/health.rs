@@ -24,13 +24,13 @@ impl Service {
     pub(crate) async fn readiness(&self, exclude: &str) -> Result<Health> {
         let (event_loop, applied) = tokio::join!(self.check_loop(), self.check_applied());
         let status = self.node.status();
-        let findings = diagnosis::of_member(&self.member(&status, status.commit_index));
+        let findings = diagnosis::of_member(&self.member(&status, status.commit_index.0));
         let leader = match status.leader {
             Some(leader) => pass("leader", format!("node {} is the leader", leader.get())),
             None => fail("leader", "no leader is known"),
         };
         // Write errors other than a full disk stop the node, which the first check reports.
-        let unpersisted = status.last_index.saturating_sub(status.persisted_index);
+        let unpersisted = status.last_index.0.saturating_sub(status.persisted_index.0);
         let fsync_us = status.fsync_latency.map_or(0, |latency| latency.p99.as_micros());
         let disk = HealthCheck {
             ok: unpersisted <= MAX_UNPERSISTED_ENTRIES,

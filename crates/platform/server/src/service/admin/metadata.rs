@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use quorate::{MAX_METADATA_BYTES, NodeStatus};
+use quorate::NodeStatus;
+use quorate::internal::MAX_METADATA_BYTES;
 use quorate_api::storage::BackupStatus;
 
 use super::cluster::api_id;

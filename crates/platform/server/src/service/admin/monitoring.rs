@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate::{Latency, NodeStatus};
+use quorate::NodeStatus;
+use quorate::status::Latency;
 use quorate_api::diagnosis::{self, Finding};
 use quorate_api::monitoring::{
     ClusterFinding, Election, ElectionList, FindingList, MetricsSample, RecentMetrics,
@@ -63,9 +64,9 @@ impl Service {
                 "start the other nodes, or try a node that has been running longer",
             ));
         }
-        let newest = by_term.into_values().rev().take(quorate::MAX_ELECTIONS);
+        let newest = by_term.into_values().rev().take(quorate::status::MAX_ELECTIONS);
         let elections = newest.map(|it| Election {
-            term: it.term,
+            term: it.term.0,
             leader: api_id(it.leader),
             time_ms: it.time_ms,
         });
@@ -128,7 +129,7 @@ pub(in crate::service) async fn sample(service: Service) {
     loop {
         ticks.tick().await;
         let lag = service.node.inspect(|status| {
-            status.leader.map(|_| status.commit_index.saturating_sub(status.applied_index))
+            status.leader.map(|_| status.commit_index.0.saturating_sub(status.applied_index.0))
         });
         let reading = service.read_counters().await;
         let metrics = service.node.metrics();

@@ -172,7 +172,7 @@ impl Service {
         };
         Err(match changed.outcome {
             TableOutcome::Done => {
-                self.auth.wait_for_propagation(proposed.index).await;
+                self.auth.wait_for_propagation(proposed.index.0).await;
                 return Ok(PrincipalChanged { name, cluster: self.cluster_id()? });
             }
             TableOutcome::AlreadyExists if is_key => ApiError::refused(

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorate::StorageStatus;
+use quorate::status::StorageStatus;
 use quorate_api::access::Role;
 use quorate_api::problem::WasApplied;
 use quorate_api::storage::{
@@ -49,7 +49,7 @@ impl Service {
         let interrupt = self.register_interrupt(context)?;
         let started = interrupt.guard(with_timeout(context.timeout, self.node.verify_storage()));
         let index = started.await?.unwrap_or(Err(quorate::ProposeError::TimedOut))?;
-        Ok(MaintenanceStarted { index })
+        Ok(MaintenanceStarted { index: index.0 })
     }
 
     /// Starts to remove deleted and purged data from the files of every node.
@@ -90,7 +90,7 @@ pub(super) fn node_storage(status: &StorageStatus) -> Option<NodeStorage> {
         u64::try_from(time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
     };
     let verification = status.verification.clone().map(|verification| Verification {
-        index: verification.index,
+        index: verification.index.0,
         bytes: verification.bytes,
         hash: verification.hash.map(|hash| format!("{hash:016x}")),
         error: verification.error,
@@ -105,7 +105,7 @@ pub(super) fn node_storage(status: &StorageStatus) -> Option<NodeStorage> {
         full_in_s: status.time_until_full.filter(|_| is_reliable).map(|time| time.as_secs()),
         snapshot_needs_bytes: status.snapshot_needs_bytes,
         scrubbed_ms: status.scrubbed_at.and_then(unix_ms),
-        compacted_index: status.compacted_index,
+        compacted_index: status.compacted_index.0,
         verification,
     })
 }

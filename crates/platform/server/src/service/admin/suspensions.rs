@@ -79,7 +79,8 @@ impl Service {
         let voters = members.iter().filter(|member| member.voter).map(|member| member.node);
         // Halfway through adding a second voter, a node still lists one, but cannot lead alone.
         let is_sole_voter = voters.eq([status.node]) && (status.is_leader() || members.len() == 1);
-        let progress = ReplayProgress { applied: status.applied_index, last: status.last_index };
+        let progress =
+            ReplayProgress { applied: status.applied_index.0, last: status.last_index.0 };
         (is_sole_voter && !status.disk_full).then_some(progress)
     }
 }

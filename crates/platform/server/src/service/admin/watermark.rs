@@ -6,7 +6,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use quorate::{MemberStatus, NodeStatus};
+use quorate::Index;
+use quorate::NodeStatus;
+use quorate::status::MemberStatus;
 use quorate_api::storage::StorageUsage;
 use quorate_machine::Command;
 
@@ -67,7 +69,8 @@ fn lacks_room(members: &[MemberStatus], voters: u64) -> bool {
 
 fn is_compacting(usage: &StorageUsage, members: &[MemberStatus]) -> bool {
     let mut statuses = statuses(members).filter(|status| status.is_leader());
-    usage.compacting || statuses.any(|it| it.storage.compacted_index < usage.compaction_index)
+    usage.compacting
+        || statuses.any(|it| it.storage.compacted_index < Index(usage.compaction_index))
 }
 
 fn log_change(is_reached: bool) {

@@ -2,7 +2,8 @@
 
 use std::mem::take;
 
-use quorate::{ProposeError, Step, StepKind};
+use quorate::ProposeError;
+use quorate::trace::{Step, StepKind};
 use quorate_api::access::Role;
 use quorate_api::batch::Mutation;
 use quorate_api::cluster::{OpenSession, SessionOpened};

@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use quorate::{
-    GroupCommand, Pending, PendingGroup, PrincipalId, Proposal, ProposeError, Proposed, RequestId,
-};
+use quorate::group::{GroupCommand, PendingGroup};
+use quorate::{Pending, PrincipalId, Proposal, ProposeError, Proposed, RequestId};
 use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
 use quorate_api::problem::ProblemCode;
 use quorate_machine::{CheckError, Command, Registry, Rejected, Reply};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate::MemberStatus;
+use quorate::status::MemberStatus;
 use quorate_api::task::{Lease, MAX_POLL_NAMES, TaskQueue, WorkerInfo};
 use tokio::time::{Instant, timeout};
 
@@ -224,7 +224,7 @@ fn decode(bytes: &[u8]) -> impl Iterator<Item = WorkerInfo> {
 
 #[cfg(test)]
 mod tests {
-    use quorate::MAX_METADATA_BYTES;
+    use quorate::internal::MAX_METADATA_BYTES;
 
     use super::{Instant, MAX_SILENCE, MAX_WORKERS_PER_MACHINE, Workers, decode, encode};
     use crate::tests::support::Cluster;

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate::MAX_GROUP_LEN;
+use quorate::group::MAX_GROUP_LEN;
 use serde_json::{Value, json};
 
 use crate::tests::support::h2::{H2, Open};

@@ -38,7 +38,8 @@ async fn restarting_followers_changes_no_election() {
             let added = added.unwrap_or_else(|| panic!("{list} after {before:?}"));
             // A busy host may cause real elections.
             let newest = cluster.servers.iter().map(|it| it.node().status().term).max().unwrap();
-            let is_real = |it: &Value| (term + 1..=newest).contains(&it["term"].as_u64().unwrap());
+            let is_real =
+                |it: &Value| (term.0 + 1..=newest.0).contains(&it["term"].as_u64().unwrap());
             assert!(added.iter().all(is_real), "{list} after {before:?}");
         }
         cluster.node().ready().await.unwrap();

@@ -50,7 +50,7 @@ async fn a_long_history_survives_checkpoints_and_a_restart() {
         .map(|event| json!({ "machine": "lifecycle", "id": "a", "event": event }));
     let steps = json!({ "steps": cycle.iter().cycle().take(120).collect::<Vec<_>>() }).to_string();
     let mut revision = 1;
-    while revision < 1_200 || cluster.node().status().snapshot_index == 0 {
+    while revision < 1_200 || cluster.node().status().snapshot_index.0 == 0 {
         assert_eq!(cluster.post("/v1/transactions", &steps).await.0, 200);
         revision += 120;
     }

@@ -378,7 +378,7 @@ export interface paths {
         put?: never;
         /**
          * Add a node
-         * @description Adding a learner again with the same id and address succeeds; adding a voter again is refused.
+         * @description Adding a member again succeeds only with the same id, address and role.
          *
          *     Fails with `invalid_argument` if the address is malformed. Fails with `refused` if the id or the
          *     address is in use, the cluster is full, or an earlier change is not complete.
@@ -406,6 +406,29 @@ export interface paths {
          *     voters would have no quorum.
          */
         delete: operations["remove_member"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/cluster/members/{node}/demote": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Demote a voter to a learner
+         * @description For a learner, this only cancels a pending promotion.
+         *
+         *     Fails with `refused` if the node is not a member or is the last voter, or if the remaining
+         *     voters would have no quorum.
+         */
+        post: operations["demote_member"];
+        delete?: never;
         options?: never;
         head?: never;
         patch?: never;
@@ -503,9 +526,8 @@ export interface paths {
         put?: never;
         /**
          * Transfer the leadership
-         * @description Check the response: another node may win the election.
-         *
-         *     Fails with `refused` if the node is not a voter, or no voter can take over.
+         * @description Fails with `refused` if the node is not a voter, is still replaying its log or loses the
+         *     election, or if no voter can take over.
          */
         post: operations["transfer_leadership"];
         delete?: never;
@@ -1762,18 +1784,6 @@ export interface components {
         /** @description The body of `POST /v1/cluster/members`. */
         AddMember: {
             id?: components["schemas"]["NodeId"] | null;
-            /**
-             * Format: int64
-             * @description The highest engine level (version of the replication rules) that the new node supports.
-             *     Absent means 1.
-             */
-            max_engine_level?: number | null;
-            /**
-             * Format: int64
-             * @description The highest feature level that the new node understands, if known. If it is below the level
-             *     of the cluster, the cluster refuses the node.
-             */
-            max_feature_level?: number | null;
             /** @description The address at which the other nodes reach the new node. */
             peer: string;
             replaces?: components["schemas"]["NodeId"] | null;
@@ -9508,6 +9518,45 @@ export interface operations {
         requestBody?: never;
         responses: {
             /** @description The node was removed. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MemberChanged"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    demote_member: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The id of the node. */
+                node: components["schemas"]["NodeId"];
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The node was demoted. */
             200: {
                 headers: {
                     /** @description Whether the responding node is the leader. */

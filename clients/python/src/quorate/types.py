@@ -3339,16 +3339,6 @@ class AddMember(TypedDict):
     """
 
     id: NotRequired[NodeId | None]
-    max_engine_level: NotRequired[int | None]
-    """
-    The highest engine level (version of the replication rules) that the new node supports.
-    Absent means 1.
-    """
-    max_feature_level: NotRequired[int | None]
-    """
-    The highest feature level that the new node understands, if known. If it is below the level
-    of the cluster, the cluster refuses the node.
-    """
     peer: str
     """
     The address at which the other nodes reach the new node.

@@ -9,7 +9,7 @@ export class GeneratedCluster extends Group {
   /**
    * Adds a node.
    *
-   * Adding a learner again with the same id and address succeeds; adding a voter again is refused.
+   * Adding a member again succeeds only with the same id, address and role.
    *
    * It needs the role `operator`. Without `id`, it is not retried after an unknown outcome.
    *
@@ -63,6 +63,28 @@ export class GeneratedCluster extends Group {
       waitMs: options.timeoutMs ?? this.api.transport.timeoutMs,
     } as const;
     return this.api.send<Schemas["TimeConfirmed"]>(request, call);
+  }
+
+  /**
+   * Demotes a voter to a learner.
+   *
+   * For a learner, this only cancels a pending promotion.
+   *
+   * It needs the role `operator`.
+   *
+   * @throws {QuorateError} Fails with `refused` if the node is not a member or is the last voter,
+   * or if the remaining voters would have no quorum.
+   */
+  async demoteMember(
+    node: Schemas["NodeId"],
+    options: CallOptions = {},
+  ): Promise<Schemas["MemberChanged"]> {
+    const request = {
+      method: "POST",
+      path: path`/v1/cluster/members/${node}/demote`,
+      waitMs: options.timeoutMs ?? this.api.transport.timeoutMs,
+    } as const;
+    return this.api.send<Schemas["MemberChanged"]>(request, options);
   }
 
   /**
@@ -230,12 +252,10 @@ export class GeneratedCluster extends Group {
   /**
    * Transfers the leadership.
    *
-   * Check the response: another node may win the election.
-   *
    * It needs the role `operator`. Without `to`, it is not retried after an unknown outcome.
    *
-   * @throws {QuorateError} Fails with `refused` if the node is not a voter, or no voter can take
-   * over.
+   * @throws {QuorateError} Fails with `refused` if the node is not a voter, is still replaying its
+   * log or loses the election, or if no voter can take over.
    */
   async transferLeadership(
     options: CallOptions & Schemas["Transfer"] = {},

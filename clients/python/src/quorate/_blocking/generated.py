@@ -18,26 +18,19 @@ class Generated(Base):
         peer: str,
         *,
         id: types.NodeId | None = None,
-        max_engine_level: int | None = None,
-        max_feature_level: int | None = None,
         replaces: types.NodeId | None = None,
         voter: bool | None = None,
     ) -> types.MemberAdded:
         """Adds a node.
 
-        Adding a learner again with the same id and address succeeds; adding a voter again is
-        refused.
+        Adding a member again succeeds only with the same id, address and role.
 
         It needs the role `operator`. Without `id`, it is not retried after an unknown outcome.
 
         Args:
             peer: The address at which the other nodes reach the new node.
-            id: The node id. It must be higher than every id that the cluster has ever used. If it
-                is absent, the cluster chooses the next one.
-            max_engine_level: The highest engine level (version of the replication rules) that the
-                new node supports. Absent means 1.
-            max_feature_level: The highest feature level that the new node understands, if known. If
-                it is below the level of the cluster, the cluster refuses the node.
+            id: The node id. Each id can be used once, in any order. If it is absent, the cluster
+                chooses the id after the highest one.
             replaces: The voter that the new node replaces.
             voter: Whether the node becomes a voter as soon as it has caught up; otherwise it stays
                 a learner until it is promoted.
@@ -47,14 +40,7 @@ class Generated(Base):
                 `refused` if the id or the address is in use, the cluster is full, or an earlier
                 change is not complete.
         """
-        body = {
-            "id": id,
-            "max_engine_level": max_engine_level,
-            "max_feature_level": max_feature_level,
-            "peer": peer,
-            "replaces": replaces,
-            "voter": voter,
-        }
+        body = {"id": id, "peer": peer, "replaces": replaces, "voter": voter}
         result = self._call(
             "POST",
             path("cluster", "members"),
@@ -92,6 +78,23 @@ class Generated(Base):
         body = {"time_ms": time_ms}
         result = self._call("POST", path("cluster", "confirm-time"), body=present(**body))
         return cast(types.TimeConfirmed, result)
+
+    def demote_member(self, node: types.NodeId) -> types.MemberChanged:
+        """Demotes a voter to a learner.
+
+        For a learner, this only cancels a pending promotion.
+
+        It needs the role `operator`.
+
+        Args:
+            node: The id of the node.
+
+        Raises:
+            QuorateError: Fails with `refused` if the node is not a member or is the last voter, or
+                if the remaining voters would have no quorum.
+        """
+        result = self._call("POST", path("cluster", "members", node, "demote"))
+        return cast(types.MemberChanged, result)
 
     def list_elections(self) -> types.ElectionList:
         """Lists the recent elections, newest first.
@@ -244,16 +247,14 @@ class Generated(Base):
     ) -> types.LeadershipTransferred:
         """Transfers the leadership.
 
-        Check the response: another node may win the election.
-
         It needs the role `operator`. Without `to`, it is not retried after an unknown outcome.
 
         Args:
             to: The next leader; if it is absent, the current leader chooses.
 
         Raises:
-            QuorateError: Fails with `refused` if the node is not a voter, or no voter can take
-                over.
+            QuorateError: Fails with `refused` if the node is not a voter, is still replaying its
+                log or loses the election, or if no voter can take over.
         """
         body = {"to": to}
         result = self._call(

@@ -12,8 +12,7 @@ use crate::{Client, ClientError, Machine};
 impl Client {
     /// Adds a node.
     ///
-    /// Adding a learner again with the same id and address succeeds; adding a voter again is
-    /// refused.
+    /// Adding a member again succeeds only with the same id, address and role.
     ///
     /// It needs the role `operator`. Without `id`, it is not retried after an unknown outcome.
     ///
@@ -62,6 +61,22 @@ impl Client {
         let request = &ConfirmTime { time_ms };
         let operation =
             Operation::post(&["v1", "cluster", "confirm-time"]).json(request)?.idempotent();
+        self.call_admin(&operation).await
+    }
+
+    /// Demotes a voter to a learner.
+    ///
+    /// For a learner, this only cancels a pending promotion.
+    ///
+    /// It needs the role `operator`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `refused` if the node is not a member or is the last voter, or if the remaining
+    /// voters would have no quorum. See also the [common errors](Client#errors).
+    pub async fn demote_member(&self, node: NodeId) -> Result<MemberChanged, ClientError> {
+        let operation = Operation::post(&["v1", "cluster", "members", &node.to_string(), "demote"])
+            .idempotent();
         self.call_admin(&operation).await
     }
 
@@ -157,20 +172,6 @@ impl Client {
         self.call_admin(&operation).await
     }
 
-    /// Demotes a voter to a learner.
-    ///
-    /// It needs the role `operator`.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `refused` if the node is not a member or is the last voter, or if the remaining
-    /// voters would have no quorum. See also the [common errors](Client#errors).
-    pub async fn demote_member(&self, node: NodeId) -> Result<MemberChanged, ClientError> {
-        let operation = Operation::post(&["v1", "cluster", "members", &node.to_string(), "demote"])
-            .idempotent();
-        self.call_admin(&operation).await
-    }
-
     /// Removes a node permanently.
     ///
     /// It needs the role `operator`, and is not retried after an unknown outcome.
@@ -238,16 +239,14 @@ impl Client {
 
     /// Transfers the leadership.
     ///
-    /// Check the response: another node may win the election.
-    ///
     /// It needs the role `operator`. Without `to`, it is not retried after an unknown outcome.
     ///
     /// `to`: The next leader; if it is absent, the current leader chooses.
     ///
     /// # Errors
     ///
-    /// Fails with `refused` if the node is not a voter, or no voter can take over. See also the
-    /// [common errors](Client#errors).
+    /// Fails with `refused` if the node is not a voter, is still replaying its log or loses the
+    /// election, or if no voter can take over. See also the [common errors](Client#errors).
     pub async fn transfer_leadership(
         &self,
         to: Option<NodeId>,

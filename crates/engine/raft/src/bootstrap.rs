@@ -286,6 +286,14 @@ impl Bootstrap {
         }
     }
 
+    /// Decides on a cluster that has admitted this node at its request, unless the node has decided
+    /// already.
+    pub fn on_admitted(&mut self, record: ClusterRecord) {
+        if let State::Searching(_) = self.0 {
+            self.0 = State::Decided(record);
+        }
+    }
+
     /// On the coordinator: begins the second round once a cluster is requested and all members were
     /// seen empty, and forms the cluster once all have confirmed.
     fn advance(&mut self) {

@@ -94,6 +94,10 @@ does not print a million as 1e+06. Kubernetes expands $(NAME) and $$, so each $ 
 {{- if le (int .) $previous }}{{ fail "nodes must be a list of ascending ids, such as [1, 2, 3]" }}{{ end -}}
 {{- $previous = int . -}}
 {{- end -}}
+{{- /* The nodes join in any order, and a cluster keeps only so many skipped ids available. */ -}}
+{{- if and (int .Values.founder) (gt (sub (last .Values.nodes | int) (first .Values.nodes | int)) 31) -}}
+{{- fail "the ids in nodes must lie within 31 of the founder's" -}}
+{{- end -}}
 {{- if not (has (int .Values.founder) (list 0 (first .Values.nodes | int))) -}}
 {{- fail "founder must be the first of nodes, or 0 if the cluster exists already" -}}
 {{- end -}}

@@ -9,6 +9,7 @@
 //! none after a majority has moved. The first connection needs a hint from a listed peer.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -44,10 +45,21 @@ impl AddressBook {
         AddressBook { node: Some(node), configured, ..AddressBook::default() }
     }
 
-    /// Sets the addresses of the initial members, which the log lacks until the first membership
-    /// change. Every other source takes precedence, because the list may have been reordered.
+    /// Sets the addresses of the initial members, for a node that expects to form a cluster with them.
+    /// Every other source takes precedence, because the cluster may exist with other ids.
     pub(crate) fn with_initial(self, initial: BTreeMap<NodeId, String>) -> AddressBook {
         AddressBook { initial, ..self }
+    }
+
+    /// Saves the addresses of the initial members, which the log lacks until the first membership
+    /// change. Later starts cannot take them from the list, which may have been reordered.
+    pub(crate) fn save_initial(&mut self, data_dir: &Path) -> io::Result<()> {
+        self.hints.clone_from(&self.initial);
+        save(&data_dir.join(CACHE_FILE), &self.encode_hints())
+    }
+
+    fn encode_hints(&self) -> String {
+        self.hints.iter().map(|(node, address)| format!("{} {address}\n", node.get())).collect()
     }
 
     /// Returns the addresses that this node knows without its log or its peers.
@@ -118,8 +130,7 @@ impl AddressBook {
         self.announced.retain(|node, _| members.contains(node));
         self.hints.retain(|node, _| members.contains(node));
         self.hints.extend(self.announced.clone());
-        let lines = self.hints.iter().map(|(node, address)| format!("{} {address}\n", node.get()));
-        self.file.send_replace(lines.collect());
+        self.file.send_replace(self.encode_hints());
         true
     }
 
@@ -154,7 +165,12 @@ impl AddressBook {
         membership: &Membership,
         members: Vec<(NodeId, String)>,
     ) -> bool {
-        self.introduced.retain(|node, _| membership.is_unused(*node));
+        // The log lacks the addresses of the initial members until the first membership change.
+        let is_needed = |node: NodeId| {
+            membership.is_unused(node)
+                || membership.is_voter(node) && !membership.addresses.contains_key(&node)
+        };
+        self.introduced.retain(|node, _| is_needed(*node));
         let mut changed = false;
         for (node, address) in members {
             let is_newer = membership.is_unused(node) && Some(node) != self.node;
@@ -206,16 +222,18 @@ async fn save_changes(
     while let Some(Ok(())) = stop.run_until_cancelled(contents.changed()).await {
         let text = contents.borrow_and_update().clone();
         let path = path.clone();
-        let write = move || {
-            let temporary = path.with_extension("tmp");
-            std::fs::write(&temporary, text)?;
-            std::fs::File::open(&temporary)?.sync_all()?;
-            std::fs::rename(temporary, path)
-        };
+        let write = move || save(&path, &text);
         if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
             tracing::warn!(%error, "cannot save the new addresses of the members");
         }
     }
+}
+
+fn save(path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
+    std::fs::write(&temporary, text)?;
+    std::fs::File::open(&temporary)?.sync_all()?;
+    std::fs::rename(temporary, path)
 }
 
 /// The file in the data directory that caches the addresses of members: one `ID HOST:PORT` per

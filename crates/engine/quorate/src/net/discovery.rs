@@ -20,7 +20,7 @@ use crate::status::{PeerStatus, Published};
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two attempts to join.
 const JOIN_INTERVAL: Duration = Duration::from_millis(200);
-/// The pause between two searches for the members that are not connected.
+/// The pause between two searches for a cluster, or for the members that are not connected.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The listed addresses other than this node's own, and the credentials to ask them.
@@ -146,6 +146,17 @@ impl Seeds {
             }
             sleep(JOIN_INTERVAL).await;
         }
+    }
+
+    /// Waits until a seed is in a cluster, and then [joins](Self::join) that.
+    pub(crate) async fn join_once_formed(
+        self,
+        request: JoinRequest,
+    ) -> Result<(NodeId, ClusterRecord), StartError> {
+        while !self.survey().await.has_cluster() {
+            sleep(SEARCH_INTERVAL).await;
+        }
+        self.join(&request).await
     }
 
     /// Warns of each listed address that is not a member's, once this node knows a leader. An

@@ -87,15 +87,18 @@ impl Node<()> {
         }
         let added = async {
             self.check_growth(&address)?;
-            let change = Change::Add { node: id, address, voter: true, replaces: None };
+            let change =
+                Change::Add { node: id, address: address.clone(), voter: true, replaces: None };
             self.admin_request_for_id(AdminRequest::Join { change, max_level }).await
         };
         added.await.map_err(|error| match &error {
             ClusterError::Refused(AdminRefusal::ChangeInProgress) => unavailable(error),
-            // The node has been added already, and this node does not know yet.
+            // The node has been added in the meantime, perhaps by its own earlier request.
             ClusterError::Refused(AdminRefusal::AlreadyLearner(_)) => unavailable(error),
             ClusterError::Refused(AdminRefusal::AddressUsed { by })
-                if self.members().iter().all(|member| member.node != *by) =>
+                if self.members().iter().all(|member| {
+                    member.node != *by || member.address.as_ref() == Some(&address)
+                }) =>
             {
                 unavailable(error)
             }

@@ -10,6 +10,7 @@ use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::raft::Raft;
 use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{NodeRecord, Owner};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::event::Event;
 use super::start::Assembled;
@@ -30,6 +31,12 @@ impl<S: StateMachine> Assembled<S> {
         let Storage::Empty(dir, record) = self.storage else {
             unreachable!("only an empty node bootstraps")
         };
+        if !self.has_listed_ids && cluster.is_founder(node, record.incarnation) {
+            let saved = self.event_loop.addresses.save_initial(&self.data_dir);
+            saved
+                .map_err(StartError::system("save the addresses of the members"))
+                .map_err(NodeError::bootstrap)?;
+        }
         let owner = Owner { cluster: cluster.id, node };
         let max_level = self.workers.snapshot_options.max_level;
         let (log, stored, identity) = record
@@ -81,25 +88,43 @@ impl<S: StateMachine> Assembled<S> {
             }
             Err(NodeError::Stopped)
         };
-        let admitted = async {
+        let node = self.shutdown.node;
+        let decided = async {
             let record = bootstrap.decision().await;
-            let node = self.shutdown.node;
             // A founder is a member. With ids from the order of a list, only the incarnation proves
             // that this is the same node. A cluster without founders has called this node.
             let is_member = record.founders.is_empty()
                 || record.is_founder(node, incarnation)
                 || self.has_listed_ids && record.founders.contains_key(&node);
-            if !is_member {
-                let (seeds, request) = (self.seeds.clone(), self.join_request.clone());
-                // The runtime of the event loop has no sockets.
-                let join = self.links.spawn(async move { seeds.join(&request).await });
-                let (_, joined) = join.await.expect("the runtime outlives the bootstrap")?;
-                if joined.id != record.id {
-                    let reason = "the peers have changed their cluster: start again".to_owned();
-                    return Err(StartError::JoinRefused { reason });
-                }
+            is_member.then_some(record)
+        };
+        let join = async || {
+            let (seeds, request) = (self.seeds.clone(), self.join_request.clone());
+            // The runtime of the event loop has no sockets.
+            let joined = AbortOnDropHandle::new(self.links.spawn(seeds.join_once_formed(request)));
+            let (id, record) = joined.await.expect("the runtime outlives the bootstrap")?;
+            bootstrap.with(|state| state.on_admitted(record.clone()));
+            let decision = bootstrap.decision().await;
+            if (id, record.id) == (node, decision.id) {
+                return Ok(decision);
             }
-            Ok(record)
+            let reason = format!(
+                "it started as the initial member {}, because no member was reachable, but the cluster exists and knows it as \
+                 node {}: start it again",
+                node.get(),
+                id.get()
+            );
+            Err(StartError::JoinRefused { reason })
+        };
+        let admitted = async {
+            if self.has_listed_ids {
+                return if let Some(record) = decided.await { Ok(record) } else { join().await };
+            }
+            // The members reject the probes if their ids are no longer their places in the list.
+            tokio::select! {
+                Some(record) = decided => Ok(record),
+                joined = join() => joined,
+            }
         };
         tokio::select! {
             record = admitted => record.map_err(NodeError::bootstrap),

@@ -34,7 +34,7 @@ pub(super) struct Identified {
     pub(super) address: String,
     /// The addresses that the settings tie to an id.
     pub(super) configured: BTreeMap<NodeId, String>,
-    /// The initial members, if this node is one of them.
+    /// The initial members, if this node is about to form a cluster with them.
     pub(super) initial: BTreeMap<NodeId, String>,
     pub(super) init_policy: InitPolicy,
     pub(super) seeds: Seeds,
@@ -73,21 +73,22 @@ pub(super) async fn identify(
             if !has_ids {
                 seeds.survey().await.check(Some(stored.cluster))?;
             }
-            return Ok(stored.node);
+            return Ok((stored.node, false));
         }
-        match listed_id {
-            Some(listed) if has_ids || !seeds.survey().await.has_cluster() => {
-                check_listed_id(known_id, listed, &address)?;
-                Ok(listed)
-            }
-            _ => {
-                let request = JoinRequest { id: known_id, address: address.clone(), max_level };
-                join(options, &seeds, &request, listed_id).await
+        if let Some(listed) = listed_id
+            && (has_ids || !seeds.survey().await.has_cluster())
+        {
+            match check_listed_id(known_id, listed, &address) {
+                Ok(()) => return Ok((listed, true)),
+                Err(error) if has_ids => return Err(error.into()),
+                Err(error) => tracing::warn!("unless the cluster exists already, {error}"),
             }
         }
+        let request = JoinRequest { id: known_id, address: address.clone(), max_level };
+        Ok::<_, StartError>((join(options, &seeds, &request, listed_id).await?, false))
     };
-    let id = tokio::select! {
-        id = find_id => id?,
+    let (id, is_initial) = tokio::select! {
+        found = find_id => found?,
         error = turn_away(&listener) => return Err(StartError::system("use the listener")(error)),
     };
     if let Some(listed) = listed_id.filter(|_| has_ids) {
@@ -98,7 +99,7 @@ pub(super) async fn identify(
     if is_dialable(&address) {
         configured.insert(id, address.clone());
     }
-    if listed_id != Some(id) {
+    if !is_initial {
         initial.clear();
     }
     let init_policy = options.init_policy(listed_id.is_some());

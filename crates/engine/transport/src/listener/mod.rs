@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_raft::types::{ClusterId, NodeId};
-use quorate_tls::{PeerCertificate, Stream};
+use quorate_tls::{Holder, PeerCertificate, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -543,17 +543,20 @@ impl ListenerState {
         }
     }
 
-    /// Passes an inquiry to the node, and returns its reply. With TLS, a node can join only under
-    /// the id in its certificate.
+    /// Passes an inquiry to the node, and returns its reply. With TLS, only nodes may ask, and each
+    /// can join only under the id in its certificate.
     async fn answer(
         &self,
         inquiry: Inquiry,
         certificate: Option<&PeerCertificate>,
     ) -> Result<InquiryReply, LinkError> {
-        if let (Question::Join(request), Some(_)) = (&inquiry.question, certificate)
-            && request.id.is_none_or(|id| check_certificate(certificate, id).is_err())
-        {
-            let reason = "a node must join under the id in its certificate";
+        let is_allowed = match (certificate.map(|it| &it.holder), &inquiry.question) {
+            (Some(Holder::Client(_)), _) => false,
+            (Some(Holder::Node(id)), Question::Join(join)) => join.id.map(NodeId::get) == Some(*id),
+            (Some(Holder::Node(_)) | None, _) => true,
+        };
+        if !is_allowed {
+            let reason = "the certificate is not that of the joining node";
             return Ok(InquiryReply::Refused(reason.to_owned()));
         }
         let (sender, reply) = oneshot::channel();

@@ -109,6 +109,18 @@ async fn node_at_the_address_of_a_removed_member_gets_a_new_id() {
     settled(&successor, 2, true).await;
 }
 
+/// The places in the list are no longer the ids, and no member can tell the node so at its start.
+#[tokio::test]
+async fn node_that_has_guessed_its_id_wrongly_stops_and_joins_at_its_next_start() {
+    let [a, b] = [(); 2].map(|()| Host::new());
+    shutdown(&a.start(&[&a]).await).await;
+    let guessing = b.start(&[&b, &a]).await;
+    let _member = a.start(&[&b, &a]).await;
+    let error = bounded(guessing.ready()).await.unwrap_err();
+    assert!(error.to_string().contains("start it again"), "{error}");
+    settled(&b.start(&[&b, &a]).await, 2, true).await;
+}
+
 #[tokio::test]
 async fn learner_that_was_added_beforehand_stays_a_learner() {
     let [a, b] = [(); 2].map(|()| Host::new());

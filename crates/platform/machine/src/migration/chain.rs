@@ -233,5 +233,7 @@ fn has_handled_done(
     let is_pending = |run: &ActiveRun| {
         !run.is_finished && definition.invocation(run.id).state == Some(record.state)
     };
-    is_spent(&leaf.on_done) && !record.runs.active.iter().any(is_pending)
+    leaf.compensate.is_none()
+        && is_spent(&leaf.on_done)
+        && !record.runs.active.iter().any(is_pending)
 }

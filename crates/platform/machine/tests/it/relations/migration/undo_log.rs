@@ -70,6 +70,27 @@ fn an_instance_migrates_in_the_middle_of_a_compensation() {
     assert_eq!(machines.state("m/p"), "Done");
 }
 
+/// A `compensate` state has no invocation, but its `onDone` is still to come.
+#[test]
+fn an_instance_that_migrates_from_a_compensation_to_a_final_child_takes_on_done() {
+    let mut machines = start(
+        r#"
+        states.A = { invoke.task = "charge", on.cancel = "Undoing" }
+        states.Undoing = { compensate = true, onDone = "Done" }
+        "#,
+    );
+    machines.poll("m/charge");
+    machines.propose("m/p cancel");
+    assert_eq!(machines.state("m/p"), "Undoing");
+    machines.migrate_to(
+        r#"
+        states.A = { initial = "Open", states.Open.on.go = "Closed", states.Closed.type = "final", onDone = "Done" }
+        migrate = { from = 1, states.Undoing = "A.Closed" }
+        "#,
+    );
+    assert_eq!(machines.state("m/p"), "Done");
+}
+
 #[test]
 fn a_restart_does_not_repeat_a_failed_step_with_undo() {
     let chart = invoke("task = 'charge', undo = 'refund'");

@@ -102,19 +102,9 @@ impl<S: StateMachine> Assembled<S> {
             let (seeds, request) = (self.seeds.clone(), self.join_request.clone());
             // The runtime of the event loop has no sockets.
             let joined = AbortOnDropHandle::new(self.links.spawn(seeds.join_once_formed(request)));
-            let (id, record) = joined.await.expect("the runtime outlives the bootstrap")?;
-            bootstrap.with(|state| state.on_admitted(record.clone()));
-            let decision = bootstrap.decision().await;
-            if (id, record.id) == (node, decision.id) {
-                return Ok(decision);
-            }
-            let reason = format!(
-                "it started as the initial member {}, because no member was reachable, but the cluster exists and knows it as \
-                 node {}: start it again",
-                node.get(),
-                id.get()
-            );
-            Err(StartError::JoinRefused { reason })
+            let (_, record) = joined.await.expect("the runtime outlives the bootstrap")?;
+            bootstrap.with(|state| state.on_admitted(record));
+            Ok(bootstrap.decision().await)
         };
         let admitted = async {
             if self.has_listed_ids {
@@ -123,7 +113,7 @@ impl<S: StateMachine> Assembled<S> {
             // The members reject the probes if their ids are no longer their places in the list.
             tokio::select! {
                 Some(record) = decided => Ok(record),
-                joined = join() => joined,
+                joined = join() => joined.map_err(suggest_restart),
             }
         };
         tokio::select! {
@@ -132,4 +122,12 @@ impl<S: StateMachine> Assembled<S> {
             result = stale_reads => result,
         }
     }
+}
+
+/// Extends the refusal of a node that has taken its id from its place in the list.
+fn suggest_restart(mut error: StartError) -> StartError {
+    if let StartError::JoinRefused { reason } = &mut error {
+        reason.push_str(". No member was reachable at the start of this node: start it again");
+    }
+    error
 }

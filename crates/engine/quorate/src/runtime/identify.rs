@@ -183,7 +183,12 @@ async fn join(
     // its incarnation here, because it may have helped to form the cluster just before a restart.
     let likely_id = request.id.or(listed_id).unwrap_or(NodeId::new(1));
     NodeRecord::open_or_create(&dir, likely_id, incarnation).map_err(unusable)?;
-    let (id, cluster) = seeds.join(request).await?;
+    // A listed node prefers the id of its place, because another one may already count on its own.
+    let preferred = JoinRequest { id: request.id.or(listed_id), ..request.clone() };
+    let (id, cluster) = match seeds.join(&preferred).await {
+        Err(StartError::JoinRefused { .. }) if preferred != *request => seeds.join(request).await?,
+        joined => joined?,
+    };
     let record = NodeRecord::open_or_create(&dir, id, incarnation).map_err(unusable)?;
     if record.cluster.is_some() {
         // Another process has used the directory between the first read and the lock.

@@ -234,7 +234,6 @@ fn assemble<S: StateMachine>(
     let config = options.config.clone();
     let has_tls = options.tls.is_some();
     let has_listed_ids = options.peers.iter().all(|peer| peer.id.is_some());
-    let requested_id = options.given_id()?.or(has_listed_ids.then_some(identified.id));
     let state_dir = StateDir(options.data_dir.clone());
     let identities = Arc::new(IdentityStore::new());
     let Opened { disk, storage, state, stored, bootstrap, incarnation } =
@@ -406,7 +405,7 @@ fn assemble<S: StateMachine>(
         shutdown,
         links: links.clone(),
         seeds: seeds.clone(),
-        join_request: JoinRequest { id: requested_id, address, max_level: supported },
+        join_request: JoinRequest { id: Some(id), address, max_level: supported },
         has_listed_ids,
     };
     let node = Node::new(inner);

@@ -11,7 +11,7 @@ use quorate_e2e::{NODE_ENV, free_address, http};
 
 use crate::support::dev::{COMMAND_TIMEOUT, Dev};
 use crate::support::run::{Run, binary, eventually, path, quorate, write};
-use crate::support::server::Server;
+use crate::support::server::{Server, remove_checkpoint};
 
 const JSON: &[(&str, &str)] = &[("Content-Type", "application/json")];
 
@@ -101,6 +101,7 @@ fn after_sigterm_a_server_is_not_ready_but_serves_until_a_second_signal() {
 /// Damages the files of a stopped node, one after the other. `log inspect` must report each of
 /// them.
 fn damage_is_named(data: &str) {
+    remove_checkpoint(data);
     let json = |code: i32| {
         quorate(&["log", "inspect", data, "--entries", "-o", "json"]).check(code, &[]).json()
     };

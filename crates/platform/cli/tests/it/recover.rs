@@ -7,7 +7,7 @@ use std::process::Command;
 
 use crate::support::dev::Dev;
 use crate::support::run::{Run, quorate, write};
-use crate::support::server::Server;
+use crate::support::server::{Server, remove_checkpoint};
 
 fn cluster_of(survey: &Run) -> String {
     survey.json()["cluster"].as_str().expect("the survey names the cluster").to_owned()
@@ -116,6 +116,7 @@ fn refused(survivor: &str, new: &str, old: &str) {
         .check(1, &["err:two of the directories belong to node 1"]);
     // Flip one bit in a log entry. `recover` must then report the data directory as damaged, and
     // fail.
+    remove_checkpoint(&copy);
     let segment = format!("{copy}/wal/0000000000000001.seg");
     let mut bytes = std::fs::read(&segment).expect("the segment is there");
     let word = b"lifecycle";

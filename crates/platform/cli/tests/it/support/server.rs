@@ -72,3 +72,10 @@ impl Deref for Server {
         &self.0
     }
 }
+
+/// Removes the checkpoint that a node took when it stopped, so that it needs all of its log again.
+pub(crate) fn remove_checkpoint(data_dir: &str) {
+    for folder in ["snapshot", "state"] {
+        std::fs::remove_dir_all(Path::new(data_dir).join(folder)).expect("the node has stopped");
+    }
+}

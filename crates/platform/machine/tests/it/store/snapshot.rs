@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "8a3273f78fc2df6a11281fba4fdb9b52d16e2305d2fe3fe1c817c146453800ea",
+        "20a3f03dca3b4fc8fc25751c5424fbafebe42c53d2bb33fa8732bc46bd6d88b0",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -273,7 +273,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "8060d91e538c5c1e2a12c0e82e79dc064704dcb54946d7b118e72b2cae1ccf3c",
+        "872119fa04ad1d647f84d83f88e712dda1c31488f96540da948e45e1d6ff95d9",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

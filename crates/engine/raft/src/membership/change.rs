@@ -79,7 +79,7 @@ pub enum AdminRefusal {
     },
     /// The address is empty or longer than [`MAX_ADDRESS_BYTES`].
     InvalidAddress,
-    /// The node is not a member, or not a voter where a voter is needed.
+    /// The node is not a member.
     NotMember(NodeId),
     /// The node cannot be removed or demoted, because it is the last voter.
     LastVoter,
@@ -133,7 +133,8 @@ pub enum AdminRefusal {
     AlreadyVoter(NodeId),
     /// The node to add as a voter is already a learner.
     AlreadyLearner(NodeId),
-    /// This voter would not be replaced, because the node to add is a learner or already a member.
+    /// This member cannot be replaced, because it is a learner, or because the node to add is a
+    /// learner or already a member.
     CannotReplace(NodeId),
 }
 
@@ -169,11 +170,7 @@ impl std::fmt::Display for AdminRefusal {
                 write!(f, "an address must be host:port and at most {MAX_ADDRESS_BYTES} bytes long")
             }
             AdminRefusal::NotMember(node) => {
-                write!(
-                    f,
-                    "node {} is not a member (a node to be replaced must be a voter)",
-                    node.get()
-                )
+                write!(f, "node {} is not a member", node.get())
             }
             AdminRefusal::LastVoter => {
                 f.write_str("the last voter cannot be removed or demoted; add another voter first")
@@ -229,7 +226,7 @@ impl std::fmt::Display for AdminRefusal {
             }
             AdminRefusal::CannotReplace(node) => write!(
                 f,
-                "only a new voter can replace node {}; promote and remove in separate steps",
+                "cannot replace node {}: only a voter can be replaced, and only by a new voter; use separate steps",
                 node.get()
             ),
             AdminRefusal::TimeMismatch { ahead_ms } => {
@@ -317,6 +314,9 @@ impl Membership {
         }
         if let Some((by, _)) = self.addresses.iter().find(|(_, known)| *known == address) {
             return Err(AdminRefusal::AddressUsed { by: *by });
+        }
+        if let Some(learner) = replaces.filter(|replaced| self.learners.contains(replaced)) {
+            return Err(AdminRefusal::CannotReplace(learner));
         }
         if let Some(replaced) = replaces.filter(|replaced| !self.voters.contains(replaced)) {
             return Err(AdminRefusal::NotMember(replaced));

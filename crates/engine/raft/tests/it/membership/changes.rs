@@ -374,14 +374,19 @@ fn s4_invalid_changes_are_refused() {
         voter: false,
         replaces: None,
     };
-    let replaces =
-        Change::Add { node: None, address: "y:1".into(), voter: true, replaces: Some(id(4)) };
+    let replaces = |old| Change::Add {
+        node: None,
+        address: "y:1".into(),
+        voter: true,
+        replaces: Some(id(old)),
+    };
     for (change_wanted, refusal) in [
         (of(None, "n4:1"), AdminRefusal::AddressUsed { by: id(4) }),
         (of(None, ""), AdminRefusal::InvalidAddress),
         (of(None, &"x".repeat(256)), AdminRefusal::InvalidAddress),
         (of(Some(id(4)), "other:1"), AdminRefusal::AlreadyMember(id(4))),
-        (replaces, AdminRefusal::NotMember(id(4))),
+        (replaces(4), AdminRefusal::CannotReplace(id(4))),
+        (replaces(9), AdminRefusal::NotMember(id(9))),
         (remove(9), AdminRefusal::NotMember(id(9))),
         (Change::Promote { node: id(9) }, AdminRefusal::NotMember(id(9))),
     ] {

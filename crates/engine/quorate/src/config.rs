@@ -182,6 +182,7 @@ pub struct Config {
     pub scrub_bytes_per_second: u64,
     /// Whether the node starts as if [`Node::retain_log`](crate::Node::retain_log) had been called
     /// for its whole log. It may otherwise remove entries before the first call. Defaults to false.
+    #[doc(hidden)]
     pub retain_log: bool,
     /// The watermark: with less free disk space than this many bytes, the node reports
     /// [low space](crate::status::StorageStatus::is_space_low), and keeps as little log as it can. Refusing

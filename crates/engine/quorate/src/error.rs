@@ -285,14 +285,14 @@ pub enum CompactError {
     Propose(#[from] ProposeError),
 }
 
-/// [`Node::snapshot`](crate::Node::snapshot), [`Node::backup`](crate::Node::backup) or
-/// [`Node::export`](crate::Node::export) failed. Except after [`NoFiles`](Self::NoFiles),
-/// a later attempt may succeed.
+/// [`Node::snapshot`](crate::Node::snapshot) or [`Node::backup`](crate::Node::backup) failed. A later
+/// attempt may succeed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
     /// The state machine is not [`OnDisk`](crate::OnDisk), so it has no files to export.
     #[error("only a state in a `Table` (`OnDisk`) has files to export: use `Node::backup` instead")]
+    #[doc(hidden)]
     NoFiles,
     /// Another backup is being read from this node.
     #[error("another backup is in progress on this node: retry later or use another node")]

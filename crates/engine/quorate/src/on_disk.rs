@@ -1,8 +1,7 @@
 //! The parts of [`OnDisk`](crate::OnDisk), the interface between a node and the `Table` of the crate
 //! `quorate-store`. They let the node send, scrub and repair single files.
 //!
-//! An application needs them only for [incremental backups](crate::Node::export). For a database of
-//! your own, implement [`Database`](crate::Database) instead.
+//! For a database of your own, implement [`Database`](crate::Database) instead.
 
 pub use quorate_replica::state_machine::{
     Checkpoint, FileInfo, Files, KeyValue, PeerScan, Pinned, Storage,

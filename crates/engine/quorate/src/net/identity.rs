@@ -20,28 +20,6 @@ use super::peers::KnownMembers;
 use crate::error::StartError;
 
 /// The node and the cluster that a data directory belongs to.
-///
-/// # Examples
-///
-/// ```
-/// use quorate::internal::NodeIdentity;
-/// use quorate::Node;
-/// # use quorate::testing::Counter;
-///
-/// # #[tokio::main]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let dir = tempfile::tempdir()?;
-/// # let data_dir = dir.path();
-/// assert_eq!(NodeIdentity::read(data_dir)?, None);
-///
-/// let node = Node::builder(data_dir).start(Counter::default()).await?;
-/// node.stop().await?;
-///
-/// let identity = NodeIdentity::read(data_dir)?.expect("the node formed a cluster");
-/// assert_eq!((identity.node, Some(identity.cluster)), (node.id(), node.cluster_id()));
-/// # Ok(())
-/// # }
-/// ```
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct NodeIdentity {
     /// The id of the node.

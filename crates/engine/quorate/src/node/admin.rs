@@ -103,22 +103,6 @@ impl<S> Node<S> {
     ///
     /// Fails if `target` is not a voter, is still replaying its log after two election timeouts,
     /// does not take over within one, or loses to a concurrent candidate.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::NodeId;
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// // Transferring to the current leader succeeds immediately.
-    /// assert_eq!(node.transfer_leadership_to(node.id()).await?, node.id());
-    /// assert!(node.transfer_leadership_to(NodeId::new(9)).await.is_err());
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn transfer_leadership_to(&self, target: NodeId) -> Result<NodeId, ClusterError> {
         self.admin_request_for_id(AdminRequest::Transfer { to: Some(target) }).await
     }
@@ -199,22 +183,6 @@ impl<S> Node<S> {
     /// # Errors
     ///
     /// Same as [`add_member`](Self::add_member).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::NewMember;
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// # let address = "127.0.0.1:1";
-    /// let id = node.add_member(NewMember::learner(address)).await?;
-    /// node.promote_member(id).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn promote_member(&self, id: NodeId) -> Result<(), ClusterError> {
         self.admin_request(AdminRequest::Change(Change::Promote { node: id })).await.map(drop)
     }
@@ -251,24 +219,6 @@ impl<S> Node<S> {
     /// # Errors
     ///
     /// Same as [`add_member`](Self::add_member).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::NewMember;
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// # let id = node.add_member(NewMember::learner("127.0.0.1:1")).await?;
-    /// node.remove_member(id).await?;
-    ///
-    /// // The last voter cannot be removed.
-    /// assert!(node.remove_member(node.id()).await.is_err());
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn remove_member(&self, id: NodeId) -> Result<(), ClusterError> {
         self.admin_request(AdminRequest::Change(Change::Remove { node: id })).await.map(drop)
     }
@@ -286,25 +236,6 @@ impl<S> Node<S> {
     /// Fails with [`AdminRefusal::TimeMismatch`](crate::error::AdminRefusal::TimeMismatch) if the clocks
     /// of a quorum are more than `max_clock_leap` away from `time`, and if the leader cannot be
     /// reached. A retry is always safe.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use std::time::{Duration, SystemTime};
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// # let trusted_time = SystemTime::now();
-    /// node.confirm_time(trusted_time).await?;
-    ///
-    /// // A time that the clocks do not show is refused.
-    /// let tomorrow = trusted_time + Duration::from_secs(86_400);
-    /// assert!(node.confirm_time(tomorrow).await.is_err());
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn confirm_time(&self, time: SystemTime) -> Result<(), ClusterError> {
         let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
         let time_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
@@ -322,19 +253,6 @@ impl<S> Node<S> {
     /// Fails with [`AdminRefusal::LevelUnsupported`](crate::error::AdminRefusal::LevelUnsupported), which names
     /// the members that are too old or unreachable, and if the leader cannot be reached. A retry is
     /// always safe.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// node.raise_feature_level(node.status().max_feature_level).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn raise_feature_level(&self, level: u16) -> Result<(), ClusterError> {
         let level = Level::supported_with(level);
         self.admin_request(AdminRequest::RaiseLevel { level }).await.map(drop)

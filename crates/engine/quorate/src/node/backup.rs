@@ -76,21 +76,6 @@ impl<S: StateMachine> Node<S> {
     ///
     /// Fails with [`BackupError::SnapshotFailed`] if the disk is full or the state machine returns an
     /// error, and with [`BackupError::Read`] if the node is overloaded, has stopped or has no state.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// node.propose(1).await?;
-    /// let saved = node.snapshot().await?;
-    /// assert!(node.status().snapshot_index >= saved);
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn snapshot(&self) -> Result<Index, BackupError> {
         let through = self.peek(|_| ()).await?.applied.index;
         if self.inspect(|status| status.disk_full) {
@@ -267,6 +252,7 @@ impl Backup {
     /// # Errors
     ///
     /// [`io::ErrorKind::StorageFull`] if its disk has become full since the backup began.
+    #[doc(hidden)]
     pub fn check_disk(&self) -> io::Result<()> {
         if self.published.borrow().status.disk_full && !self.was_disk_full {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has become full"));

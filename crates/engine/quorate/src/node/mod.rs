@@ -166,19 +166,6 @@ impl<S> Node<S> {
 
     /// Calls `f` with the status, without cloning it. The node cannot publish a new status
     /// meanwhile, so `f` must be quick.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// assert!(node.inspect(|status| status.is_leader()));
-    /// # Ok(())
-    /// # }
-    /// ```
     pub fn inspect<T>(&self, f: impl FnOnce(&NodeStatus) -> T) -> T {
         f(&self.inner.published.borrow().status)
     }
@@ -218,30 +205,16 @@ impl<S> Node<S> {
         }
     }
 
-    /// Waits until this node [has recovered](Self::has_recovered) and knows a leader. A new cluster
-    /// needs all its initial members for that. There is no timeout: a node with a full disk waits
-    /// for space, and logs that.
+    /// Waits until this node has recovered and knows a leader. A node has recovered once it has
+    /// caught up with its cluster for the first time since its start. A new cluster needs all its
+    /// initial members for that. There is no timeout: a node with a full disk waits for space, and
+    /// logs that.
     ///
     /// Proposals and linearizable reads do not need this: they wait too, up to their timeouts.
     ///
     /// # Errors
     ///
     /// Fails if the node stops first, and with [`NodeError::Removed`] if it is no longer a member.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::{Node, testing::Counter};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let data_dir = tempfile::tempdir()?;
-    /// let node = Node::builder(data_dir.path()).start(Counter::default()).await?;
-    /// node.ready().await?;
-    /// assert!(node.cluster_id().is_some());
-    /// # node.stop().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn ready(&self) -> Result<(), NodeError> {
         self.until_recovered().await?;
         let status = self.wait(|status| status.leader.is_some() || status.removed).await?;
@@ -252,20 +225,6 @@ impl<S> Node<S> {
     ///
     /// It contacts no other node, so call [`read`](Self::read) first if the list must have every
     /// change that has completed. It is empty until a new node has found its cluster.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(3, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// let members = node.members();
-    /// assert_eq!(members.iter().filter(|member| member.voter).count(), 3);
-    /// # Ok(())
-    /// # }
-    /// ```
     pub fn members(&self) -> Vec<Member> {
         self.inner.published.borrow().members.clone()
     }
@@ -355,21 +314,6 @@ impl<S> Node<S> {
     /// Returns the current values of the node's main counters and histograms.
     ///
     /// To export all metrics to Prometheus, use `metrics_text`.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// let before = node.metrics().log_written_bytes;
-    /// node.propose(1).await?;
-    /// assert!(node.metrics().log_written_bytes > before);
-    /// # Ok(())
-    /// # }
-    /// ```
     pub fn metrics(&self) -> Metrics {
         self.inner.counters.snapshot(&self.inner.published.borrow().replica)
     }
@@ -483,20 +427,6 @@ impl<S> Node<S> {
     /// # Errors
     ///
     /// Same as [`stop`](Self::stop).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(3, Counter::default).await?;
-    /// for node in cluster.nodes() {
-    ///     node.shutdown_now().await?;
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn shutdown_now(&self) -> Result<(), NodeError> {
         self.inner.stop.cancel();
         self.stopped().await

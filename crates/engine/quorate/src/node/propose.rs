@@ -145,12 +145,6 @@ impl<C> Proposal<C> {
         Proposal { term: Some(term), ..self }
     }
 
-    /// Sets [`principal`](Self::principal).
-    #[must_use]
-    pub fn with_principal(self, principal: PrincipalId) -> Self {
-        Proposal { principal, ..self }
-    }
-
     /// Sets [`actor`](Self::actor).
     #[must_use]
     pub fn with_actor(self, actor: impl Into<String>) -> Self {
@@ -161,12 +155,6 @@ impl<C> Proposal<C> {
     #[must_use]
     pub fn with_trace(self, traceparent: impl Into<String>) -> Self {
         Proposal { trace: Some(traceparent.into()), ..self }
-    }
-
-    /// Sets [`baggage`](Self::baggage).
-    #[must_use]
-    pub fn with_baggage(self, baggage: impl Into<String>) -> Self {
-        Proposal { baggage: Some(baggage.into()), ..self }
     }
 
     /// Enables [`explain`](Self::explain).
@@ -249,30 +237,12 @@ impl<S: StateMachine> Node<S> {
         Ok(self.submit(Proposal::new(command))?.await?.reply)
     }
 
-    /// Proposes a command with options, such as a request id or a timeout.
+    /// Proposes a command with options, such as a request id or a timeout. [`Proposal`] has an
+    /// example.
     ///
     /// # Errors
     ///
     /// Same as [`propose`](Self::propose).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use std::time::Duration;
-    /// use quorate::trace::StepKind;
-    /// use quorate::Proposal;
-    ///
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// let proposal = Proposal::new(1).with_timeout(Duration::from_secs(20)).explained();
-    /// let steps = node.propose_with(proposal).await?.steps.unwrap_or_default();
-    /// assert!(steps.iter().any(|step| step.kind == StepKind::Committed));
-    /// # Ok(())
-    /// # }
-    /// ```
     pub async fn propose_with(
         &self,
         proposal: Proposal<S::Command>,

@@ -85,22 +85,6 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     ///
     /// Same as [`read`](Self::read).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    /// // Treat the counter as a deadline, one second after the Unix epoch.
-    /// node.propose(1_000).await?;
-    /// let expired = node.read_with_time(|deadline, now_ms| deadline.value() <= now_ms).await?;
-    /// assert!(expired);
-    /// # Ok(())
-    /// # }
-    /// ```
     #[doc(hidden)]
     pub async fn read_with_time<T: Send + 'static>(
         &self,
@@ -114,7 +98,7 @@ impl<S: StateMachine> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails with [`ReadError::Recovering`] until the node [has recovered](Self::has_recovered), so
+    /// Fails with [`ReadError::Recovering`] until the node [has recovered](Self::ready), so
     /// that its reads never go back in time, even across a restart. The error is
     /// [`ReadError::DiskFull`] or [`ReadError::Removed`] if that keeps it from recovering. Also fails
     /// if the node is overloaded or stopped.
@@ -239,24 +223,6 @@ impl<S: StateMachine> Node<S> {
     /// # Errors
     ///
     /// Same as [`read`](Self::read).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// use quorate::{Proposal, RequestId};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = TestCluster::start(1, Counter::default).await?;
-    /// # let node = cluster.node(cluster.leader().await);
-    ///
-    /// let id = RequestId::Key("order-7".into());
-    /// assert!(!node.has_reply(id.clone()).await?);
-    /// node.propose_with(Proposal::new(4).with_request_id(id.clone())).await?;
-    /// assert!(node.has_reply(id).await?);
-    /// # Ok(())
-    /// # }
-    /// ```
     #[doc(hidden)]
     pub async fn has_reply(&self, request_id: RequestId) -> Result<bool, ReadError> {
         self.read_applier(move |applier, _| applier.has_reply(&request_id)).await

@@ -38,7 +38,7 @@ impl<S> Node<S> {
 impl<S: StateMachine> Node<S> {
     /// Waits until `condition` returns a value for this node's copy of the state, and returns that.
     ///
-    /// It is checked as soon as the node [has recovered](Self::has_recovered), and then after each
+    /// It is checked as soon as the node [has recovered](Self::ready), and then after each
     /// batch of entries and each snapshot from a peer. So it can miss a state that does not last:
     /// wait for `count >= 5` rather than `count == 5`. It runs on the thread that applies commands
     /// and delays them, so keep it short.

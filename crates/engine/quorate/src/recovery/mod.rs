@@ -25,8 +25,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_raft::types::{ClusterId, EntryId, NodeId};
+#[doc(hidden)]
+pub use quorate_wal::BackupContents;
 use quorate_wal::LogError;
-pub use quorate_wal::{BackupContents, Tombstone};
+pub use quorate_wal::Tombstone;
 
 pub use self::checks::{DataLoss, RecoveryRefusal};
 pub use self::restore::{RestoreOptions, restore, restore_parts};
@@ -78,7 +80,7 @@ pub enum RecoveryError {
         "log time cannot be set back while entries are replayed: restore to a moment before the clocks went wrong"
     )]
     TimeOfEntries,
-    /// A command for [`restore_parts`] does not decode again, and would stop the new cluster.
+    /// A command that the restore adds to the log does not decode again, and would stop the new cluster.
     #[error("a command for the new cluster cannot be decoded: {0}")]
     InvalidCommand(#[source] crate::DecodeError),
     /// A data directory could not be read or written.

@@ -113,6 +113,7 @@ pub fn restore(
 /// [`RestoreOptions::reset_time`] is refused if there are entries, because they must be applied at
 /// their original times. Returns [`RecoveryError::InvalidCommand`] if one of `commands` does not
 /// decode again, and [`RecoveryError::Backup`] if the entries have a gap or do not end with `last`.
+#[doc(hidden)]
 pub fn restore_parts<C: Codec>(
     contents: BackupContents<'_>,
     last: Option<&Entry>,

@@ -49,6 +49,7 @@ pub struct NodeStatus {
     pub api_address: Option<String>,
     /// The last value of [`Node::set_metadata`](crate::Node::set_metadata); empty after a start.
     #[cfg_attr(feature = "serde", serde(with = "byte_list"))]
+    #[doc(hidden)]
     pub metadata: Bytes,
     /// The Raft role of the node.
     pub role: Role,

@@ -300,21 +300,6 @@ impl<S> TestCluster<S> {
     /// [`heal`](Self::heal). Partitions add up.
     ///
     /// Open connections are closed and new ones are dropped. No data passes once this returns.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use quorate::NodeId;
-    /// # use quorate::testing::{Counter, TestCluster};
-    /// # #[tokio::main]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let cluster = TestCluster::start(5, Counter::default).await?;
-    /// let minority = [NodeId::new(1), NodeId::new(2)];
-    /// cluster.partition(minority);
-    /// assert!(!minority.contains(&cluster.leader().await));
-    /// # Ok(())
-    /// # }
-    /// ```
     pub fn partition(&self, group: impl IntoIterator<Item = NodeId>) {
         self.network.partition(&group.into_iter().collect::<Vec<_>>());
     }

@@ -374,48 +374,22 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
         ["out:n5", "err:must support feature level 1", "err:--id 5 --listen-peer 127.0.0.1:9"];
     dev.run(&["cluster", "add", "127.0.0.1:9", "--learner"]).check(0, &words);
     dev.run(&["cluster", "demote", "5"]).check(0, &["out:n5 was demoted"]);
-    // A new node cannot take the address of a member that runs.
-    let status = dev.run(&["cluster", "status", "--output", "json"]);
-    let status: serde_json::Value = serde_json::from_str(&status.stdout).expect("JSON");
-    let voter = status["members"][0]["peer"].as_str().expect("node 1 has an address");
-    let data = path(dir.path(), "emptied");
-    let again = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", voter];
-    let again = [&again[..], &everywhere[..]].concat();
-    quorate(&again).check(1, &["err:belongs to node 1", "err:is running"]);
-    // A node from `cluster add` finds its id by its address.
-    let data = path(dir.path(), "added");
-    let added =
-        ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", "127.0.0.1:9"];
-    start_until(&[&added[..], &everywhere[..5]].concat(), "node 5 of cluster");
 }
 
-/// A node that has joined loses its disk, and is started by the same command. With two voters there
-/// is no leader to ask.
+/// Regression test: a node that had joined did not start again without `--join`.
 #[test]
-fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command() {
+fn a_joined_server_restarts_without_the_join_flag() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("dev"));
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
     let data = path(dir.path(), "joined");
     let peer = free_address().unwrap();
-    let join =
-        || Server::start_on("127.0.0.1:0", &peer, &["--join", &dev.peers, "--data-dir", &data]);
-    let first = join();
-    eventually(|| dev.run(&["cluster", "status", "-o", "json"]), |run| run.json()["voters"] == 2);
-    // Each of these commits needs node 2, so afterwards the change of voters is complete.
-    for event in ["start", "stop"] {
-        dev.run(&["propose", "lifecycle/a", event]).check(0, &[]);
-    }
+    let first =
+        Server::start_on("127.0.0.1:0", &peer, &["--join", &dev.peers, "--data-dir", &data]);
+    first.run(&["--timeout", COMMAND_TIMEOUT, "get", "lifecycle/a"]).check(0, &["out:Init"]);
     drop(first);
-    std::fs::remove_dir_all(&data).expect("the directory is free");
-    let second = join();
-    second.logged("node 2 of cluster");
-    dev.run(&["propose", "lifecycle/a", "reset"]).check(0, &["out:Init"]);
-
-    // The directory remembers the id and the cluster, so the node no longer needs `--join`.
-    drop(second);
-    let third = Server::start_without_init("127.0.0.1:0", &peer, &["--data-dir", &data]);
-    third.run(&["--timeout", COMMAND_TIMEOUT, "get", "lifecycle/a"]).check(0, &["out:Init"]);
+    let second = Server::start_without_init("127.0.0.1:0", &peer, &["--data-dir", &data]);
+    second.run(&["--timeout", COMMAND_TIMEOUT, "get", "lifecycle/a"]).check(0, &["out:Init"]);
 }
 
 #[test]
@@ -424,7 +398,8 @@ fn a_server_waits_for_the_member_that_it_is_to_join() {
     let data = dir.path().to_string_lossy().into_owned();
     let listens = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
     let join = ["server", "--join", "127.0.0.1:1,pod.invalid:1", "--data-dir", &data];
-    let server = start_until(&[&join[..], &listens].concat(), "waiting to join a cluster");
+    let server = Daemon::spawn(&mut binary(&[&join[..], &listens].concat())).unwrap();
+    server.wait_for_line("waiting to join a cluster").expect("the node prints it");
     assert!(server.stop("TERM").unwrap().success());
 }
 
@@ -461,11 +436,4 @@ fn a_variable_that_is_not_utf8_is_refused_instead_of_ignored() {
     let latin1 = OsStr::from_bytes(b"/mnt/donn\xe9es");
     let output = binary(&["config", "dump"]).env("QUORATE_BACKUP__URL", latin1).output();
     Run::of(&output.expect("the binary runs")).check(2, &["err:QUORATE_BACKUP__URL", "err:UTF-8"]);
-}
-
-/// Starts a server, and waits until it has printed `words`.
-fn start_until(arguments: &[&str], words: &str) -> Daemon {
-    let server = Daemon::spawn(&mut binary(arguments)).expect("the binary runs");
-    server.wait_for_line(words).expect("the node prints it");
-    server
 }

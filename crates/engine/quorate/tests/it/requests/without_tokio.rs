@@ -48,15 +48,14 @@ fn call_with_good_input(node: &Node<Words>, is_running: bool) {
     }
     let word = || "word".to_owned();
     let key = RequestId::Key("key".into());
-    let proposal = Proposal::new(word())
+    let mut proposal = Proposal::new(word())
         .with_request_id(key.clone())
         .with_timeout(Duration::MAX)
         .with_age(Duration::ZERO)
-        .with_principal(PrincipalId::default())
         .with_actor("")
         .with_trace("no traceparent")
-        .with_baggage("no baggage")
         .explained();
+    proposal.baggage = Some("no baggage".to_owned());
     let command = GroupCommand::new(&word(), None).expect("it is valid");
     assert!(command.bytes() > 0);
     check!(node.propose(word()));
@@ -65,7 +64,9 @@ fn call_with_good_input(node: &Node<Words>, is_running: bool) {
     check!(async { node.submit_group(Proposal::new(vec![command]))?.await });
     check!(node.open_session(1));
     check!(node.open_session_for(u128::MAX, PrincipalId::default()));
-    check!(node.has_reply(key));
+    let has_reply = |id| block_on(node.has_reply(id)).ok();
+    assert_eq!(has_reply(key), is_running.then_some(true));
+    assert_eq!(has_reply(RequestId::Key("unused".into())), is_running.then_some(false));
     check!(node.read(|_| ()));
     check!(node.read_with_time(|_, _| ()));
     check!(node.read_stale(|_| ()));
@@ -112,6 +113,7 @@ fn call_with_bad_input(node: &Node<Words>) {
     assert!(block_on(node.add_member(NewMember::voter(long()))).is_err());
     assert!(block_on(node.add_member(NewMember::voter("host:1").replacing(n(9)))).is_err());
     assert!(block_on(node.promote_member(n(9))).is_err());
+    assert!(block_on(node.demote_member(n(9))).is_err());
     assert!(block_on(node.confirm_time(SystemTime::UNIX_EPOCH - BOUND)).is_err());
 }
 
@@ -127,6 +129,7 @@ fn call_status(node: &Node<Words>) {
     assert_eq!(node.key_delay(PrincipalId::default()), None);
     assert_eq!(node.set_metadata(Bytes::new()), Ok(()));
     node.register_metrics(&mut MetricsRegistry::default());
+    assert!(!node.metrics_text().is_empty());
     block_on(node.resign());
 }
 

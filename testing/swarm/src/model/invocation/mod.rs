@@ -223,8 +223,9 @@ impl Model {
     pub(super) fn runs_with_children(&self, parent: &Instance, machine: &'static str) -> Vec<u64> {
         let Invocations { open, latest, .. } = &parent.invocations;
         let all = open.iter().chain(latest.values()).copied();
-        all.filter(|number| self.runs[number].origin.invoke().work == Invoked::Machine(machine))
-            .collect()
+        // A run that a migration has given to an invocation of other work does not count.
+        let creates = |it: &Declaration| it.invoke().work == Invoked::Machine(machine);
+        all.filter(|it| creates(&self.runs[it].origin) && creates(&self.runs[it].current)).collect()
     }
 
     pub(super) fn ready_runs(&self) -> impl Iterator<Item = (&'static str, Work)> {

@@ -154,8 +154,8 @@ impl<S: StateMachine> NodeBuilder<S> {
     ///
     /// Once the cluster exists, a node with an empty data directory joins it through any listed
     /// member. It takes the place of the member that has its address, as after a lost disk or
-    /// [`Node::add_member`]; otherwise it is added, and votes once it has caught up. A node that is
-    /// not in the list can join only if the members were started with [`init`](Self::init).
+    /// [`Node::add_member`]; otherwise it is added, and votes once it has caught up. The cluster grows
+    /// only if its members were started with [`init`](Self::init).
     ///
     /// # Examples
     ///
@@ -209,8 +209,8 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// `false` it never guesses: it waits until it finds its cluster, or is contacted by it.
     ///
     /// Without this call, a new cluster forms whenever all [initial members](Self::peers) are
-    /// empty. That is safe only while there are no other members, so only listed nodes can then
-    /// join. A node with the token of a [restored or recovered](crate::recovery) cluster never
+    /// empty. That is safe only while there are no other members, so the cluster then refuses to
+    /// grow. A node with the token of a [restored or recovered](crate::recovery) cluster never
     /// forms a new one, whatever is passed here.
     ///
     /// # Examples

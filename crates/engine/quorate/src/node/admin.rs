@@ -143,8 +143,8 @@ impl<S> Node<S> {
     /// says that the outcome is unknown, check the membership before you retry. Adding a member again
     /// succeeds only with its id, its address and its role.
     ///
-    /// Fails with [`ClusterError::ImplicitInit`] if the address is not listed and this node was
-    /// started without [`NodeBuilder::init`](crate::NodeBuilder::init), which explains why.
+    /// Fails with [`ClusterError::ImplicitInit`] if this node is an initial member that was started
+    /// without [`NodeBuilder::init`](crate::NodeBuilder::init), which explains why.
     ///
     /// # Examples
     ///
@@ -172,7 +172,7 @@ impl<S> Node<S> {
     /// ```
     pub async fn add_member(&self, member: NewMember) -> Result<NodeId, ClusterError> {
         let NewMember { address, voter, id, replaces } = member;
-        self.check_growth(&address)?;
+        self.check_growth()?;
         let change = Change::Add { node: id, address, voter, replaces };
         self.admin_request_for_id(AdminRequest::Change(change)).await
     }
@@ -258,10 +258,9 @@ impl<S> Node<S> {
         self.admin_request(AdminRequest::RaiseLevel { level }).await.map(drop)
     }
 
-    /// Refuses a new member that this node would overlook if all listed nodes lost their disks.
-    pub(super) fn check_growth(&self, address: &str) -> Result<(), ClusterError> {
-        let is_listed = self.inner.listed_peers.iter().any(|listed| listed == address);
-        if self.inner.init_policy == InitPolicy::Implicit && !is_listed {
+    /// Refuses to grow if this node would overlook the new member after the loss of its disk.
+    pub(super) fn check_growth(&self) -> Result<(), ClusterError> {
+        if self.inner.init_policy == InitPolicy::Implicit {
             return Err(ClusterError::ImplicitInit);
         }
         Ok(())

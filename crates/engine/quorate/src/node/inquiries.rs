@@ -86,7 +86,7 @@ impl Node<()> {
             return Ok(member);
         }
         let added = async {
-            self.check_growth(&address)?;
+            self.check_growth()?;
             let change =
                 Change::Add { node: id, address: address.clone(), voter: true, replaces: None };
             self.admin_request_for_id(AdminRequest::Join { change, max_level }).await

@@ -98,8 +98,6 @@ pub(crate) struct Inner {
     pub(crate) counters: Arc<Counters>,
     pub(crate) bootstrap: Arc<SharedBootstrap>,
     pub(crate) init_policy: InitPolicy,
-    /// The addresses in the list of peers, except that of this node.
-    pub(crate) listed_peers: Vec<String>,
     /// The random id of the data directory.
     pub(crate) incarnation: u128,
     pub(crate) backups: BackupSource,

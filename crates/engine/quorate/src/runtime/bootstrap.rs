@@ -25,7 +25,7 @@ impl<S: StateMachine> Assembled<S> {
         let node = self.shutdown.node;
         tracing::info!(
             node = node.get(),
-            "the data directory is empty: this node belongs to no cluster yet"
+            "the data directory is empty: waiting for the cluster. A new one forms once all listed peers run and one is told to initialize it"
         );
         let cluster = self.find_cluster().await?;
         let Storage::Empty(dir, record) = self.storage else {

@@ -10,13 +10,16 @@
 //! An initial member continues with [`bootstrap`](super::bootstrap). A list with ids needs no survey
 //! here, because the id of a listed node does not depend on the cluster.
 
-use std::collections::BTreeMap;
-use std::net::TcpListener;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{SocketAddr, TcpListener};
+use std::time::Duration;
 
 use quorate_raft::level::Level;
 use quorate_raft::types::NodeId;
 use quorate_transport::{JoinRequest, bind_listener};
 use quorate_wal::{DataDir, LogError, NodeRecord, RealDisk};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 
 use crate::builder::{InitPolicy, Listen, NodeOptions, Peer};
 use crate::error::{ConfigError, StartError};
@@ -26,6 +29,8 @@ use crate::net::identity::{NodeIdentity, random_u128, token_hash};
 
 /// The address of a node that has no list of peers.
 const ANY_LOCAL_PORT: &str = "127.0.0.1:0";
+/// How long a name server may delay the comparison of two addresses.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Who a node is, and what its settings say about the others.
 pub(super) struct Identified {
@@ -74,6 +79,9 @@ pub(super) async fn identify(
                 seeds.survey().await.check(Some(stored.cluster))?;
             }
             return Ok((stored.node, false));
+        }
+        if listed_id.is_none() {
+            check_spelling(&address, &seeds.addresses).await?;
         }
         if let Some(listed) = listed_id
             && (has_ids || !seeds.survey().await.has_cluster())
@@ -128,6 +136,25 @@ fn check_listed_id(id: Option<NodeId>, listed: NodeId, address: &str) -> Result<
          the list of peers, which numbers its addresses from 1 unless it has ids"
     );
     Err(ConfigError::new("peers", message))
+}
+
+/// Refuses an address that is listed under another name, such as `localhost` for `127.0.0.1`. The
+/// node would join as a second member on the socket of the listed one.
+async fn check_spelling(address: &str, listed: &[String]) -> Result<(), ConfigError> {
+    let resolve = async |address: &str| -> BTreeSet<SocketAddr> {
+        let found = timeout(LOOKUP_TIMEOUT, lookup_host(address)).await.ok().and_then(Result::ok);
+        let (v4, v6): (BTreeSet<_>, _) = found.into_iter().flatten().partition(SocketAddr::is_ipv4);
+        if v4.is_empty() { v6 } else { v4 }
+    };
+    let own = resolve(address).await;
+    for other in listed {
+        if !own.is_empty() && resolve(other).await == own {
+            let message =
+                format!("{address} is listed as {other}: spell it as in the list of peers");
+            return Err(ConfigError::new("address", message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the socket for peers, and the address at which they reach it.

@@ -322,7 +322,6 @@ fn assemble<S: StateMachine>(
         counters: Arc::new(Counters::default()),
         bootstrap: Arc::clone(&bootstrap),
         init_policy,
-        listed_peers: seeds.addresses.clone(),
         incarnation,
         backups: BackupSource::new(
             disk.clone(),

@@ -88,10 +88,10 @@ pub enum ClusterError {
     /// The leader refused the request, and a retry would have the same result. Nothing was changed.
     #[error("{0}")]
     Refused(AdminRefusal),
-    /// A member cannot be added, because it is not in this node's list of peers. This node forms a
-    /// new cluster whenever all listed nodes are empty, and would then overlook the added one. Nothing was changed.
+    /// A member cannot be added, because this node forms a new cluster whenever all initial members
+    /// are empty, and would then overlook the added one. Nothing was changed.
     #[error(
-        "a cluster that initializes itself admits only the nodes in its list of peers: add the address to that list on all nodes, or start them with `NodeBuilder::init`"
+        "a cluster that initializes itself cannot grow: restart its members with `NodeBuilder::init(false)`"
     )]
     ImplicitInit,
     /// The leader did not respond in time. The outcome is unknown; check the cluster status before

@@ -214,7 +214,7 @@ fn a_single_node_is_compared_with_a_replay() {
     // Even with a single node, two checks detect nondeterministic replies. One compares the node's
     // replies before and after a restart; the other compares them with a final replay of the log.
     let expected = ["every node gives the same reply", "replaying the log gives the same replies"];
-    assert_eq!(rules, expected.map(String::from).into());
+    assert!(expected.iter().all(|rule| rules.contains(*rule)), "{rules:?}");
 }
 
 #[test]

@@ -210,8 +210,8 @@ impl Hello {
         }
         if self.to != node || caller == node {
             let text = format!(
-                "this is {node}, but {caller} expected {}: correct the address of {} in the configuration of {caller}, or the \
-                 ids if two nodes have the same one",
+                "this is {node}, but {caller} expected {}: correct the address of {} in the configuration of {caller}, the \
+                 order of its peers, or the ids if two nodes have the same one",
                 self.to, self.to
             );
             return Err(HandshakeRejection {

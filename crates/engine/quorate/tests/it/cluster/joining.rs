@@ -29,7 +29,7 @@ impl Host {
     }
 
     async fn start(&self, peers: &[&Host]) -> Node<Words> {
-        started(self.builder(peers)).await
+        started(self.builder(peers).init(true)).await
     }
 
     async fn wipe(&self, node: &Node<Words>) {
@@ -54,8 +54,7 @@ async fn write(node: &Node<Words>, word: &str) {
 async fn listed_nodes_form_a_cluster_and_another_joins_with_the_same_list() {
     let [a, b, c] = [(); 3].map(|()| Host::new());
     let list = [&a, &b];
-    let (second, first) =
-        (started(b.builder(&list).init(true)).await, started(a.builder(&list).init(true)).await);
+    let (second, first) = (b.start(&list).await, a.start(&list).await);
     write(&first, "kept").await;
     let third = c.start(&list).await;
     settled(&third, 3, true).await;
@@ -124,7 +123,7 @@ async fn node_that_has_guessed_its_id_wrongly_stops_and_joins_at_its_next_start(
 #[tokio::test]
 async fn learner_that_was_added_beforehand_stays_a_learner() {
     let [a, b] = [(); 2].map(|()| Host::new());
-    let first = started(a.builder(&[&a]).init(true)).await;
+    let first = a.start(&[&a]).await;
     bounded(first.add_member(NewMember::learner(&b.address).with_id(n(7)))).await.unwrap();
     assert!(refusal(b.builder(&[&a]).id(n(8))).await.contains("belongs to node 7"));
     let learner = b.start(&[&a]).await;
@@ -135,12 +134,15 @@ async fn learner_that_was_added_beforehand_stays_a_learner() {
 #[tokio::test]
 async fn refused_node_is_told_why_and_is_not_added() {
     let [a, b, c] = [(); 3].map(|()| Host::new());
-    let (first, _second) = (a.start(&[&a, &b]).await, b.start(&[&a, &b]).await);
+    let (first, _second) = (started(a.builder(&[&a, &b])).await, b.start(&[&a, &b]).await);
     write(&first, "kept").await;
     let joiner = || c.builder(&[&a]);
     assert!(refusal(joiner()).await.contains("NodeBuilder::init"));
     assert!(refusal(joiner().cluster_token("other")).await.contains("different cluster token"));
     assert!(refusal(joiner().address("0.0.0.0:0")).await.contains("cannot connect to 0.0.0.0"));
+    let alias =
+        joiner().listener(socket()).address("localhost:9").peers([&a.address, "127.0.0.1:9"]);
+    assert!(refusal(alias).await.contains("is listed as 127.0.0.1:9"));
     let impostor = joiner().address(&b.address).listener(socket());
     assert!(refusal(impostor).await.contains("belongs to node 2, which is running"));
     assert_eq!(first.members().len(), 2);
@@ -149,7 +151,7 @@ async fn refused_node_is_told_why_and_is_not_added() {
 #[tokio::test]
 async fn node_below_the_feature_level_of_the_cluster_is_refused() {
     let [a, b] = [(); 2].map(|()| Host::new());
-    let first = started(a.builder(&[&a]).init(true)).await;
+    let first = a.start(&[&a]).await;
     write(&first, "raised").await;
     let older = Node::builder(b.dir.path()).address(&b.address).peers([&a.address]);
     let refused = bounded(older.start(Counter::default())).await.unwrap_err();

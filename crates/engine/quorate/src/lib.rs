@@ -63,7 +63,7 @@
 //! - `certificates`: `tls::CertificateAuthority`, which issues certificates.
 //! - `prometheus` (default): `Node::metrics_text` and `Node::register_metrics`.
 //! - `serde` (default): the `Json` [`Codec`], `SerdeStateMachine`, and serde's traits for
-//!   [`NodeStatus`], [`Member`], [`MemberStatus`] and the ids.
+//!   [`NodeStatus`], [`Member`], [`status::MemberStatus`] and the ids.
 //! - `test-util`: the `testing` module.
 
 mod builder;

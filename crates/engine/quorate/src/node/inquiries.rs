@@ -91,22 +91,21 @@ impl Node<()> {
                 Change::Add { node: id, address: address.clone(), voter: true, replaces: None };
             self.admin_request_for_id(AdminRequest::Join { change, max_level }).await
         };
-        added.await.map_err(|error| match &error {
-            ClusterError::Refused(AdminRefusal::ChangeInProgress) => unavailable(error),
-            // The node has been added in the meantime, perhaps by its own earlier request.
-            ClusterError::Refused(AdminRefusal::AlreadyLearner(_)) => unavailable(error),
-            ClusterError::Refused(AdminRefusal::AddressUsed { by })
-                if self.members().iter().all(|member| {
-                    member.node != *by || member.address.as_ref() == Some(&address)
-                }) =>
-            {
-                unavailable(error)
-            }
-            ClusterError::Refused(_) | ClusterError::ImplicitInit => {
-                InquiryReply::Refused(error.to_string())
-            }
-            _ => unavailable(error),
+        added.await.map_err(|error| {
+            let is_final = error == ClusterError::ImplicitInit
+                || matches!(&error, ClusterError::Refused(why) if !self.is_transient(why, &address));
+            if is_final { InquiryReply::Refused(error.to_string()) } else { unavailable(error) }
         })
+    }
+
+    /// Whether the node at `address` should ask again. It may have been added in the meantime, even by
+    /// an earlier request of its own.
+    fn is_transient(&self, refusal: &AdminRefusal, address: &str) -> bool {
+        if let AdminRefusal::AddressUsed { by } = refusal {
+            let owner = self.members().into_iter().find(|member| member.node == *by);
+            return owner.is_none_or(|owner| owner.address.as_deref() == Some(address));
+        }
+        matches!(refusal, AdminRefusal::ChangeInProgress | AdminRefusal::AlreadyLearner(_))
     }
 
     /// Returns the member at `address`: one that was added beforehand, or has lost its disk. This

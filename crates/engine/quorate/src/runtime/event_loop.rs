@@ -546,7 +546,7 @@ impl EventLoop {
             members: Member::list(&self.replica.raft().membership(), &self.addresses),
             is_membership_committed: self.replica.raft().is_membership_committed(),
             replica,
-            snapshot_through: snapshot_through,
+            snapshot_through,
         }));
     }
 

@@ -124,7 +124,7 @@ impl RepairWorker {
         let hash = self.hash(pinned).map_err(|error| errors.push(error)).ok();
         let bytes = pinned.list().iter().map(|file| file.bytes).sum();
         let error = errors.first().map(ToString::to_string);
-        Verification { index: index, bytes, hash, error, ..Verification::default() }
+        Verification { index, bytes, hash, error, ..Verification::default() }
     }
 
     fn hash(&self, pinned: &dyn Pinned) -> io::Result<u64> {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_raft::bootstrap::ClusterRecord;
 use quorate_raft::types::{ClusterId, NodeId};
@@ -20,6 +20,8 @@ use crate::status::{PeerStatus, Published};
 const INQUIRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two attempts to join.
 const JOIN_INTERVAL: Duration = Duration::from_millis(200);
+/// The time between two warnings of a node that waits to join. The causes change too often to log each.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause between two searches for a cluster, or for the members that are not connected.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -113,7 +115,7 @@ impl Seeds {
         &self,
         request: &JoinRequest,
     ) -> Result<(NodeId, ClusterRecord), StartError> {
-        let mut reported = Vec::new();
+        let mut reported: Option<Instant> = None;
         loop {
             let survey = self.survey().await;
             survey.check(None)?;
@@ -140,9 +142,9 @@ impl Seeds {
             if let Some(reason) = refusal {
                 return Err(StartError::JoinRefused { reason });
             }
-            if failures != reported {
+            if reported.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                 tracing::warn!("waiting to join a cluster: {}", failures.join("; "));
-                reported = failures;
+                reported = Some(Instant::now());
             }
             sleep(JOIN_INTERVAL).await;
         }

@@ -21,7 +21,7 @@ use quorate_wal::{DataDir, LogError, NodeRecord, RealDisk};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use crate::builder::{InitPolicy, Listen, NodeOptions, Peer};
+use crate::builder::{Listen, NodeOptions, Peer};
 use crate::error::{ConfigError, StartError};
 use crate::net::address_book::is_dialable;
 use crate::net::discovery::Seeds;
@@ -41,7 +41,8 @@ pub(super) struct Identified {
     pub(super) configured: BTreeMap<NodeId, String>,
     /// The initial members, if this node is about to form a cluster with them.
     pub(super) initial: BTreeMap<NodeId, String>,
-    pub(super) init_policy: InitPolicy,
+    /// Whether the settings would make this node an initial member.
+    pub(super) is_listed: bool,
     pub(super) seeds: Seeds,
 }
 
@@ -110,8 +111,8 @@ pub(super) async fn identify(
     if !is_initial {
         initial.clear();
     }
-    let init_policy = options.init_policy(listed_id.is_some());
-    Ok((Identified { id, address, configured, initial, init_policy, seeds }, listener))
+    let is_listed = listed_id.is_some();
+    Ok((Identified { id, address, configured, initial, is_listed, seeds }, listener))
 }
 
 /// Returns the id that the builder, the certificate or the data directory names. They must agree.

@@ -238,7 +238,8 @@ fn assemble<S: StateMachine>(
     let identities = Arc::new(IdentityStore::new());
     let Opened { disk, storage, state, stored, bootstrap, incarnation } =
         storage::open(&options, &mut applier, &identified, supported, &identities)?;
-    let Identified { id, address, configured, initial, init_policy, seeds } = identified;
+    let Identified { id, address, configured, initial, is_listed, seeds } = identified;
+    let init_policy = options.init_policy(is_listed);
     let bootstrap = Arc::new(SharedBootstrap::new(bootstrap));
     let (inbox, events) = mpsc::channel(config.max_inbox_len);
     let (inquiries, received_inquiries) = mpsc::channel(1);

@@ -60,16 +60,25 @@ pub(super) fn open<S: StateMachine>(
         let state =
             StateDir(options.data_dir.clone()).open(applier, options.config.max_unsaved_bytes)?;
         let cluster = match &record.cluster {
-            // A node that has joined with its certificate may never have had the token.
-            Some(cluster) if cluster.id.has_token(token) => cluster.id,
-            Some(cluster) if !cluster.is_founder(node, record.incarnation) => cluster.id,
-            Some(cluster) => return Err(LogError::TokenMismatch { found: cluster.id }),
+            // Only a founder that could form a cluster again needs the token. Any other node may have
+            // joined with its certificate alone.
+            Some(cluster)
+                if identified.is_listed
+                    && cluster.is_founder(node, record.incarnation)
+                    && !cluster.id.has_token(token) =>
+            {
+                return Err(LogError::TokenMismatch { found: cluster.id });
+            }
+            Some(cluster) => cluster.id,
             None => {
                 let members = identified.initial.keys().copied().collect();
                 let incarnation = record.incarnation;
                 let mut bootstrap =
                     Bootstrap::new(BootstrapConfig { node, incarnation, token, members, random });
-                if matches!(identified.init_policy, InitPolicy::Implicit | InitPolicy::AtStart) {
+                if matches!(
+                    options.init_policy(identified.is_listed),
+                    InitPolicy::Implicit | InitPolicy::AtStart
+                ) {
                     bootstrap.request_init();
                 }
                 let Some(cluster) = bootstrap.decision() else {

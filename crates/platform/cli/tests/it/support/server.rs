@@ -76,6 +76,8 @@ impl Deref for Server {
 /// Removes the checkpoint that a node took when it stopped, so that it needs all of its log again.
 pub(crate) fn remove_checkpoint(data_dir: &str) {
     for folder in ["snapshot", "state"] {
-        std::fs::remove_dir_all(Path::new(data_dir).join(folder)).expect("the node has stopped");
+        let folder = Path::new(data_dir).join(folder);
+        std::fs::remove_dir_all(&folder).expect("the node has stopped");
+        std::fs::create_dir(&folder).expect("the data directory is writable");
     }
 }

@@ -222,10 +222,12 @@ impl Model {
 
     pub(super) fn runs_with_children(&self, parent: &Instance, machine: &'static str) -> Vec<u64> {
         let Invocations { open, latest, .. } = &parent.invocations;
-        let all = open.iter().chain(latest.values()).copied();
-        // A run that a migration has given to an invocation of other work does not count.
-        let creates = |it: &Declaration| it.invoke().work == Invoked::Machine(machine);
-        all.filter(|it| creates(&self.runs[it].origin) && creates(&self.runs[it].current)).collect()
+        // After a migration, a run counts only if the new version declares such children for it.
+        let creates = |invoke: &&Invoke| invoke.work == Invoked::Machine(machine);
+        let open = open.iter().filter(|it| creates(&self.runs[it].current.invoke()));
+        let latest =
+            parent.chart.invocations().filter(creates).filter_map(|it| latest.get(it.name));
+        open.chain(latest).copied().filter(|it| creates(&self.runs[it].origin.invoke())).collect()
     }
 
     pub(super) fn ready_runs(&self) -> impl Iterator<Item = (&'static str, Work)> {

@@ -76,8 +76,10 @@ pub(crate) fn vary_replica(config: &ReplicaConfig, run: &Limits, rng: &mut Rng) 
         ..*config
     };
     // A short queue drops most requests for chunks, and each loss costs a timeout. A snapshot of
-    // thousands of tiny chunks would then not arrive within the time for healing.
-    if run.chunk_bytes == MIN_CHUNK_BYTES {
+    // thousands of tiny chunks would then not arrive within the time for healing. Nor would
+    // one whose pin expires during each timeout, because its transfer would always start again.
+    let is_pin_short = varied.snapshot_pin_ticks <= 2 * varied.snapshot_retry_ticks;
+    if run.chunk_bytes == MIN_CHUNK_BYTES || is_pin_short {
         varied.max_snapshot_requests_len = config.max_snapshot_requests_len;
     }
     varied

@@ -60,7 +60,9 @@ fn list_and_watch_leaves_no_gap(clients: &[&'static str]) {
         client.connect(json!({ "endpoints": proxy.address }));
         let listed = ids(&client.call("list_and_watch", json!({ "machine": machine })).unwrap());
         assert!((0..JOBS).all(|id| listed.contains(&id.to_string())), "{listed:?}");
-        let added = added.lock().unwrap().clone();
+        let mut added = added.lock().unwrap().clone();
+        // If the client has retried the first page, that page has the instance of the first attempt.
+        added.retain(|id| !listed.contains(id));
         assert!(added.len() > 1, "the list has only one page");
         assert_eq!(next_ids(&client, added.len()), added);
     });

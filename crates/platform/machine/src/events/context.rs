@@ -118,13 +118,13 @@ impl Baseline {
     /// Returns for each field the data to append to the context snapshot, or `Null`. A field whose
     /// change from `previous` is not stored as an append is marked in `self.changed`.
     fn record_changes(&mut self, previous: &[Data], new: NewContext<'_>) -> Vec<Data> {
-        let is_within_quota = self.base.bytes < MAX_BASE_RATIO * field::bytes(new.values) as u64;
+        let can_extend_base = self.base.bytes < MAX_BASE_RATIO * field::bytes(new.values) as u64;
         let mut additions = vec![Data::Null; new.values.len()];
         for (index, (old, value)) in previous.iter().zip(new.values).enumerate() {
             if self.changed & (1 << index) != 0 || is_identical(old, value) {
                 continue;
             }
-            match addition(old, value).filter(|_| is_within_quota) {
+            match addition(old, value).filter(|_| can_extend_base) {
                 Some(addition) => additions[index] = addition,
                 None => self.changed |= 1 << index,
             }

@@ -116,8 +116,8 @@ impl Statistics {
         limits: &Limits,
     ) {
         self.transitions += 1;
-        let is_within_quota = self.edges < limits.max_edges;
-        let max_edges = if is_within_quota { limits.max_edges_per_machine } else { 0 };
+        let has_capacity = self.edges < limits.max_edges;
+        let max_edges = if has_capacity { limits.max_edges_per_machine } else { 0 };
         let is_new_edge = self.update(machine, |machine, series| {
             machine.count_traversal(traversal, max_edges, series)
         });

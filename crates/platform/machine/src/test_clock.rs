@@ -64,9 +64,6 @@ pub enum PendingWork {
         task: String,
         /// Whether a worker holds a lease on the task.
         is_leased: bool,
-        /// Whether the cluster has storage quota and disk space left. If not, a handler that
-        /// appends to a stream cannot finish.
-        is_within_quota: bool,
     },
 }
 
@@ -75,13 +72,9 @@ impl fmt::Display for PendingWork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             PendingWork::Background => f.write_str("timers and messages that are due"),
-            PendingWork::Task { machine, task, is_leased, is_within_quota } => {
+            PendingWork::Task { machine, task, is_leased } => {
                 let verb = if *is_leased { "finish" } else { "take" };
-                write!(f, "a worker to {verb} the task `{task}` of `{machine}`")?;
-                if *is_leased && !is_within_quota {
-                    f.write_str(" (appends wait, because the storage quota or a disk is full)")?;
-                }
-                Ok(())
+                write!(f, "a worker to {verb} the task `{task}` of `{machine}`")
             }
         }
     }

@@ -32,8 +32,7 @@ impl Registry {
         if self.next_work_ms().is_some_and(|at_ms| at_ms <= self.db.now_ms()) {
             return Some(PendingWork::Background);
         }
-        waits_for_tasks
-            .then(|| self.db.tasks.pending_work(&self.db.suspensions, self.db.is_within_quota()))?
+        waits_for_tasks.then(|| self.db.tasks.pending_work(&self.db.suspensions))?
     }
 
     /// Returns `log_entry`, with the test clock's time as its timestamp if a test clock is in use.

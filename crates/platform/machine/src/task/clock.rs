@@ -70,11 +70,7 @@ impl Tasks {
 
     /// Finds a queue with a task that is running or could start. Tasks that are blocked by a pause
     /// or a rate limit are ignored, because no worker could start them.
-    pub(crate) fn pending_work(
-        &self,
-        suspensions: &Suspensions,
-        is_within_quota: bool,
-    ) -> Option<PendingWork> {
+    pub(crate) fn pending_work(&self, suspensions: &Suspensions) -> Option<PendingWork> {
         let (_, queue) = self.all_queues().find(|(_, queue)| {
             let keys = queue.eligible_keys[Lane::Regular] + queue.eligible_keys[Lane::Suspects];
             let can_start = queue.capacity() > 0 && keys > 0;
@@ -84,7 +80,6 @@ impl Tasks {
             machine: queue.machine.to_string(),
             task: queue.name.to_string(),
             is_leased: queue.has_leases(),
-            is_within_quota,
         })
     }
 }

@@ -156,13 +156,3 @@ fn waiting_work_neither_slows_the_clock_nor_needs_it() {
     jobs.wait(0);
     assert_eq!(jobs.get("b").state, "Done");
 }
-
-#[test]
-fn the_clock_says_that_a_worker_may_be_waiting_for_room() {
-    let mut jobs = start_at(HOUR_MS, &queue(""));
-    jobs.add("a");
-    jobs.start();
-    exceed_quota(&mut jobs);
-    let pending = jobs.driver.registry.pending_work(true).unwrap().to_string();
-    assert!(pending.contains("appends wait"), "{pending}");
-}

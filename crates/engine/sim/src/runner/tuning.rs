@@ -69,17 +69,18 @@ pub(crate) fn vary_replica(config: &ReplicaConfig, run: &Limits, rng: &mut Rng) 
             config.snapshot_send_bytes_per_tick
         },
         max_snapshot_requests_len: draw_limit(rng, 4, config.max_snapshot_requests_len),
-        snapshot_pin_ticks: draw_limit(rng, 100, config.snapshot_pin_ticks),
+        // The pin must outlast a retry, even one on a slow clock. Otherwise a long transfer would
+        // always lose its snapshot, and start again.
+        snapshot_pin_ticks: draw_limit(rng, 400, config.snapshot_pin_ticks)
+            .max(4 * config.snapshot_retry_ticks),
         // No peer can catch up unless this holds what repeating timers write during one transfer.
         max_snapshot_pin_log_bytes: draw_limit(rng, 4_000, config.max_snapshot_pin_log_bytes)
             .max(2_000),
         ..*config
     };
     // A short queue drops most requests for chunks, and each loss costs a timeout. A snapshot of
-    // thousands of tiny chunks would then not arrive within the time for healing. Nor would
-    // one whose pin expires during each timeout, because its transfer would always start again.
-    let is_pin_short = varied.snapshot_pin_ticks <= 2 * varied.snapshot_retry_ticks;
-    if run.chunk_bytes == MIN_CHUNK_BYTES || is_pin_short {
+    // thousands of tiny chunks would then not arrive within the time for healing.
+    if run.chunk_bytes == MIN_CHUNK_BYTES {
         varied.max_snapshot_requests_len = config.max_snapshot_requests_len;
     }
     varied

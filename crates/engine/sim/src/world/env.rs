@@ -187,6 +187,12 @@ impl Env {
         Some(event)
     }
 
+    /// Whether a message between nodes that was sent by `time_us` has yet to arrive.
+    pub(crate) fn has_messages_sent_by(&self, time_us: u64) -> bool {
+        let mut events = self.events.iter().flatten().map(|waiting| &waiting.event);
+        events.any(|event| matches!(event, Event::Deliver { sent_us, .. } if *sent_us <= time_us))
+    }
+
     /// Whether faults may still happen.
     pub fn is_faulty(&self) -> bool {
         self.faulty

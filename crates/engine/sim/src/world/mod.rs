@@ -283,6 +283,10 @@ impl World {
 
     /// Checks that the leadership of the healed cluster is stable: the leader changes at most once.
     fn check_calm(&mut self) -> Result<(), Violation> {
+        // Wait for the messages that faults have delayed, because each can start an election.
+        while self.env.has_messages_sent_by(self.env.profile.faulty_us) {
+            self.advance()?;
+        }
         self.advance_for(SETTLE_US)?;
         let before = self.env.checks.leaders();
         self.advance_for(CALM_US)?;

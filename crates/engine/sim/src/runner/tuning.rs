@@ -8,7 +8,7 @@ use quorate_replica::config::ReplicaConfig;
 use quorate_store::{LsmStore, LsmTuning};
 
 use crate::rng::Rng;
-use crate::runner::profile::{Limits, MIN_CHUNK_BYTES, Profile};
+use crate::runner::profile::{Limits, Profile};
 use crate::world::event::ProcessId;
 
 /// Draws a limit: 1 in an eighth of the cases, a number up to `few` in another eighth, and
@@ -51,8 +51,11 @@ pub(crate) fn limits_of(pid: ProcessId, profile: &Profile) -> Limits {
 }
 
 /// Varies the settings of the replica that [`Limits`] does not have.
-pub(crate) fn vary_replica(config: &ReplicaConfig, run: &Limits, rng: &mut Rng) -> ReplicaConfig {
-    let mut varied = ReplicaConfig {
+///
+/// `max_snapshot_requests_len` is left alone. A queue shorter than the peers' windows drops most
+/// requests for chunks, each loss costs a timeout, and no transfer keeps up with the log.
+pub(crate) fn vary_replica(config: &ReplicaConfig, rng: &mut Rng) -> ReplicaConfig {
+    ReplicaConfig {
         checkpoint_interval_ticks: draw_limit(rng, 200, config.checkpoint_interval_ticks),
         max_pending_len: draw_limit(rng, 4, config.max_pending_len),
         max_forward_bytes: draw_limit(rng, 1_000, config.max_forward_bytes),
@@ -68,7 +71,6 @@ pub(crate) fn vary_replica(config: &ReplicaConfig, run: &Limits, rng: &mut Rng) 
         } else {
             config.snapshot_send_bytes_per_tick
         },
-        max_snapshot_requests_len: draw_limit(rng, 4, config.max_snapshot_requests_len),
         // The pin must outlast a retry, even one on a slow clock. Otherwise a long transfer would
         // always lose its snapshot, and start again.
         snapshot_pin_ticks: draw_limit(rng, 400, config.snapshot_pin_ticks)
@@ -77,13 +79,7 @@ pub(crate) fn vary_replica(config: &ReplicaConfig, run: &Limits, rng: &mut Rng) 
         max_snapshot_pin_log_bytes: draw_limit(rng, 4_000, config.max_snapshot_pin_log_bytes)
             .max(2_000),
         ..*config
-    };
-    // A short queue drops most requests for chunks, and each loss costs a timeout. A snapshot of
-    // thousands of tiny chunks would then not arrive within the time for healing.
-    if run.chunk_bytes == MIN_CHUNK_BYTES {
-        varied.max_snapshot_requests_len = config.max_snapshot_requests_len;
     }
-    varied
 }
 
 /// Draws the sizes and thresholds of a [`Table`](quorate_store::Table).

@@ -10,10 +10,11 @@ use std::path::Path;
 use anyhow::Result;
 
 /// The layered modules, each as the sources of its crate and its path below the crate root.
-const LAYERED: [(&str, &[&str]); 3] = [
+const LAYERED: [(&str, &[&str]); 4] = [
     ("crates/platform/definition/src", &[]),
     ("crates/platform/definition/src", &["check"]),
     (MACHINE, &[]),
+    ("crates/platform/server/src", &[]),
 ];
 const MACHINE: &str = "crates/platform/machine/src";
 
@@ -43,7 +44,7 @@ fn check_children(root: &Path, sources: &str, parent: &[&str]) -> Result<Vec<Str
             continue;
         }
         let file = path.strip_prefix(&crate_dir)?.to_string_lossy().replace('\\', "/");
-        if path != table_path && !file.ends_with("/tests.rs") {
+        if path != table_path && !module_of(&file).contains(&"tests") {
             let source = fs::read_to_string(&path)?;
             for problem in violations(&layers, parent, &file, &source) {
                 problems.push(format!("{sources}/{file}: {problem} in {table_name}"));

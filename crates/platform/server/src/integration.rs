@@ -3,35 +3,29 @@
 //! A program passes those that it has to [`Server::start_on`](crate::Server::start_on), as
 //! [`Integrations`]. The other items of this module are for those crates.
 
-use std::error::Error;
 use std::sync::Arc;
 
 use object_store::ObjectStore;
 use url::Url;
 
 pub use crate::auth::oidc::{
-    DISCOVERY_PATH, IdentityProvider, TokenRequest, VerifiedToken, exchange_failed,
-    keys_unavailable, secure_url, token_refused,
+    ConnectToProvider, IdentityProvider, TokenRequest, VerifiedToken, exchange_failed,
+    keys_unavailable, token_refused,
 };
-use crate::backup::Location;
-use crate::config::{ConfigError, OidcSettings, ServerConfig};
+pub use crate::config::missing;
+pub use crate::config::oidc::{DISCOVERY_PATH, secure_url};
+use crate::config::{ConfigError, Location, ServerConfig};
 pub use crate::error::ApiError;
-pub use crate::net::url::{Route, parse_http_url, root_cause};
+pub use crate::outbound::{Route, parse_http_url, root_cause};
 pub use crate::telemetry::{
-    ProposalContext, SPANS_DROPPED, SpanLayer, TraceExport, TraceExporter, otel_variable,
+    ConnectToCollector, ProposalContext, SPANS_DROPPED, SpanLayer, TraceExport, TraceExporter,
+    otel_variable,
 };
 
 /// Connects to the bucket that an `s3://`, `gs://` or `az://` URL names. The store repeats a failed
 /// request up to `max_retries` times.
 pub type ConnectToBucket =
     fn(url: &Url, max_retries: usize) -> object_store::Result<Arc<dyn ObjectStore>>;
-
-/// Creates the client of the OpenID provider `issuer`.
-pub type ConnectToProvider = fn(issuer: &str, settings: &OidcSettings) -> Arc<dyn IdentityProvider>;
-
-/// Sets up the export of traces to the collector at `url`.
-pub type ConnectToCollector =
-    fn(url: &str, config: &ServerConfig) -> Result<TraceExport, Box<dyn Error + Send + Sync>>;
 
 /// The integrations that a program includes. By default, it has none.
 #[derive(Copy, Clone, Debug, Default)]
@@ -62,13 +56,4 @@ impl Integrations {
         }
         Ok(())
     }
-}
-
-/// Returns the message for an integration that is not compiled in. `feature` is its Cargo feature
-/// in `quorate-cli`.
-pub fn missing(feature: &str) -> String {
-    format!(
-        "this build lacks the integration `{feature}`; install a package, or build with the default \
-         features: `cargo build -p quorate-cli`"
-    )
 }

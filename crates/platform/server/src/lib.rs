@@ -23,27 +23,33 @@
 //! Every request takes the same path:
 //!
 //! ```text
-//! net/ → middleware/ → http/ → service/ → quorate::Node
+//! accept → middleware → http → service → quorate::Node
 //! ```
 //!
-//! - `net/`: connections, and fair shares of the resources that clients use
-//! - `middleware/`: tracing, the memory budget, the Host check, authentication, deadlines and body
-//!   limits
-//! - `http/`: the handlers, which only convert types
-//! - `service/`: one typed function for each operation, with its authorization check
-//! - `auth/`: principals and the audit log
-//! - `feed/`: readers of the change feed
-//! - `backup/`: continuous backups, backup files, and restores from them
-//! - `query.rs`: runs reads that may touch the disk, off the thread that applies commands
-//! - `config/`, `telemetry/`: settings; logs, metrics and traces
-//! - `integration.rs`: what cloud storage, single sign-on and trace export plug into
-//! - `server.rs`: startup and shutdown
-//! - `panic_advice.rs`: what the log tells an operator after a panic
+//! Each module uses only those in the rows above it. `cargo xtask tidy` enforces this table.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `clock`, `erased`, `error`, `outbound` | the wall clock, type erasure, errors, and the URLs that the server calls |
+//! | `panic_advice`, `supervisor` | what the log says after a panic; the background tasks |
+//! | `config` | settings |
+//! | `net`, `telemetry` | connections and fair shares of resources; logs, metrics and traces |
+//! | `auth`, `query` | principals and the audit log; reads that may touch the disk |
+//! | `integration` | what cloud storage, single sign-on and trace export plug into |
+//! | `backup`, `feed` | backups and restores; readers of the change feed |
+//! | `service` | one typed function for each operation, with its authorization check |
+//! | `http` | the handlers, which only convert types |
+//! | `middleware` | tracing, the memory budget, the Host check, authentication and deadlines |
+//! | `accept` | the accept loop, TLS, and the lifetime of a connection |
+//! | `server` | startup and shutdown |
+//! | `test_util` | a cluster for tests |
 //!
 //! The server decides nothing about commands; the replicated `Registry` does.
 
+mod accept;
 mod auth;
 mod backup;
+mod clock;
 mod config;
 mod erased;
 mod error;
@@ -52,10 +58,12 @@ mod http;
 pub mod integration;
 mod middleware;
 mod net;
+mod outbound;
 mod panic_advice;
 mod query;
 mod server;
 mod service;
+mod supervisor;
 mod telemetry;
 #[cfg(feature = "test-util")]
 mod test_util;

@@ -17,15 +17,13 @@ use quorate_tls::Tls;
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
+use crate::accept::Acceptor;
 use crate::auth::observed_registry;
-use crate::backup;
 use crate::config::{ConfigError, EMBEDDED_MEMORY_BYTES, ServerConfig};
 use crate::integration::Integrations;
 use crate::middleware::{AllowedHosts, App};
-use crate::net::accept::Acceptor;
 use crate::net::connection_limit::connection_capacity;
 use crate::service::{ApplyTime, Service, TaskObserver};
-use crate::telemetry::export_proposal_traces;
 
 /// How many connections of clients in this process can wait to be accepted before `send` waits.
 const IN_PROCESS_BACKLOG: usize = 128;
@@ -196,19 +194,21 @@ pub(crate) fn start(
 
         let service =
             Service::start(node, principals, apply_time, task_observer, &config, integrations);
-        spawn_background_tasks(&service, &config, tls.as_ref());
+        spawn_monitors(&service, tls.is_some());
         let acceptor =
             |hosts| Acceptor::new(service.clone(), App::new(&service, hosts), tls.clone());
         let connections = TaskTracker::new();
         let id = service.node.id().get();
         if let Some((listener, max_connections)) = api {
             let acceptor = acceptor(AllowedHosts::new(&config));
-            connections.spawn(acceptor.run(listener, max_connections, connections.clone()));
+            let accept = acceptor.run(listener, max_connections, connections.clone());
+            service.supervisor.spawn_through_shutdown("accept", connections.track_future(accept));
         }
         let (sender, pipes) = mpsc::channel(IN_PROCESS_BACKLOG);
         let endpoint = Endpoint::in_process(id, sender);
         let acceptor = acceptor(AllowedHosts::new(&config).with(endpoint.authority()));
-        connections.spawn(acceptor.run_in_process(pipes, connections.clone()));
+        let accept = acceptor.run_in_process(pipes, connections.clone());
+        service.supervisor.spawn_through_shutdown("accept", connections.track_future(accept));
         let client = Client::new(client_config(vec![endpoint])).expect("it has an endpoint");
         let api = api_address.map(tracing::field::display);
         tracing::info!(node = id, api, peer = %peer_address, "server started");
@@ -256,9 +256,14 @@ impl RunningServer {
         &self.service.node
     }
 
-    /// Waits until the node has stopped or failed, and returns the reason.
+    /// Waits until the node has stopped or failed, or a background task of the server has panicked.
+    /// Returns the reason.
     pub async fn failed(&self) -> NodeError {
-        self.node().stopped().await.err().unwrap_or(NodeError::Stopped)
+        tokio::select! {
+            biased;
+            stopped = self.node().stopped() => stopped.err().unwrap_or(NodeError::Stopped),
+            failure = self.service.supervisor.failed() => failure,
+        }
     }
 
     /// Announces a shutdown, and gives load balancers `timeouts.drain` to notice it. From now on
@@ -281,7 +286,7 @@ impl RunningServer {
     /// 3. Open requests finish, for at most `timeouts.shutdown`.
     /// 4. The node takes a checkpoint, for at most as long again, and stops.
     pub async fn shutdown(self) {
-        self.service.stopping.cancel();
+        self.service.supervisor.stopping.cancel();
         self.node().resign().await;
         self.shutdown_with_all().await;
     }
@@ -289,7 +294,7 @@ impl RunningServer {
     /// Like [`RunningServer::shutdown`], but without transferring the leadership. Use it when the
     /// whole cluster is stopping.
     pub async fn shutdown_with_all(self) {
-        self.service.stopping.cancel();
+        self.service.supervisor.stopping.cancel();
         self.connections.close();
         if tokio::time::timeout(self.service.timeouts.shutdown, self.connections.wait())
             .await
@@ -318,7 +323,7 @@ impl std::fmt::Debug for RunningServer {
 
 impl Drop for RunningServer {
     fn drop(&mut self) {
-        self.service.stopping.cancel();
+        self.service.supervisor.stopping.cancel();
     }
 }
 
@@ -359,25 +364,22 @@ fn node_builder(
     builder
 }
 
-fn spawn_background_tasks(service: &Service, config: &ServerConfig, tls: Option<&Tls>) {
-    tokio::spawn(export_proposal_traces(service.node.traces()));
-    if let Some(url) = &config.backup.url {
-        // The settings have been validated, so every name parses.
-        let skipped = config.node.skip.iter().filter_map(|name| name.parse().ok()).collect();
-        service.spawn(backup::run(service.clone(), url.clone(), config.backup.clone(), skipped));
-    }
+/// Starts the tasks that only watch the server. Those that serve requests belong to the service.
+fn spawn_monitors(service: &Service, has_tls: bool) {
     let handle = service.clone();
-    if tls.is_some() {
-        service.spawn(async move { handle.auth.warn_if_unrestricted().await });
-    } else {
-        service.spawn(async move { handle.auth.warn_if_tokens_are_ignored().await });
-    }
+    service.supervisor.spawn("access warnings", async move {
+        if has_tls {
+            handle.auth.warn_if_unrestricted().await;
+        } else {
+            handle.auth.warn_if_tokens_are_ignored().await;
+        }
+    });
     let handle = service.clone();
-    service.spawn(async move {
+    service.supervisor.spawn("node monitor", async move {
         if let Err(cause) = handle.node.stopped().await {
             tracing::error!(%cause, "the node has failed, so the server is stopping");
         }
-        handle.stopping.cancel();
+        handle.supervisor.stopping.cancel();
     });
 }
 

@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_client::{Client, ClientConfig};
 use tempfile::TempDir;
 
-use crate::{Integrations, Listeners, MemberSettings, RunningServer, Server, ServerConfig};
+use crate::config::{MemberSettings, ServerConfig};
+use crate::integration::Integrations;
+use crate::server::{Listeners, RunningServer, Server};
 
 /// Generous, because tests run on busy hosts.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -152,7 +154,7 @@ impl Drop for Servers {
     /// runtime for that, so this may block it.
     fn drop(&mut self) {
         for server in self.running.drain(..) {
-            server.service.stopping.cancel();
+            server.service.supervisor.stopping.cancel();
             let _ = futures_executor::block_on(tokio::task::unconstrained(
                 server.node().shutdown_now(),
             ));

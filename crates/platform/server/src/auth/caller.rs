@@ -13,8 +13,8 @@ use quorate_api::header::{MAX_ACTOR_BYTES, MAX_KEY_BYTES};
 use quorate_api::problem::ProblemCode;
 use quorate_machine::Hash;
 
+use crate::clock::now_ms;
 use crate::error::{ApiError, Result};
-use crate::service::now_ms;
 
 /// An authenticated principal.
 #[derive(Clone, Debug)]

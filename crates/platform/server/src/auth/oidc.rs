@@ -18,30 +18,13 @@ use url::Url;
 
 use super::Caller;
 use crate::config::OidcSettings;
+use crate::config::oidc::{parse_parameters, parse_role};
 use crate::error::{ApiError, Result};
-use crate::integration::ConnectToProvider;
 use crate::net::quota::{ClientId, FairSemaphore};
-use crate::net::url::Route;
 
-/// Where an issuer describes itself (OpenID Connect Discovery 1.0, section 4).
-pub const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
-/// These limits keep a person's actor within `MAX_ACTOR_BYTES`.
-const MAX_ISSUER_BYTES: usize = 120;
+/// With the limit on the issuer, these keep a person's actor within `MAX_ACTOR_BYTES`.
 const MAX_SUBJECT_BYTES: usize = 63;
 const MAX_DISPLAY_NAME_BYTES: usize = 60;
-/// The parameters that the flow depends on, or that a browser must not see.
-const RESERVED_PARAMETERS: [&str; 10] = [
-    "client_id",
-    "client_secret",
-    "code_challenge",
-    "code_challenge_method",
-    "nonce",
-    "redirect_uri",
-    "response_mode",
-    "response_type",
-    "scope",
-    "state",
-];
 /// Anyone can ask for an exchange, and the provider must not suffer from that.
 const MAX_CONCURRENT_EXCHANGES: usize = 16;
 /// An exchange that does not succeed keeps its turn this long, which limits the rate of junk.
@@ -51,6 +34,9 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// RFC 7636, section 4.1.
 const VERIFIER_BYTES: RangeInclusive<usize> = 43..=128;
+
+/// Creates the client of the OpenID provider `issuer`.
+pub type ConnectToProvider = fn(issuer: &str, settings: &OidcSettings) -> Arc<dyn IdentityProvider>;
 
 /// The client of an OpenID provider.
 #[async_trait]
@@ -267,63 +253,6 @@ pub fn exchange_failed(cause: &str) -> ApiError {
         .with_applied(WasApplied::Unknown)
 }
 
-/// Parses a URL of the provider. Without TLS, others could change the keys or read the secret.
-///
-/// # Errors
-/// Returns the reason if the URL is invalid, or has no TLS although it leaves this host.
-pub fn secure_url(text: &str) -> Result<Url, String> {
-    let url = Url::parse(text).map_err(|error| format!("{text:?} is not a URL: {error}"))?;
-    if url.scheme() == "https" || (url.scheme() == "http" && Route::to(&url) == Route::Loopback) {
-        return Ok(url);
-    }
-    Err(format!("{text:?} must start with https://"))
-}
-
-/// Checks the setting `oidc.issuer`.
-pub(crate) fn check_issuer(issuer: &str) -> Result<(), String> {
-    secure_url(issuer)?;
-    if issuer.ends_with(DISCOVERY_PATH) {
-        return Err(format!("is the URL of the discovery document; remove `{DISCOVERY_PATH}`"));
-    }
-    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !b"?#".contains(&byte);
-    if issuer.len() > MAX_ISSUER_BYTES || !issuer.bytes().all(is_allowed) {
-        return Err(format!("must have at most {MAX_ISSUER_BYTES} characters, and no `?` or `#`"));
-    }
-    Ok(())
-}
-
-/// Parses an item of the setting `oidc.roles`. The name of a group may have a `=`, as in LDAP.
-pub(crate) fn parse_role(text: &str) -> Result<(String, Grant), String> {
-    let parts = text.rsplit_once('=').filter(|(group, _)| !group.is_empty());
-    let (group, role) = parts.ok_or_else(|| format!("expected GROUP=ROLE, found {text:?}"))?;
-    // In an LDAP name, each part between unescaped commas has exactly one `=`.
-    let name = group.replace(r"\\", "").replace(r"\,", "").replace(r"\=", "");
-    let is_ldap_name = name.split(',').all(|part| part.matches('=').count() == 1);
-    if name.contains('=') && name.contains(',') && !is_ldap_name {
-        return Err(format!(
-            "{text:?} would give the role {role:?} to the group {group:?}; add =ROLE after an LDAP \
-             name, and make each GROUP=ROLE an item of its own"
-        ));
-    }
-    Ok((group.to_owned(), role.parse::<Grant>().map_err(|error| error.to_string())?))
-}
-
-/// Parses the setting `oidc.authorization_parameters`.
-pub(crate) fn parse_parameters(items: &[String]) -> Result<BTreeMap<String, String>, String> {
-    let mut parameters = BTreeMap::new();
-    for item in items {
-        let parts = item.split_once('=').filter(|(name, _)| !name.is_empty());
-        let (name, value) = parts.ok_or_else(|| format!("expected NAME=VALUE, found {item:?}"))?;
-        if RESERVED_PARAMETERS.contains(&name) {
-            return Err(format!("Quorate takes care of `{name}` itself; remove it"));
-        }
-        if parameters.insert(name.to_owned(), value.to_owned()).is_some() {
-            return Err(format!("has `{name}` twice; keep one of them"));
-        }
-    }
-    Ok(parameters)
-}
-
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
@@ -335,6 +264,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::config::oidc::MAX_ISSUER_BYTES;
 
     const SHARE: usize = MAX_CONCURRENT_EXCHANGES / 2;
 
@@ -449,20 +379,6 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_role_and_two_mappings_in_one_item_are_refused() {
-        for text in [
-            "cn=platform,dc=example,dc=com",
-            "eng=reader,ops=operator",
-            "cn=a,dc=com=reader,cn=b,dc=com=operator",
-        ] {
-            assert!(super::parse_role(text).unwrap_err().contains("add =ROLE"), "{text}");
-        }
-        for group in ["cn=platform,dc=com", r"cn=Sales\, Asia,dc=com", "Sales, Asia", "YQ=="] {
-            assert_eq!(super::parse_role(&format!("{group}=reader")).unwrap().0, group);
-        }
-    }
-
-    #[test]
     fn a_person_cannot_pass_for_a_node_or_another_principal() {
         let claims = json!({ "sub": "node 1", "email": "alice for bob (x)" });
         let person = provider("https://id.example", "groups").person(&claims).unwrap();
@@ -477,15 +393,5 @@ mod tests {
         let claims = json!({ "sub": "s".repeat(255), "email": "é".repeat(100) });
         let person = provider(&issuer, "groups").person(&claims).unwrap();
         assert!(person.actor(Some("bob")).unwrap().len() <= MAX_ACTOR_BYTES);
-    }
-
-    #[test]
-    fn an_issuer_needs_tls_unless_it_is_on_this_host() {
-        for issuer in ["https://id.example/realm/", "http://127.0.0.1:9", "http://localhost"] {
-            assert_eq!(check_issuer(issuer), Ok(()), "{issuer}");
-        }
-        for issuer in ["http://id.example", "id.example", "https://a#b", "https://a/b c"] {
-            assert!(check_issuer(issuer).is_err(), "{issuer}");
-        }
     }
 }

@@ -22,10 +22,9 @@ mod tests;
 mod upload;
 mod verify;
 
-pub(crate) use self::archive::Location;
 pub use self::archive::{Archive, ArchiveSummary, RestorableRange};
 pub use self::error::ArchiveError;
-pub(crate) use self::node::{BackupFile, run};
+pub(crate) use self::node::{BackupFile, ContinuousBackup};
 pub use self::restore::{RestorePoint, Restored};
 pub use self::verify::BaseSummary;
 use crate::erased::run_blocking;

@@ -2,7 +2,6 @@
 //! have to upload. Any node serves backup files.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,18 +14,18 @@ use quorate::{Backup, ClusterId, Index, Node, NodeStatus, Term};
 use quorate_api::feed::Position;
 use quorate_api::storage::BackupStatus;
 use quorate_machine::{Command, Purge, Registry};
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::mpsc;
-use tokio::task::block_in_place;
+use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::archive::in_time;
 use super::archive::names::PartName;
 use super::file::FileWriter;
 use super::upload::{self, Checkpoint, Present, Source, publish_error};
-use super::{Archive, ArchiveError, Location, Result, blocking};
-use crate::config::BackupSettings;
-use crate::service::{Service, published_backup};
+use super::{Archive, ArchiveError, Result, blocking};
+use crate::config::{BackupSettings, Location};
+use crate::integration::ConnectToBucket;
+use crate::telemetry::Telemetry;
 
 /// About how much of the log goes into one object.
 const SEGMENT_BYTES: usize = 2 << 20;
@@ -38,81 +37,83 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the leader repeats a request that the store has refused, before it gives up the round.
 const RETRIES: usize = 2;
 
-/// Runs on every node that has a `backup.url`.
-pub(crate) async fn run(
-    service: Service,
-    url: String,
-    settings: BackupSettings,
-    skipped: Vec<SkippedEntry>,
-) {
-    let node = &service.node;
-    let upload = |term| {
-        keep_uploading(&service, Leader { node, term, url: &url, skipped: &skipped }, &settings)
-    };
-    let keep_following = async {
-        while node.wait(|status| !status.is_leader()).await.is_ok() {
-            follow(&service).await;
-            sleep(settings.interval).await;
+/// The continuous backup of a node that has a `backup.url`.
+pub(crate) struct ContinuousBackup {
+    pub(crate) node: Node<Registry>,
+    pub(crate) url: String,
+    pub(crate) settings: BackupSettings,
+    pub(crate) skipped: Vec<SkippedEntry>,
+    pub(crate) cloud_storage: Option<ConnectToBucket>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    /// The state of the backup, as far as this node knows.
+    pub(crate) status: watch::Sender<Option<BackupStatus>>,
+    /// Reads the state of the backup from the status of another member.
+    pub(crate) published_by: fn(&NodeStatus) -> Option<BackupStatus>,
+}
+
+impl ContinuousBackup {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self) {
+        let ContinuousBackup { node, url, skipped, .. } = &self;
+        let upload = |term| self.keep_uploading(Leader { node, term, url, skipped });
+        let keep_following = async {
+            while node.wait(|status| !status.is_leader()).await.is_ok() {
+                self.follow().await;
+                sleep(self.settings.interval).await;
+            }
+        };
+        tokio::select! {
+            _stopped = node.while_leader(upload) => {}
+            () = keep_following => {}
         }
-    };
-    tokio::select! {
-        _stopped = node.while_leader(upload) => {}
-        () = keep_following => {}
     }
-}
 
-async fn keep_uploading(
-    service: &Service,
-    source: Leader<'_>,
-    settings: &BackupSettings,
-) -> Infallible {
-    loop {
-        let Err(error) = lead(service, &source, settings).await;
-        publish_error(&service.backup, &error);
-        // Looking at a fork again takes a whole listing, and only an operator ends one.
-        let is_forked = matches!(error, ArchiveError::Forked { .. });
-        sleep(if is_forked { settings.check_interval } else { settings.interval }).await;
+    async fn keep_uploading(&self, source: Leader<'_>) -> Infallible {
+        let BackupSettings { interval, check_interval, .. } = self.settings;
+        loop {
+            let Err(error) = self.lead(&source).await;
+            publish_error(&self.status, &error);
+            // Looking at a fork again takes a whole listing, and only an operator ends one.
+            let is_forked = matches!(error, ArchiveError::Forked { .. });
+            sleep(if is_forked { check_interval } else { interval }).await;
+        }
     }
-}
 
-/// Copies the status of the backup from the leader, and keeps the entries that are not uploaded.
-async fn follow(service: &Service) {
-    let members = service.node.cluster_status(STATUS_TIMEOUT).await;
-    // If this node has been elected meanwhile, its own upload has the newer status.
-    if service.node.inspect(NodeStatus::is_leader) {
-        return;
+    /// Copies the status of the backup from the leader, and keeps the entries that are not uploaded.
+    async fn follow(&self) {
+        let members = self.node.cluster_status(STATUS_TIMEOUT).await;
+        // If this node has been elected meanwhile, its own upload has the newer status.
+        if self.node.inspect(NodeStatus::is_leader) {
+            return;
+        }
+        let mut statuses = members.iter().filter_map(|member| member.status.as_ref().ok());
+        let Some(leader) = statuses.find(|status| status.is_leader()) else { return };
+        self.telemetry.set_log_time_offset(leader.log_time_offset_ms);
+        let status = (self.published_by)(leader).unwrap_or_else(|| BackupStatus {
+            error: Some(format!("the leader, node {}, has no backup.url", leader.node.get())),
+            ..self.status.borrow().clone().unwrap_or_default()
+        });
+        if let Some(index) = status.archived_index {
+            self.node.retain_log(Some(Index(index))).await;
+        }
+        self.status.send_replace(Some(status));
     }
-    let mut statuses = members.iter().filter_map(|member| member.status.as_ref().ok());
-    let Some(leader) = statuses.find(|status| status.is_leader()) else { return };
-    service.telemetry.set_log_time_offset(leader.log_time_offset_ms);
-    let status = published_backup(leader).unwrap_or_else(|| BackupStatus {
-        error: Some(format!("the leader, node {}, has no backup.url", leader.node.get())),
-        ..service.backup.borrow().clone().unwrap_or_default()
-    });
-    if let Some(index) = status.archived_index {
-        service.node.retain_log(Some(Index(index))).await;
-    }
-    service.backup.send_replace(Some(status));
-}
 
-async fn lead(
-    service: &Service,
-    source: &Leader<'_>,
-    settings: &BackupSettings,
-) -> Result<Infallible> {
-    let location = Location::parse(source.url)?;
-    if !source.present().await?.knows_location {
-        location.create()?;
-    } else if location.is_absent() {
-        return Err(ArchiveError::Vanished);
+    async fn lead(&self, source: &Leader<'_>) -> Result<Infallible> {
+        let location = Location::parse(source.url)?;
+        let is_known = source.present().await?.knows_location;
+        let cloud_storage = self.cloud_storage;
+        let connect = blocking(move || {
+            if !is_known {
+                location.create()?;
+            } else if location.is_absent() {
+                return Err(ArchiveError::Vanished);
+            }
+            location.connect(cloud_storage, RETRIES)
+        });
+        let archive = Archive::new(in_time(0, connect).await??);
+        Box::pin(upload::lead(source, archive, &self.settings, &self.status)).await
     }
-    let archive = Archive::new(location.connect(service.cloud_storage, RETRIES)?);
-    let mut upload = Box::pin(upload::lead(source, archive, settings, &service.backup));
-    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
-        return upload.await;
-    }
-    // A check parses and links the names of a week without a pause. Other tasks must not wait for that.
-    poll_fn(|context| block_in_place(|| upload.as_mut().poll(context))).await
 }
 
 /// The node during one term in which it leads.

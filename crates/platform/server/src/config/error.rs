@@ -65,3 +65,12 @@ impl fmt::Display for InvalidSetting {
         f.write_str(&self.message)
     }
 }
+
+/// Returns the message for an integration that is not compiled in. `feature` is its Cargo feature
+/// in `quorate-cli`.
+pub fn missing(feature: &str) -> String {
+    format!(
+        "this build lacks the integration `{feature}`; install a package, or build with the default \
+         features: `cargo build -p quorate-cli`"
+    )
+}

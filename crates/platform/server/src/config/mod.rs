@@ -6,15 +6,18 @@
 //! - `validate`: range checks, and rules that span several settings
 //! - `reference`: lists the settings, for `quorate config dump` and `docs/reference/settings.md`
 //! - `memory`: divides `limits.memory` among the caches and buffers
+//! - `oidc`, `backup_url`: parsers of single settings
 //! - `identity`: the node's id, certificates and advertised addresses
 //!
 //! To add a setting, add a documented field and its default in `sections`. Everything else is
 //! derived from that.
 
+mod backup_url;
 mod error;
 mod identity;
 mod load;
 mod memory;
+pub(crate) mod oidc;
 mod reference;
 mod sections;
 mod validate;
@@ -25,7 +28,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::error::{ConfigError, InvalidSetting};
+pub(crate) use self::backup_url::{InvalidUrl, Location};
+pub use self::error::{ConfigError, InvalidSetting, missing};
 pub(crate) use self::identity::host_and_port;
 pub use self::load::{Origin, Override};
 pub(crate) use self::memory::EMBEDDED_MEMORY_BYTES;

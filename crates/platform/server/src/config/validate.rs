@@ -9,10 +9,8 @@ use tracing_subscriber::filter::Targets;
 
 use super::identity::host_and_port;
 use super::reference::closest;
-use super::{BackupSettings, ConfigError, InvalidSetting, ServerConfig};
-use crate::auth::oidc;
-use crate::backup::Location;
-use crate::net::url::parse_http_url;
+use super::{BackupSettings, ConfigError, InvalidSetting, Location, ServerConfig, oidc};
+use crate::outbound::parse_http_url;
 
 #[derive(Default)]
 struct Errors(Vec<InvalidSetting>);

@@ -228,7 +228,7 @@ mod tests {
     async fn a_reader_without_memory_keeps_one_event_and_misses_none() {
         let cluster = Cluster::one().await;
         let (mut reader, _) = behind_two_events(&cluster).await;
-        let memory = &cluster.service().memory;
+        let memory = &cluster.service().shares.memory;
         let _all = memory.acquire(ClientId::Anonymous, memory.capacity()).unwrap();
         assert_eq!(&*reader.next().await.unwrap().id, "old");
         assert_eq!(reader.events.len(), 0);

@@ -24,7 +24,7 @@ use super::extract::require_media_type;
 use super::openapi::resource;
 use super::{NDJSON, response};
 use crate::error::{ApiError, Result};
-use crate::middleware::discard_body;
+use crate::http::request::discard_body;
 use crate::net::connection::{Connection, Reservation};
 use crate::service::{BatchLine, RequestContext, Service, parse_json};
 

@@ -11,7 +11,7 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 
 use crate::error::{ApiError, Result};
-use crate::middleware::media_type;
+use crate::http::request::media_type;
 use crate::service::{Page, RequestContext, parse_json};
 
 impl<S: Sync> FromRequestParts<S> for RequestContext {

@@ -18,7 +18,7 @@ use super::extract::{Json, MachinePath, PageParams, Path, Query, RawBody, requir
 use super::openapi::resource;
 use super::response;
 use crate::error::Result;
-use crate::middleware::media_type;
+use crate::http::request::media_type;
 use crate::service::{Read, RequestContext, Service};
 
 resource![

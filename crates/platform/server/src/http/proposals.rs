@@ -16,7 +16,7 @@ use super::extract::{InstancePath, Json, Path, Query, RawBody, flag, require_med
 use super::openapi::resource;
 use super::response;
 use crate::error::Result;
-use crate::middleware::single_header;
+use crate::http::request::single_header;
 use crate::service::{RequestContext, Service};
 
 resource![propose, transact, open_session];

@@ -3,6 +3,8 @@
 use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use hyper::body::Frame;
 use quorate_api::problem;
 use quorate_api::status_codes::StatusCodes;
 use quorate_api::text::escape_json;
@@ -10,12 +12,23 @@ use serde::Serialize;
 
 use super::extract::Json;
 use crate::error::ApiError;
-use crate::service::Read;
+use crate::service::{Interrupt, Read};
 
 /// Enough for an outcome or a small instance, so that a body is not copied while it grows.
 const TYPICAL_BODY_BYTES: usize = 512;
 /// The same for one line of a streamed response.
 const TYPICAL_LINE_BYTES: usize = 192;
+
+pub(crate) type BodyFrame = Result<Frame<Bytes>, axum::Error>;
+
+/// A response extension for streams that may be cut short: when the interrupt fires or the budget
+/// is exhausted, unsent data is dropped and the stream ends with the reason.
+#[derive(Clone)]
+pub(crate) struct Interruptible {
+    pub(crate) interrupt: Interrupt,
+    /// Encodes the reason as the last frame of the body.
+    pub(crate) last_frame: fn(ApiError) -> BodyFrame,
+}
 
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {

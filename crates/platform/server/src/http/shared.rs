@@ -22,7 +22,7 @@ use super::extract::{Query, RawBody, require_media_type};
 use super::openapi::resource;
 use super::{NDJSON, response};
 use crate::error::{ApiError, Result};
-use crate::middleware::Interruptible;
+use crate::http::response::Interruptible;
 use crate::service::{Read, RequestContext, Service, WaitProgress, WaitSet, parse_json};
 
 resource![get_instances, wait_for_instances];

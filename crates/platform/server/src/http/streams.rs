@@ -19,7 +19,8 @@ use super::openapi::resource;
 use super::response;
 use super::watch::RETRY_DELAY;
 use crate::error::{ApiError, Result};
-use crate::middleware::{Interruptible, single_header};
+use crate::http::request::single_header;
+use crate::http::response::Interruptible;
 use crate::service::{RequestContext, Service, StreamPath, StreamStartParams, Subscription};
 
 const EVENT_STREAM: &str = "text/event-stream";

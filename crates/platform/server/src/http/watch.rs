@@ -18,7 +18,8 @@ use super::extract::{Json, Query, flag};
 use super::openapi::resource;
 use super::response;
 use crate::error::{ApiError, Result};
-use crate::middleware::{Interruptible, single_header};
+use crate::http::request::single_header;
+use crate::http::response::Interruptible;
 use crate::service::{RequestContext, Service, WatchItem};
 
 /// How long a browser waits before it reconnects.

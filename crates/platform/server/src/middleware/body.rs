@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-use axum::body::{Body, BodyDataStream, HttpBody as _};
+use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::TryStreamExt;
 use quorate_api::problem::ProblemCode;
 use tokio::time::Instant;
 
 use super::route::{BodyKind, Route, RouteKind};
 use crate::error::{ApiError, Result};
+use crate::http::request::discard_body;
 use crate::net::connection::Reservation;
 use crate::service::{RequestContext, Service};
 
@@ -20,8 +21,6 @@ const MAX_SMALL_BODY_BYTES: usize = 4 << 10;
 const MAX_SIGN_IN_BODY_BYTES: usize = 16 << 10;
 /// If a body takes longer than this to arrive, the caller's roles are checked again.
 const MAX_UNCHECKED_DELAY: Duration = Duration::from_millis(100);
-/// How long the unread rest of a refused request is discarded.
-const LINGER: Duration = Duration::from_secs(1);
 
 /// Returns the body for the handler, and the memory that it occupies. The body is in memory, unless
 /// the route streams it.
@@ -62,16 +61,6 @@ pub(super) async fn read(
         return Err(ApiError::invalid_argument("this route takes no request body", hint));
     }
     Ok((bytes.into(), reservation))
-}
-
-/// Reads and drops the rest of a refused request in the background. Closing a socket with unread
-/// data resets the connection, and the client could lose the response that says what was wrong
-/// (RFC 9112, section 9.6).
-pub(crate) fn discard_body(mut body: BodyDataStream) {
-    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-        let read = async move { while let Some(Ok(_)) = body.next().await {} };
-        runtime.spawn(tokio::time::timeout(LINGER, read));
-    }
 }
 
 /// Reads a whole body. `admit` sees each chunk before it is stored.

@@ -4,19 +4,19 @@
 //! (the attacker's host name first resolves to the attacker's server, then to this one) it could
 //! even read the responses.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 use axum::body::HttpBody;
 use axum::extract::Request;
-use axum::http::{HeaderMap, Method, header};
+use axum::http::{Method, header};
 use quorate_api::problem::ProblemCode;
 
 use super::route::Route;
 use crate::config::ServerConfig;
 use crate::error::{ApiError, Result};
 use crate::http;
+use crate::http::request::media_type;
 
 pub(super) fn check(hosts: &AllowedHosts, route: &Route, request: &Request) -> Result<()> {
     // Load balancers send probes with a host name of their own, such as the name of the backend.
@@ -51,16 +51,6 @@ fn check_csrf(route: &Route, request: &Request) -> Result<()> {
         "send `Content-Type: application/json` (`application/toml` for a TOML definition, \
          `application/x-ndjson` for a batch)",
     ))
-}
-
-/// The Content-Type in lower case and without parameters.
-pub(crate) fn media_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {
-    let value = headers.get(header::CONTENT_TYPE)?.as_bytes();
-    if value == b"application/json" {
-        return Some("application/json".into());
-    }
-    let value = String::from_utf8_lossy(value);
-    Some(value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase().into())
 }
 
 /// The host names under which this server may be addressed.

@@ -12,28 +12,16 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
-use hyper::body::Frame;
 
 use super::route::Route;
 use crate::error::{ApiError, Result};
+use crate::http::response::{BodyFrame, Interruptible};
 use crate::net::connection::Exchange;
-use crate::service::Interrupt;
 
 /// The estimated memory for handling a request, without its head and body.
 const REQUEST_OVERHEAD_BYTES: usize = 2_048;
 /// The estimated overhead of one header in the HTTP library.
 const HEADER_OVERHEAD_BYTES: usize = 64;
-
-type BodyFrame = Result<Frame<Bytes>, axum::Error>;
-
-/// A response extension for streams that may be cut short: when the interrupt fires or the budget
-/// is exhausted, unsent data is dropped and the stream ends with the reason.
-#[derive(Clone)]
-pub(crate) struct Interruptible {
-    pub(crate) interrupt: Interrupt,
-    /// Encodes the reason as the last frame of the body.
-    pub(crate) last_frame: fn(ApiError) -> BodyFrame,
-}
 
 pub(super) fn charge_head(exchange: &mut Exchange, request: &Request) -> Result<()> {
     let bytes = REQUEST_OVERHEAD_BYTES + head_bytes(request);

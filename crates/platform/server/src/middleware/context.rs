@@ -18,6 +18,7 @@ use quorate_api::problem::ProblemCode;
 use super::route::{Route, RouteKind};
 use crate::auth::{AuditEntry, Caller};
 use crate::error::{ApiError, Result};
+use crate::http::request::single_header;
 use crate::net::connection::{Access, Connection};
 use crate::net::quota::{ClientId, Permit};
 use crate::service::{RequestContext, Service, WriteMetadata, parse_actor, parse_request_id};
@@ -35,7 +36,7 @@ pub(super) async fn build(
     let mut context =
         RequestContext::new(connection, caller, head.method.clone(), head.uri.clone());
 
-    let permit = service.requests.acquire(context.client.clone(), 1);
+    let permit = service.shares.requests.acquire(context.client.clone(), 1);
     // Probes share their quota with all anonymous clients, which must not make the node look dead.
     // So each connection may always have one public read.
     let is_public_read = route.is_public && route.is_read;
@@ -153,18 +154,4 @@ fn write_metadata(headers: &HeaderMap) -> Result<WriteMetadata> {
     });
     let actor = parse_actor(single_header(headers, QUORATE_ACTOR)?)?;
     Ok(WriteMetadata { request_id, age: age.transpose()?, actor: actor.map(str::to_owned) })
-}
-
-/// Returns the value of a header that may occur at most once. `name` must be in lower case.
-pub(crate) fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>> {
-    // A request has few headers, and `get_all` would first have to parse and hash the name.
-    let mut values = headers.iter().filter(|(key, _)| key.as_str() == name).map(|(_, value)| value);
-    let Some(value) = values.next() else { return Ok(None) };
-    if values.next().is_some() {
-        return Err(ApiError::invalid_argument(format!("duplicate header {name}"), "send it once"));
-    }
-    value.to_str().map(Some).map_err(|_| {
-        let detail = format!("the header {name} contains characters other than visible ASCII");
-        ApiError::invalid_argument(detail, "use ASCII letters, digits and punctuation")
-    })
 }

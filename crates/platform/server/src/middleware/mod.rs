@@ -29,10 +29,8 @@ use quorate_api::problem::WasApplied;
 use tower::Service as _;
 use tracing::Instrument;
 
-pub(crate) use self::body::discard_body;
-pub(crate) use self::browser::{AllowedHosts, media_type};
-pub(crate) use self::budget::{Interruptible, head_bytes};
-pub(crate) use self::context::single_header;
+pub(crate) use self::browser::AllowedHosts;
+pub(crate) use self::budget::head_bytes;
 use self::observe::Observation;
 use self::route::Route;
 use crate::error::{ApiError, Result};

@@ -78,7 +78,7 @@ impl Service {
         context: &RequestContext,
         now_ms: u64,
     ) -> Result<Vec<WorkProblems>> {
-        let permit = self.lookups.acquire(context.client.clone()).await;
+        let permit = self.shares.lookups.acquire(context.client.clone()).await;
         let view = query::local_view(&self.node).await?;
         let mut counts = view.blocked_counts();
         counts.retain(|it| context.may_monitor(&it.machine));

@@ -22,7 +22,6 @@ mod tasks;
 
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use quorate::Node;
 use quorate_api::cluster::SettingValue;
@@ -31,7 +30,6 @@ use quorate_machine::{Principals, Registry};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::admin::metadata::published_backup;
 use self::admin::{metadata, monitoring, test_clock, watermark};
 pub(crate) use self::feed::WatchItem;
 pub(crate) use self::instances::batch::BatchLine;
@@ -42,26 +40,19 @@ pub(crate) use self::request::context::{
     RequestContext, WriteMetadata, parse_actor, parse_json, parse_request_id,
 };
 pub(crate) use self::request::interrupt::Interrupt;
-pub(crate) use self::request::read::{Consistency, Page, Read, now_ms};
+pub(crate) use self::request::read::{Consistency, Page, Read};
+use self::request::shares::Shares;
 use self::request::{interrupt, read_rounds};
 pub(crate) use self::streams::{StreamPath, StreamStartParams};
 pub(crate) use self::tasks::{TaskObserver, completion};
 use crate::auth::{AuditLog, Authenticator, oidc};
+use crate::backup::ContinuousBackup;
 use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
 use crate::error::Result;
 use crate::feed::Feed;
 use crate::integration::{ConnectToBucket, Integrations};
-use crate::net::quota::{FairSemaphore, Quota};
-use crate::telemetry::Telemetry;
-
-/// A list or a history occupies a core for up to tens of milliseconds.
-const MAX_CONCURRENT_SCANS: usize = 4;
-/// Reading one instance is quick, but may wait for the disk.
-const MAX_CONCURRENT_LOOKUPS: usize = 64;
-/// Parsing a large definition occupies a core.
-const MAX_CONCURRENT_PARSES: usize = 2;
-/// So does a simulation, for seconds at worst.
-const MAX_CONCURRENT_SIMULATIONS: usize = 2;
+use crate::supervisor::Supervisor;
+use crate::telemetry::{Telemetry, export_proposal_traces};
 
 /// A handle to the operations of a server. Cloning it is cheap.
 #[derive(Clone)]
@@ -78,30 +69,15 @@ pub(crate) struct ServiceState {
     /// Cancelled when the server announces its shutdown. It then fails its readiness checks, but
     /// still serves requests.
     pub(crate) draining: CancellationToken,
-    /// Cancelled when the server begins to shut down.
-    pub(crate) stopping: CancellationToken,
-    /// The memory for requests and unread responses, in bytes.
-    pub(crate) memory: Arc<Quota>,
-    /// The requests whose handler is running.
-    pub(crate) requests: Arc<Quota>,
-    /// The requests that wait or stream.
-    waiting_requests: Arc<Quota>,
-    /// The node's capacity for pending proposals, in bytes.
-    pending_proposals: Arc<Quota>,
-    pub(crate) scans: FairSemaphore,
-    lookups: FairSemaphore,
+    pub(crate) supervisor: Supervisor,
+    pub(crate) shares: Shares,
     read_rounds: read_rounds::ReadRounds,
-    parses: FairSemaphore,
-    simulations: FairSemaphore,
-    /// One at a time, so that an older view never overwrites the counters of a newer one.
-    scrapes: FairSemaphore,
     apply_time: Arc<ApplyTime>,
     interrupts: interrupt::Interrupts,
     stream_waiters: Arc<streams::StreamWaiters>,
     pub(crate) tasks: tasks::Tasks,
     /// The state of the continuous backup, as far as this node knows. `None` without a `backup.url`.
     pub(crate) backup: watch::Sender<Option<BackupStatus>>,
-    pub(crate) cloud_storage: Option<ConnectToBucket>,
     samples: monitoring::Samples,
     members: Vec<MemberSettings>,
     /// All settings, with secrets masked.
@@ -116,8 +92,7 @@ pub(crate) struct Subscription<T> {
 }
 
 impl Service {
-    /// Creates the service and starts its background tasks, which run until `stopping` is
-    /// cancelled.
+    /// Creates the service and starts its background tasks, which run until the server stops.
     pub(crate) fn start(
         node: Node<Registry>,
         principals: watch::Receiver<Principals>,
@@ -126,7 +101,8 @@ impl Service {
         config: &ServerConfig,
         integrations: Integrations,
     ) -> Service {
-        let memory = Quota::new(config.limits.http_bytes());
+        let supervisor = Supervisor::default();
+        let shares = Shares::new(&config.limits);
         let service = Service(Arc::new(ServiceState {
             auth: Authenticator::new(
                 node.clone(),
@@ -135,50 +111,68 @@ impl Service {
                 oidc::Provider::new(&config.oidc, integrations.oidc),
             ),
             audit: AuditLog::default(),
-            feed: Feed::new(node.clone(), Arc::clone(&memory), Arc::clone(&task_observer.purges)),
+            feed: Feed::new(
+                node.clone(),
+                Arc::clone(&shares.memory),
+                Arc::clone(&task_observer.purges),
+            ),
             telemetry: Arc::new(Telemetry::new(&node)),
-            read_rounds: read_rounds::ReadRounds::start(node.clone()),
+            read_rounds: read_rounds::ReadRounds::start(node.clone(), &supervisor),
             node,
             limits: config.limits.clone(),
             timeouts: config.timeouts.clone(),
             draining: CancellationToken::new(),
-            stopping: CancellationToken::new(),
-            memory,
-            requests: Quota::new(config.limits.max_requests),
-            waiting_requests: Quota::new(config.limits.max_waiting_requests),
-            pending_proposals: Quota::new(config.limits.queue_bytes()),
-            scans: FairSemaphore::new(MAX_CONCURRENT_SCANS),
-            lookups: FairSemaphore::new(MAX_CONCURRENT_LOOKUPS),
-            parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
-            simulations: FairSemaphore::new(MAX_CONCURRENT_SIMULATIONS),
-            scrapes: FairSemaphore::new(1),
+            supervisor,
+            shares,
             apply_time,
             interrupts: interrupt::Interrupts::default(),
             stream_waiters: Arc::clone(&task_observer.stream_waiters),
             tasks: tasks::Tasks::new(task_observer),
             backup: watch::Sender::new(config.backup.url.as_ref().map(|_| BackupStatus::default())),
-            cloud_storage: integrations.cloud_storage,
             samples: monitoring::Samples::default(),
             members: config.cluster.members.clone(),
             settings: config.dump().into_iter().map(SettingValue::from).collect(),
         }));
-        service.spawn(interrupt::monitor(service.clone(), principals));
-        if let Some(provider) = service.auth.oidc.clone() {
-            service.spawn(async move { provider.remote.keep_keys_current().await });
-        }
-        service.spawn(tasks::dispatch(service.clone()));
-        service.spawn(metadata::publish(service.clone()));
-        service.spawn(test_clock::enforce_mode(service.clone(), config.test_clock_start_ms));
-        service.spawn(watermark::monitor(service.clone()));
-        service.spawn(monitoring::sample(service.clone()));
+        service.spawn_background_tasks(principals, config);
+        service.start_backup(config, integrations.cloud_storage);
         service
     }
 
-    /// Runs `task` in the background until the server shuts down.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // With one type for all tasks, tokio's code for a task is compiled once.
-        let task: BoxFuture<'static, ()> = Box::pin(task);
-        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task));
+    fn spawn_background_tasks(
+        &self,
+        principals: watch::Receiver<Principals>,
+        config: &ServerConfig,
+    ) {
+        let supervisor = &self.supervisor;
+        supervisor.spawn("interrupts", interrupt::monitor(self.clone(), principals));
+        supervisor.spawn("task dispatch", tasks::dispatch(self.clone()));
+        supervisor.spawn("metadata", metadata::publish(self.clone()));
+        let start_ms = config.test_clock_start_ms;
+        supervisor.spawn("test clock", test_clock::enforce_mode(self.clone(), start_ms));
+        supervisor.spawn("watermark", watermark::monitor(self.clone()));
+        supervisor.spawn("monitoring", monitoring::sample(self.clone()));
+        supervisor.spawn("trace export", export_proposal_traces(self.node.traces()));
+        if let Some(provider) = self.auth.oidc.clone() {
+            supervisor
+                .spawn("sign-on keys", async move { provider.remote.keep_keys_current().await });
+        }
+    }
+
+    /// Starts the continuous backup, if the settings ask for one.
+    fn start_backup(&self, config: &ServerConfig, cloud_storage: Option<ConnectToBucket>) {
+        let Some(url) = config.backup.url.clone() else { return };
+        let backup = ContinuousBackup {
+            node: self.node.clone(),
+            url,
+            settings: config.backup.clone(),
+            // The settings have been validated, so every name parses.
+            skipped: config.node.skip.iter().filter_map(|name| name.parse().ok()).collect(),
+            cloud_storage,
+            telemetry: Arc::clone(&self.telemetry),
+            status: self.backup.clone(),
+            published_by: metadata::published_backup,
+        };
+        self.supervisor.spawn_isolated("backup", backup.run());
     }
 }
 

@@ -16,7 +16,7 @@ use quorate_api::task::TaskQueue;
 use quorate_machine::{Counted, QueryError, Series, StateUsage, View};
 
 use super::tasks;
-use crate::service::now_ms;
+use crate::clock::now_ms;
 
 /// The newest values of all machines.
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@ use quorate_api::storage::{BackupStatus, StorageUsage};
 
 use super::SPANS_DROPPED;
 use super::machines::MachineMetrics;
-use crate::service::now_ms;
+use crate::clock::now_ms;
 
 /// The media type of [`Telemetry::page`].
 pub(crate) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

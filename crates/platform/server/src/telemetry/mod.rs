@@ -13,6 +13,8 @@ mod metrics;
 mod tasks;
 mod trace;
 
+use std::error::Error;
+
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
@@ -23,8 +25,11 @@ pub use self::trace::{
     ProposalContext, SPANS_DROPPED, SpanLayer, TraceExport, TraceExporter, otel_variable,
 };
 pub(crate) use self::trace::{call_span, export_proposal_traces, record_status, request_span};
-use crate::config::{ConfigError, ServerConfig};
-use crate::integration::{Integrations, missing};
+use crate::config::{ConfigError, ServerConfig, missing};
+
+/// Sets up the export of traces to the collector at `url`.
+pub type ConnectToCollector =
+    fn(url: &str, config: &ServerConfig) -> Result<TraceExport, Box<dyn Error + Send + Sync>>;
 
 /// Flushes buffered spans when dropped, blocking for at most five seconds.
 #[derive(Debug)]
@@ -41,7 +46,7 @@ pub enum TelemetryError {
     /// An `OTEL_*` variable is invalid, or names a file that cannot be read. Or a collector is
     /// configured, and the integration `otlp` is missing.
     #[error("cannot set up trace export: {0}")]
-    Export(Box<dyn std::error::Error + Send + Sync>),
+    Export(Box<dyn Error + Send + Sync>),
     /// The process already has a `tracing` subscriber.
     #[error("cannot set up logging: {0}")]
     Subscriber(#[from] TryInitError),
@@ -58,13 +63,13 @@ pub enum TelemetryError {
 /// See [`TelemetryError`]. An unreachable collector is not an error.
 pub fn init_telemetry(
     config: &ServerConfig,
-    integrations: Integrations,
+    otlp: Option<ConnectToCollector>,
 ) -> Result<TelemetryGuard, TelemetryError> {
     let (logs, log_filter) = log::layer(&config.log)?;
     // The SDK warns about invalid variables during setup, before the global subscriber exists.
     let setup_logs = tracing_subscriber::registry().with(log::layer(&config.log)?.0);
     let export = trace::collector_url(&config.traces).map(|url| {
-        let connect = integrations.otlp.ok_or_else(|| {
+        let connect = otlp.ok_or_else(|| {
             let cause = "a collector is set, as by OTEL_EXPORTER_OTLP_ENDPOINT";
             format!("{cause}, but {}. Or set OTEL_SDK_DISABLED=true", missing("otlp"))
         })?;

@@ -9,7 +9,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use quorate_api::task::{TaskQueue, TaskStatus};
 
-use crate::service::now_ms;
+use crate::clock::now_ms;
 
 /// Only this many queues have series, because each has about 15.
 pub(super) const MAX_QUEUES: usize = 1_000;

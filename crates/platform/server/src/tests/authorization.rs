@@ -270,7 +270,8 @@ async fn only_scans_wait_for_scans_and_only_when_all_permits_are_taken() {
     let cluster = Cluster::with_principals(&["operator"]).await;
     let token = [("authorization", "Bearer p0")];
     let get = async |path| cluster.send("GET", path, &token, "").await.0;
-    let acquire = |name: &str| cluster.service().scans.acquire(ClientId::Principal(name.into()));
+    let acquire =
+        |name: &str| cluster.service().shares.scans.acquire(ClientId::Principal(name.into()));
     let instances = "/v1/machines/lifecycle/instances";
 
     let mut permits = vec![acquire("ann").await, acquire("ann").await, acquire("bob").await];

@@ -219,7 +219,7 @@ async fn a_reader_that_cannot_go_on_gets_a_problem_and_never_an_end() {
     assert_eq!(EventSource::open(&cluster, &path, &source.last_id).await.err(), Some(410));
 
     let open = EventSource::open(&cluster, &path, "").await.unwrap();
-    cluster.service().stopping.cancel();
+    cluster.service().supervisor.stopping.cancel();
     for mut source in [open, EventSource::open(&cluster, &path, "").await.unwrap()] {
         assert_eq!(source.expect("problem").await["code"], "stopping");
     }

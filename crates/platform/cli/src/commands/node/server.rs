@@ -81,7 +81,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
     if args.attached {
         std::thread::spawn(|| read_stdin(stop_all));
     }
-    let _telemetry = init_telemetry(&config, integrations())
+    let _telemetry = init_telemetry(&config, integrations().otlp)
         .map_err(|error| CliError::usage(error.to_string()))?;
     // This process runs only the server, so that may use all its memory and file descriptors.
     config.limits.detect_memory();

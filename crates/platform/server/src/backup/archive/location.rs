@@ -2,46 +2,24 @@
 
 use std::error::Error;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use url::Url;
 
 use crate::backup::{ArchiveError, Result};
+use crate::config::{InvalidUrl, Location};
 use crate::integration::ConnectToBucket;
 
-/// A checked `backup.url`.
-pub(crate) enum Location {
-    Directory(PathBuf),
-    Bucket(Url),
+impl From<InvalidUrl> for ArchiveError {
+    fn from(InvalidUrl(reason): InvalidUrl) -> ArchiveError {
+        ArchiveError::InvalidUrl(reason)
+    }
 }
 
 impl Location {
-    pub(crate) fn parse(text: &str) -> Result<Location> {
-        let invalid = |reason: &str| ArchiveError::InvalidUrl(reason.to_owned());
-        if !text.contains("://") {
-            return Ok(Location::Directory(text.into()));
-        }
-        // The messages do not quote the URL, because it may contain a secret.
-        let url = Url::parse(text).map_err(|error| invalid(&error.to_string()))?;
-        if url.authority().contains('@') || url.query().is_some() || url.fragment().is_some() {
-            return Err(invalid(
-                "it must not have credentials or a query; set them in the environment, such as AWS_ACCESS_KEY_ID",
-            ));
-        }
-        match url.scheme() {
-            "file" => (url.to_file_path().map(Location::Directory))
-                .map_err(|()| invalid("a file URL needs an absolute path, as in file:///backups")),
-            _ if url.host_str().is_none_or(str::is_empty) => Err(invalid("it names no bucket")),
-            "s3" | "gs" | "az" => Ok(Location::Bucket(url)),
-            _ => Err(invalid("expected s3://BUCKET/PREFIX, gs://…, az://… or a directory")),
-        }
-    }
-
     /// Whether this is a directory that does not exist.
     pub(in crate::backup) fn is_absent(&self) -> bool {
         matches!(self, Location::Directory(path) if path.try_exists().is_ok_and(|exists| !exists))

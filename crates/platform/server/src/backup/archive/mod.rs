@@ -15,5 +15,5 @@ pub use self::catalog::ArchiveSummary;
 pub(super) use self::catalog::{Catalog, Fork};
 pub use self::chain::RestorableRange;
 pub(super) use self::chain::{Link, Route, timestamp};
-pub(crate) use self::location::Location;
 pub use self::store::Archive;
+pub(super) use self::store::in_time;

@@ -2,10 +2,11 @@
 
 use quorate::ClusterId;
 
+use super::Archive;
 use super::names::{BaseName, DISPUTED, HEAD, Name, OWNER, PartName, PurgesName, SegmentName};
 use super::objects::{Objects, if_intact, seal, unseal};
-use super::{Archive, Location};
 use crate::backup::{ArchiveError, Result};
+use crate::config::Location;
 use crate::integration::Integrations;
 
 impl Archive {

@@ -11,9 +11,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use tokio::sync::watch;
 
-use super::Location;
 use crate::backup::file::FileReader;
 use crate::backup::{ArchiveError, Result};
+use crate::config::Location;
 use crate::integration::Integrations;
 
 /// How often a tool repeats a failed request.
@@ -228,7 +228,10 @@ impl Archive {
 }
 
 /// Waits for a step of a request that transfers about this many bytes.
-async fn in_time<T>(bytes: usize, step: impl Future<Output = T>) -> Result<T> {
+pub(in crate::backup) async fn in_time<T>(
+    bytes: usize,
+    step: impl Future<Output = T>,
+) -> Result<T> {
     let limit = IDLE_TIMEOUT + Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64);
     let result = tokio::time::timeout(limit, step).await;
     result.map_err(|_| ArchiveError::Store(format!("no response within {} s", limit.as_secs())))

@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::http::extract::Json;
 use crate::http::openapi::resource;
 use crate::http::response;
-use crate::middleware::Interruptible;
+use crate::http::response::Interruptible;
 use crate::service::{RequestContext, Service};
 use crate::telemetry::OPENMETRICS;
 

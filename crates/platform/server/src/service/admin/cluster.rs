@@ -15,10 +15,11 @@ use quorate_api::cluster::{
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 
 use super::storage::node_storage;
+use crate::clock::now_ms;
 use crate::config::host_and_port;
 use crate::error::{ApiError, Result};
 use crate::service::request::read::with_timeout;
-use crate::service::{RequestContext, Service, now_ms};
+use crate::service::{RequestContext, Service};
 
 const DEFAULT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_STATUS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,7 +33,7 @@ impl Service {
         self.authorize_init(context)?;
         let timeout = context.timeout.unwrap_or(self.timeouts.proposal);
         // An interrupt would end the request because there is no leader, so only the shutdown does.
-        let init = self.stopping.run_until_cancelled(self.node.init_cluster());
+        let init = self.supervisor.stopping.run_until_cancelled(self.node.init_cluster());
         match tokio::time::timeout(timeout, init).await {
             Ok(Some(result)) => Ok(ClusterInitialized { cluster: result?.to_string() }),
             Ok(None) => Err(InitError::Stopped.into()),

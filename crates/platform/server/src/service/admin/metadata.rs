@@ -41,7 +41,7 @@ impl Service {
 }
 
 /// The state of the backup as a member knows it. `None` if that has no `backup.url`.
-pub(crate) fn published_backup(status: &NodeStatus) -> Option<BackupStatus> {
+pub(in crate::service) fn published_backup(status: &NodeStatus) -> Option<BackupStatus> {
     split(&status.metadata).0
 }
 

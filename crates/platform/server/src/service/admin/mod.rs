@@ -129,14 +129,14 @@ impl Service {
         if let Some(backup) = &*self.backup.borrow() {
             self.telemetry.set_backup(backup);
         }
-        let waiting = self.waiting_requests.used();
+        let waiting = self.shares.waiting_requests.used();
         self.telemetry.waiting_requests.set(waiting.try_into().unwrap_or(i64::MAX));
         self.telemetry.page(|machine| context.may_monitor(machine)).map_err(ApiError::internal)
     }
 
     /// If the scrape stops waiting for the disk, the next one gets the result.
     async fn update_machine_metrics(&self, context: &RequestContext) -> Result<()> {
-        let permit = self.scrapes.acquire(context.client.clone()).await;
+        let permit = self.shares.scrapes.acquire(context.client.clone()).await;
         // The rest of the log may still pause or resume the cluster.
         if self.node.has_recovered()
             && let Ok(suspensions) = self.local_suspensions(context).await

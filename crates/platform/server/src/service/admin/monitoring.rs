@@ -17,8 +17,9 @@ use serde_json::json;
 use tokio::time::{MissedTickBehavior, timeout};
 
 use super::cluster::{api_id, status_timeout};
+use crate::clock::now_ms;
 use crate::error::{ApiError, Result};
-use crate::service::{RequestContext, Service, now_ms};
+use crate::service::{RequestContext, Service};
 
 const INTERVAL_MS: u64 = 2_000;
 const MAX_SAMPLE_AGE_MS: u64 = 3_600_000;

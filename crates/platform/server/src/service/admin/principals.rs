@@ -11,8 +11,9 @@ use quorate_machine::{
 };
 
 use crate::auth::oidc::{Provider, TokenRequest};
+use crate::clock::now_ms;
 use crate::error::{ApiError, Result};
-use crate::service::{Read, RequestContext, Service, now_ms};
+use crate::service::{Read, RequestContext, Service};
 
 impl Service {
     /// Returns the caller's own name and roles.

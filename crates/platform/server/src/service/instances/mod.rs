@@ -165,7 +165,7 @@ impl Service {
         let Read { value: (view, mut tally), headers } = self.scan(context, start).await?;
         let steps = async {
             while !tally.is_complete {
-                let permit = self.acquire(context, &self.scans).await?;
+                let permit = self.acquire(context, &self.shares.scans).await?;
                 let view = Arc::clone(&view);
                 let step = move || view.count_step(&mut tally).map(|()| tally);
                 tally = query::run(permit, step).await?;

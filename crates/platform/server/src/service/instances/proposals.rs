@@ -89,7 +89,7 @@ impl Service {
             )));
         }
         signed
-            .verify(&statement, &self.auth.principals().await?, crate::service::now_ms())
+            .verify(&statement, &self.auth.principals().await?, crate::clock::now_ms())
             .map_err(|error| forbidden(error.to_string()))?;
 
         let mut options = context.write_options()?;

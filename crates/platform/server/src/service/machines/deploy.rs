@@ -111,7 +111,7 @@ impl Service {
         source: Bytes,
         format: Format,
     ) -> Result<Parsed> {
-        let permit = self.acquire(context, &self.parses).await?;
+        let permit = self.acquire(context, &self.shares.parses).await?;
         let parse = move || {
             let checked = quorate_machine::parse_bytes(&source, format);
             let source = String::from_utf8_lossy(&source);
@@ -227,7 +227,7 @@ impl Service {
         work: impl FnOnce(&View) -> T + Send + 'static,
     ) -> Result<T> {
         let view = self.read(context, |registry, _| Ok(registry.view())).await?.value;
-        let permit = self.acquire(context, &self.parses).await?;
+        let permit = self.acquire(context, &self.shares.parses).await?;
         run_blocking(move || permit.run(|| work(&view))).await.map_err(ApiError::internal)
     }
 }

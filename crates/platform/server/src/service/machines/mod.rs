@@ -111,7 +111,7 @@ impl Service {
         };
         let Read { value: (definition, others, now_ms), headers } =
             self.read(context, query).await?;
-        let permit = self.acquire(context, &self.simulations).await?;
+        let permit = self.acquire(context, &self.shares.simulations).await?;
         let run = move || {
             let start = Instant::now();
             let is_out_of_time = || start.elapsed() > MAX_SIMULATION_TIME;

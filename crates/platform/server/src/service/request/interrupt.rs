@@ -64,7 +64,7 @@ impl Service {
     /// Registers a request that is about to wait or stream. Fails with `overloaded` if the client
     /// already has its share of such requests.
     pub(crate) fn register_interrupt(&self, context: &RequestContext) -> Result<Interrupt> {
-        let permit = self.waiting_requests.acquire(context.client.clone(), 1).ok_or_else(|| {
+        let permit = self.shares.waiting_requests.acquire(context.client.clone(), 1).ok_or_else(|| {
             ApiError::new(
                 ProblemCode::Overloaded,
                 "too many waiting or streaming requests",
@@ -75,7 +75,7 @@ impl Service {
             caller: context.caller.clone(),
             since: Instant::now(),
             is_checked: AtomicBool::new(false),
-            fired: self.stopping.child_token(),
+            fired: self.supervisor.stopping.child_token(),
             reason: OnceLock::new(),
             _permit: permit,
         });

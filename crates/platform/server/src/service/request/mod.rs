@@ -4,6 +4,7 @@
 //! - `read`, `read_rounds`: reading the state
 //! - `write`: proposing commands
 //! - `apply_time`: each principal's share of the thread that applies commands
+//! - `shares`: the limits on memory, requests and expensive work
 //! - `interrupt`: ending requests that wait or stream
 
 pub(super) mod apply_time;
@@ -11,4 +12,5 @@ pub(super) mod context;
 pub(super) mod interrupt;
 pub(super) mod read;
 pub(super) mod read_rounds;
+pub(super) mod shares;
 pub(super) mod write;

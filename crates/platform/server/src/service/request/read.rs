@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use quorate::ReadError;
@@ -12,6 +12,7 @@ use quorate_api::problem::ProblemCode;
 use quorate_machine::{QueryError, Registry, View};
 
 use super::read_rounds::Views;
+use crate::clock::now_ms;
 use crate::erased::Erased;
 use crate::error::{ApiError, Result};
 use crate::net::quota::{FairPermit, FairSemaphore};
@@ -128,7 +129,7 @@ impl Service {
     ) -> Result<Read<T>> {
         // The view comes first, so that no permit is held while a quorum confirms the read.
         let Read { value: views, headers } = self.views(context).await?;
-        let permit = self.acquire(context, &self.lookups).await?;
+        let permit = self.acquire(context, &self.shares.lookups).await?;
         Ok(Read { value: query::run(permit, move || query(&views.complete)).await?, headers })
     }
 
@@ -145,7 +146,7 @@ impl Service {
             result => return Ok(Read { value: result?, headers }),
         }
         // Boxing the rare paths keeps this future small. It is copied several times for each request.
-        let permit = Box::pin(self.acquire(context, &self.lookups)).await?;
+        let permit = Box::pin(self.acquire(context, &self.shares.lookups)).await?;
         Ok(Read { value: query::run(permit, move || query(&views.complete)).await?, headers })
     }
 
@@ -167,7 +168,7 @@ impl Service {
         query: impl FnOnce(&View, u64) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<Read<T>> {
         // The permit comes first, because a view keeps old data alive while it waits.
-        let permit = self.acquire(context, &self.scans).await?;
+        let permit = self.acquire(context, &self.shares.scans).await?;
         let Read { value: (view, now_ms), headers } = self
             .read(context, |registry, now_ms| Ok((registry.view(), registry.time_at(now_ms))))
             .await?;
@@ -253,12 +254,6 @@ pub(in crate::service) fn decode_cursor(cursor: Option<String>) -> Result<Option
             "pass the `cursor` of the previous page unchanged, or omit it for the first page";
         ApiError::invalid_argument(format!("invalid cursor {cursor:?}"), hint)
     })
-}
-
-/// This node's wall clock, for reads that do not involve the leader.
-pub(crate) fn now_ms() -> u64 {
-    u64::try_from(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis())
-        .unwrap_or(u64::MAX)
 }
 
 /// Returns `None` if `future` takes longer than `timeout`.

@@ -12,6 +12,8 @@ use quorate::{Node, ReadError};
 use quorate_machine::{Registry, View};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::supervisor::Supervisor;
+
 /// After this time, the next round begins even if the previous one has not ended. So a distant or
 /// missing leader does not make a request wait twice.
 const MAX_WAIT: Duration = Duration::from_millis(2);
@@ -35,10 +37,11 @@ impl Views {
 pub(in crate::service) struct ReadRounds(mpsc::UnboundedSender<Waiter>);
 
 impl ReadRounds {
-    /// Starts the task. It ends when the handle is dropped.
-    pub(in crate::service) fn start(node: Node<Registry>) -> ReadRounds {
+    /// Starts the task, which ends when the handle is dropped. It outlives the other tasks, because
+    /// open requests may finish during a shutdown.
+    pub(in crate::service) fn start(node: Node<Registry>, supervisor: &Supervisor) -> ReadRounds {
         let (sender, mut queue) = mpsc::unbounded_channel();
-        tokio::spawn(async move {
+        supervisor.spawn_through_shutdown("read rounds", async move {
             while let Some(first) = queue.recv().await {
                 // Let the other requests that have already arrived be parsed, so that they join.
                 tokio::task::yield_now().await;

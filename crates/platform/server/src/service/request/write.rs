@@ -179,9 +179,10 @@ impl Service {
             return Err(ProposeError::Overloaded);
         }
         // The minimum charge makes this one quota also cover the node's limit on the count.
-        let capacity = self.pending_proposals.capacity();
+        let capacity = self.shares.pending_proposals.capacity();
         let charge = options.bytes.clamp(capacity / MAX_PENDING_PROPOSALS, capacity);
         let permit = self
+            .shares
             .pending_proposals
             .acquire(options.client, charge)
             .ok_or(ProposeError::Overloaded)?;

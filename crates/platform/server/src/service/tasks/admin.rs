@@ -143,7 +143,7 @@ impl Service {
         &self,
         context: &RequestContext,
     ) -> Result<Vec<TaskQueue>> {
-        let permit = self.lookups.acquire(context.client.clone()).await;
+        let permit = self.shares.lookups.acquire(context.client.clone()).await;
         let view = query::local_view(&self.node).await?;
         let service = self.clone();
         let caller = context.clone();

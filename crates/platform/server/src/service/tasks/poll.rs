@@ -241,7 +241,7 @@ impl Service {
         let (view, now_ms) = read.await?.value;
         let read_at = Instant::now();
         let machine = machine.to_owned();
-        let permit = self.lookups.acquire(context.client.clone()).await;
+        let permit = self.shares.lookups.acquire(context.client.clone()).await;
         let tasks = query::run(permit, move || view.leased_tasks(&machine, &leases, now_ms));
         Ok(deduct(tasks.await?, elapsed_ms(read_at)))
     }

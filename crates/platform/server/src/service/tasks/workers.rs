@@ -12,10 +12,11 @@ use quorate::status::MemberStatus;
 use quorate_api::task::{Lease, MAX_POLL_NAMES, TaskQueue, WorkerInfo};
 use tokio::time::{Instant, timeout};
 
+use crate::clock::now_ms;
 use crate::error::Result;
 use crate::query;
 use crate::service::admin::metadata::published_workers;
-use crate::service::{RequestContext, Service, now_ms};
+use crate::service::{RequestContext, Service};
 
 /// How long a worker is listed after its last request has ended.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
@@ -172,9 +173,7 @@ impl Service {
     /// renewal does not name it. The lookup runs in the background, so that it delays no renewal.
     pub(super) fn note_holder(&self, context: &RequestContext, machine: &str, lease: Lease) {
         let lookup = self.clone().look_up_holder(context.clone(), machine.to_owned(), lease);
-        self.spawn(async move {
-            let _ = timeout(LOOKUP_TIMEOUT, lookup).await;
-        });
+        tokio::spawn(timeout(LOOKUP_TIMEOUT, lookup));
     }
 
     async fn look_up_holder(
@@ -183,7 +182,7 @@ impl Service {
         machine: String,
         lease: Lease,
     ) -> Result<()> {
-        let permit = self.lookups.acquire(context.client.clone()).await;
+        let permit = self.shares.lookups.acquire(context.client.clone()).await;
         let view = query::local_view(&self.node).await?;
         let look_up = move || {
             // The lease has just been renewed, so the time does not matter.

@@ -16,7 +16,10 @@ use crate::service::RequestContext;
 
 impl Cluster {
     pub(crate) fn connection(&self) -> Arc<Connection> {
-        Arc::new(Connection::new(Arc::clone(&self.service().memory), Access::Authenticated(None)))
+        Arc::new(Connection::new(
+            Arc::clone(&self.service().shares.memory),
+            Access::Authenticated(None),
+        ))
     }
 
     /// The context of a request by an operator with a client certificate.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_api::storage::BackupStatus;
 
-use crate::service::now_ms;
+use crate::clock::now_ms;
 use crate::telemetry::Telemetry;
 use crate::tests::support::{Cluster, get, send, until};
 

@@ -25,10 +25,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::task::TaskTracker;
 
-use super::connection::{Access, Activity, Connection};
-use super::connection_limit::{ConnectionLimit, Occupant};
-use super::quota::{ClientId, Quota};
 use crate::middleware::{App, head_bytes};
+use crate::net::connection::{Access, Activity, Connection};
+use crate::net::connection_limit::{ConnectionLimit, Occupant};
+use crate::net::quota::{ClientId, Quota};
 use crate::service::Service;
 
 const MAX_HEAD_BYTES: u32 = 64 << 10;
@@ -101,8 +101,11 @@ impl Acceptor {
         let this = Arc::new(self);
         let access = if this.tls.is_some() { Access::InProcess } else { Access::Open };
         let source = ClientId::from_address(Ipv4Addr::UNSPECIFIED.into());
-        while let Some(Some(pipe)) = this.service.stopping.run_until_cancelled(pipes.recv()).await {
-            let mut connection = Connection::new(Arc::clone(&this.service.memory), access.clone());
+        while let Some(Some(pipe)) =
+            this.service.supervisor.stopping.run_until_cancelled(pipes.recv()).await
+        {
+            let mut connection =
+                Connection::new(Arc::clone(&this.service.shares.memory), access.clone());
             connection.source = source.clone();
             let occupant = Occupant::new(source.clone());
             let this = Arc::clone(&this);
@@ -122,7 +125,8 @@ impl Acceptor {
         let refusals = Arc::new(Semaphore::new(MAX_REFUSALS));
         for number in 0.. {
             let (stream, address) =
-                match this.service.stopping.run_until_cancelled(listener.accept()).await {
+                match this.service.supervisor.stopping.run_until_cancelled(listener.accept()).await
+                {
                     Some(Ok(accepted)) => accepted,
                     Some(Err(error)) => {
                         tracing::warn!(%error, "cannot accept a connection");
@@ -168,7 +172,8 @@ impl Acceptor {
 
     async fn handle(&self, stream: TcpStream, occupant: &Occupant) {
         let Some((stream, access)) = self.handshake(stream).await else { return };
-        let mut connection = Connection::new(Arc::clone(&self.service.memory), access.clone());
+        let mut connection =
+            Connection::new(Arc::clone(&self.service.shares.memory), access.clone());
         connection.source = occupant.source.clone();
         let connection = Arc::new(connection);
         if let Access::Authenticated(Some(certificate)) = &access {
@@ -203,6 +208,7 @@ impl Acceptor {
         };
         let result = self
             .service
+            .supervisor
             .stopping
             .run_until_cancelled(timeout(self.service.timeouts.header, handshake))
             .await?
@@ -249,7 +255,7 @@ impl Acceptor {
             }
         });
         let mut driver = pin!(self.protocol.serve_connection(TokioIo::new(stream), service));
-        let mut stopping = pin!(when_woken(self.service.stopping.cancelled()));
+        let mut stopping = pin!(when_woken(self.service.supervisor.stopping.cancelled()));
         // One timer per connection is cheaper than one per request. Incomplete request heads and
         // HTTP/2 pings do not count as activity.
         let timeouts = &self.service.timeouts;

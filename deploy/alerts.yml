@@ -245,6 +245,15 @@ groups:
           cause: "The workers are down, lack the role `worker`, or have no handler for a new task."
           action: "Run `quorate task workers MACHINE`, check the logs of the workers, and start one for this task."
 
+      - alert: QuorateMachineSuspended
+        expr: "max by (job) (quorate_suspended_machines) > 0"
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "A machine has been suspended for half an hour."
+          cause: "An operator has suspended it, or its background work has panicked."
+          action: "Run `quorate doctor` to see which, and `quorate machine resume` once the cause is fixed."
+
       - alert: QuorateClusterPaused
         expr: "max by (job) (quorate_cluster_paused) == 1"
         for: 5m

@@ -44,6 +44,7 @@ tests:
       - { series: 'quorate_incidents{job="a", instance="2", machine="mail"}', values: "2x60" }
       - { series: 'quorate_waiting_work{job="a", instance="2", machine="mail"}', values: "2x60" }
       - { series: 'quorate_task_queue_paused{job="a", instance="1", machine="mail", task="bill"}', values: "1x60" }
+      - { series: 'quorate_suspended_machines{job="a", instance="1"}', values: "1x60" }
       - { series: 'quorate_cluster_paused{job="restored", instance="1"}', values: "1x60" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -78,6 +79,7 @@ tests:
           - { labels: '{alertname="QuorateWorkWaiting"}', value: 1 }
           - { labels: '{alertname="QuorateTasksUnpolled"}', value: 1 }
           - { labels: '{alertname="QuorateClusterPaused"}', value: 1 }
+          - { labels: '{alertname="QuorateMachineSuspended"}', value: 1 }
           - { labels: '{alertname="QuorateBacklogGrowing"}', value: 1 }
 
   - interval: 1m

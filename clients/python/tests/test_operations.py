@@ -145,6 +145,8 @@ def use_machines(client: Client) -> None:
     simulated = client.simulate("q", {"steps": [{"event": "start"}]}, version=1)
     assert [record["version"] for record in simulated["records"]] == [1, 1]
     client.bulk("q", {"all": True, "delete": True, "force": "a test"})
+    assert client.suspend_machine("q")["machine"] == "q"
+    assert client.resume_machine("q")["was_suspended"]
     assert not client.resume_machine("q")["was_suspended"]
     old = [QUEUE.replace("NAME", "q")]
     assert not client.apply_all(old, rollback=True, dry_run=True)["applied"]

@@ -974,8 +974,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Resume a machine that was suspended after a panic
-         * @description If the cause of the panic is still there, all nodes stop again.
+         * Resume a suspended machine
+         * @description If it was suspended after a panic whose cause is still there, all nodes stop again.
          *
          *     Fails with `machine_not_found` if the name is neither suspended nor that of a machine.
          */
@@ -1022,6 +1022,29 @@ export interface paths {
         get: operations["get_statistics"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/suspend": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Suspend a machine
+         * @description Until it is resumed, its timers, tasks, messages and children wait, and it rejects proposals. Use
+         *     it to stop a machine that has run away. Reads still work.
+         *
+         *     Fails with `machine_not_found` if there is no such machine.
+         */
+        post: operations["suspend_machine"];
         delete?: never;
         options?: never;
         head?: never;
@@ -2605,7 +2628,7 @@ export interface components {
             sign_in_failure?: string | null;
             storage?: components["schemas"]["StorageUsage"] | null;
             /**
-             * @description The machines that are suspended after a panic, sorted by name; absent if none.
+             * @description The machines that are suspended, sorted by name; absent if none.
              *     `quorate.housekeeping` stands for the background work that belongs to no machine.
              */
             suspended_machines?: string[];
@@ -6020,6 +6043,11 @@ export interface components {
             /** @description All versions of the machine, in ascending order. */
             versions: number[];
         };
+        /** @description The response to `POST /v1/machines/{machine}/suspend`. */
+        MachineSuspended: {
+            /** @description The machine name. */
+            machine: string;
+        };
         /** @description The response to `POST /v1/storage/verify` and `POST /v1/storage/compact`. */
         MaintenanceStarted: {
             /**
@@ -6148,6 +6176,8 @@ export interface components {
             snapshot?: number | null;
             /** @description Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not. */
             snapshot_lost?: boolean;
+            /** @description The stage of the node that has work and makes no progress: `log`, `apply` or `checkpoint`. */
+            stalled?: string | null;
             storage?: components["schemas"]["NodeStorage"] | null;
             /** @description Whether the node has found damage in its store; absent if not. */
             store_damaged?: boolean;
@@ -11703,6 +11733,54 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Statistics"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    suspend_machine: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The machine is suspended. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MachineSuspended"];
                 };
             };
             /** @description An error. */

@@ -75,7 +75,8 @@ test("machines and instances", async () => {
   const { edges } = await client.machines.statistics("m");
   assert.deepEqual(edges[0]?.triggers, { "(create)": edges[0]?.count });
   assert.equal((await client.bulk("m", { all: true, delete: true, force: "test" })).changed, 1);
-  assert.equal((await client.machines.resume("m")).was_suspended, false);
+  assert.equal((await client.machines.suspend("m")).machine, "m");
+  assert.equal((await client.machines.resume("m")).was_suspended, true);
   assert.equal((await client.machines.delete("m")).outcome, "deleted");
 });
 

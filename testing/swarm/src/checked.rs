@@ -356,7 +356,7 @@ impl Checked {
         let observe = |view: &View| {
             let instances: Vec<_> =
                 addresses.iter().map(|(machine, id)| view.instance(machine, id).ok()).collect();
-            let tasks = MACHINES.map(|machine| view.task_changes(machine));
+            let tasks = MACHINES.map(|machine| view.task_queues(machine).ok());
             (
                 instances,
                 tasks,

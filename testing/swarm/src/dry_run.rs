@@ -119,12 +119,7 @@ impl Applied<'_> {
         let observe = |view: &View| {
             let machines = MACHINES.map(|machine| {
                 let latest = view.definition(machine, None).ok().map(|it| it.hash());
-                (
-                    latest,
-                    view.count(machine).ok(),
-                    view.task_changes(machine),
-                    view.task_queues(machine).ok(),
-                )
+                (latest, view.count(machine).ok(), view.task_queues(machine).ok())
             });
             (
                 machines,

@@ -278,6 +278,7 @@ fn draw_limits(scope: Scope, rng: &mut Rng) -> Limits {
         max_units_per_group: draw(200, usual.max_units_per_group),
         max_edges_per_machine: draw(8, usual.max_edges_per_machine),
         max_edges: draw(16, usual.max_edges),
+        kept_versions: draw(1, 2),
         max_instances_per_timer_step: draw(3, usual.max_instances_per_timer_step),
         catch_up_budget: draw(300, usual.catch_up_budget),
         max_instances_per_bulk_step: draw(3, usual.max_instances_per_bulk_step),

@@ -97,10 +97,6 @@ pub(crate) struct EarlyPauses(mpsc::Receiver<usize>);
 struct PauseSender(mpsc::Sender<usize>);
 
 impl StateObserver for PauseSender {
-    fn applied(&self, _: &View, _: &Context, _: &Reply) {}
-
-    fn changed(&self) {}
-
     fn chosen(&self, choice: Choice<'_>) {
         if let Choice::Instance(_, InstanceChoice::PauseEarly { steps }) = choice {
             self.0.send(steps).expect("the receiver lives as long as the registry");

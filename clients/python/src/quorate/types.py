@@ -1392,6 +1392,17 @@ class MachineSummary(TypedDict):
     """
 
 
+class MachineSuspended(TypedDict):
+    """
+    The response to `POST /v1/machines/{machine}/suspend`.
+    """
+
+    machine: str
+    """
+    The machine name.
+    """
+
+
 class MaintenanceStarted(TypedDict):
     """
     The response to `POST /v1/storage/verify` and `POST /v1/storage/compact`.
@@ -7658,6 +7669,10 @@ class Member(TypedDict):
     """
     Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not.
     """
+    stalled: NotRequired[str | None]
+    """
+    The stage of the node that has work and makes no progress: `log`, `apply` or `checkpoint`.
+    """
     storage: NotRequired[NodeStorage | None]
     store_damaged: NotRequired[bool]
     """
@@ -8129,7 +8144,7 @@ class ClusterStatus(TypedDict):
     storage: NotRequired[StorageUsage | None]
     suspended_machines: NotRequired[list[str]]
     """
-    The machines that are suspended after a panic, sorted by name; absent if none.
+    The machines that are suspended, sorted by name; absent if none.
     `quorate.housekeeping` stands for the background work that belongs to no machine.
     """
     task_problems: NotRequired[list[TaskQueueProblems]]

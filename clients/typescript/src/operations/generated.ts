@@ -363,9 +363,9 @@ export class GeneratedJobs extends Group {
 
 export class GeneratedMachines extends Group {
   /**
-   * Resumes a machine that was suspended after a panic.
+   * Resumes a suspended machine.
    *
-   * If the cause of the panic is still there, all nodes stop again.
+   * If it was suspended after a panic whose cause is still there, all nodes stop again.
    *
    * It needs the role `operator`. An idempotency key makes its retries safe.
    *
@@ -393,6 +393,24 @@ export class GeneratedMachines extends Group {
   async statistics(machine: MachineRef, options: ReadOptions = {}): Promise<Schemas["Statistics"]> {
     const request = { method: "GET", path: path`/v1/machines/${machine}/statistics` } as const;
     return this.api.send<Schemas["Statistics"]>(request, options);
+  }
+
+  /**
+   * Suspends a machine.
+   *
+   * Until it is resumed, its timers, tasks, messages and children wait, and it rejects proposals.
+   * Use it to stop a machine that has run away. Reads still work.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `machine_not_found` if there is no such machine.
+   */
+  async suspend(
+    machine: MachineRef,
+    options: WriteOptions = {},
+  ): Promise<Schemas["MachineSuspended"]> {
+    const request = { method: "POST", path: path`/v1/machines/${machine}/suspend` } as const;
+    return this.api.send<Schemas["MachineSuspended"]>(request, keyed(options));
   }
 }
 

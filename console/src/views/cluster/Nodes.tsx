@@ -92,6 +92,7 @@ function Condition({ member, isLeader }: { member: Schemas["Member"]; isLeader: 
     <>
       <Badge tone="ok">up</Badge> {isLeader && <Badge tone="accent">leader</Badge>}{" "}
       {member.disk_full && <Badge tone="danger">disk full</Badge>}{" "}
+      {member.stalled && <Badge tone="danger">{member.stalled} stalled</Badge>}{" "}
       {member.store_damaged && <Badge tone="danger">store damaged</Badge>}{" "}
       {member.catching_up && <Badge tone="warn">catching up</Badge>}
     </>

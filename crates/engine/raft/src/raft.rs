@@ -129,8 +129,6 @@ pub struct Raft {
     pub(crate) lease_promises: LeasePromises,
     /// The number of the last write submitted to the disk.
     pub(crate) write_number: WriteNumber,
-    /// Whether the state machine waits for entries that are being read back from the log.
-    pub(crate) reading_back: bool,
     /// The index of the last membership reported as `RaftEvent::MembershipChanged`. Between turns
     /// it is the index of the newest membership.
     pub(crate) reported_membership: Index,
@@ -208,7 +206,6 @@ impl Raft {
             steady_time: None,
             lease_promises: LeasePromises::default(),
             write_number: WriteNumber(0),
-            reading_back: false,
             reported_membership: Index(0),
             repair: Repair::default(),
             startup_grace: None,
@@ -256,7 +253,6 @@ impl Raft {
             Input::Applied(index) => self.on_applied(index),
             Input::Fetched { peer, entries } => self.on_fetched(peer, entries),
             Input::FetchedForRepair { peer, entries } => self.on_fetched_for_repair(peer, entries),
-            Input::ReadingBack(reading) => self.on_reading_back(reading),
             Input::SnapshotTaken { last } => self.on_snapshot_taken(last),
             Input::SnapshotExported(last) => self.on_snapshot_exported(last),
             Input::StateFull(full) => self.on_state_full(full),
@@ -367,8 +363,8 @@ impl Raft {
         if hard_state_is_durable {
             self.rolled_back_on_disk = self.hard_state.rolled_back;
         }
-        if let RoleState::Leader(leader) = &mut self.role {
-            leader.disk_silent_ticks = 0;
+        self.health.stalls.log_ticks = 0;
+        if matches!(self.role, RoleState::Leader(_)) {
             self.update_disk_lag();
             self.advance_commit();
         } else if hard_state_is_durable && matches!(self.role, RoleState::Candidate(_)) {
@@ -376,25 +372,13 @@ impl Raft {
         }
     }
 
-    /// Records that a disk read of entries for the state machine has begun or ended. A completed
-    /// read shows that the disk works.
-    fn on_reading_back(&mut self, reading: bool) {
-        assert!(
-            self.reading_back != reading,
-            "one batch is read back for the state machine at a time"
-        );
-        self.reading_back = reading;
-        if let RoleState::Leader(leader) = &mut self.role
-            && !reading
-        {
-            leader.disk_silent_ticks = 0;
-        }
-    }
-
     /// The state machine has applied all entries up to `index`, so they may be evicted from memory.
     fn on_applied(&mut self, index: Index) {
         assert!(index <= self.commit, "only committed entries are applied");
-        self.applied = self.applied.max(index);
+        if index > self.applied {
+            self.applied = index;
+            self.health.stalls.apply_ticks = 0;
+        }
         let peers = self.role.as_leader().map(|leader| &leader.peers);
         let replicated = peers.and_then(|peers| peers.values().map(|peer| peer.matched).min());
         self.log.evict(self.applied, replicated.unwrap_or(self.applied));

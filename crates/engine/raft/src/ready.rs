@@ -84,9 +84,6 @@ pub enum Input {
         /// meanwhile.
         entries: Vec<Entry>,
     },
-    /// Whether the state machine waits for entries that are being read back from the log. Sent when
-    /// such a read begins and when it ends. A leader uses it to detect a hanging disk.
-    ReadingBack(bool),
     /// This node has taken a snapshot of its own state. The snapshot is durable.
     SnapshotTaken {
         /// The last entry that the snapshot covers.

@@ -40,8 +40,6 @@ pub(crate) struct Leader {
     pub(crate) peers: BTreeMap<NodeId, Progress>,
     /// Ticks since the last heartbeat to all.
     pub(crate) heartbeat_elapsed_ticks: u64,
-    /// Ticks since the disk last completed a read or write, counted while one is pending.
-    pub(crate) disk_silent_ticks: u64,
     /// The latest heartbeat round, starting at 0 in each term.
     pub(crate) round: u64,
     /// Reads that wait for a heartbeat round.

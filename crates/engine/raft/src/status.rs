@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+pub use crate::election::health::Stalls;
 use crate::types::level::Level;
 use crate::types::message::PeerHealth;
 use crate::types::{EntryId, Index, NodeId, Term};

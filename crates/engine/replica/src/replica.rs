@@ -244,7 +244,6 @@ impl Replica {
                 self.raft.step(ready::Input::FetchedForRepair { peer, entries });
             }
             Input::Fetched { purpose: FetchPurpose::Apply, entries } => {
-                self.raft.step(ready::Input::ReadingBack(false));
                 if self.apply.on_fetched(entries.first().map(|entry| entry.id.index)) {
                     self.dispatch_batch(entries);
                 }
@@ -360,6 +359,13 @@ impl Replica {
     /// How many of the entries that the log had at the start are not applied yet.
     pub fn entries_to_replay(&self) -> u64 {
         self.replay_end.min(self.raft.last().index).0.saturating_sub(self.apply.applied.0)
+    }
+
+    /// The ticks since the running checkpoint began, or 0. The snapshot of a state in memory does not
+    /// count, because its size is not bounded and no command waits for it.
+    pub fn checkpoint_ticks(&self) -> u64 {
+        let is_running = self.snapshot_policy.in_progress && self.raft.takes_checkpoints();
+        if is_running { self.tick - self.snapshot_policy.started_tick } else { 0 }
     }
 
     /// The command bytes in pending local proposals.
@@ -641,7 +647,6 @@ impl Replica {
                 Some(entries) => self.dispatch_batch(entries),
                 None => {
                     self.apply.on_fetching();
-                    self.raft.step(ready::Input::ReadingBack(true));
                     let purpose = FetchPurpose::Apply;
                     self.effects.push(Effect::Fetch { purpose, from, through, max_bytes });
                 }

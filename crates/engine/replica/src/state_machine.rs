@@ -9,7 +9,7 @@ pub use quorate_raft::types::on_disk::{
 use quorate_raft::types::{EntryId, Index};
 
 pub use crate::database::Database;
-use crate::request::RequestId;
+use crate::request::{PrincipalId, RequestId};
 
 /// A deterministic state machine that Quorate replicates.
 ///
@@ -288,6 +288,8 @@ pub struct Context {
     pub timestamp_ms: u64,
     /// The user or system named by the proposal.
     pub actor: Option<String>,
+    /// The principal named by the proposal, or the default one.
+    pub principal: PrincipalId,
     /// The request id supplied by the caller. Ids that a node generated are not exposed.
     pub request_id: Option<RequestId>,
     /// The cluster's feature level. It rises once all members support a higher one, and never
@@ -304,7 +306,8 @@ impl Context {
     /// [`StateMachine::apply`] directly, such as in tests.
     pub fn new(entry: EntryId, timestamp_ms: u64) -> Context {
         let level = MIN_FEATURE_LEVEL;
-        Context { entry, timestamp_ms, actor: None, request_id: None, level, epoch: 0 }
+        let principal = PrincipalId::default();
+        Context { entry, timestamp_ms, actor: None, principal, request_id: None, level, epoch: 0 }
     }
 
     /// Sets the actor.

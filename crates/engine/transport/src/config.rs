@@ -46,11 +46,11 @@ pub struct TransportConfig {
     pub connect_timeout_ms: u64,
     /// The time limit for a handshake on both sides, in milliseconds.
     pub handshake_timeout_ms: u64,
-    /// A connection is closed if its socket accepts no byte for this many milliseconds.
-    pub write_timeout_ms: u64,
-    /// A connection is closed if sent bytes get no TCP acknowledgement for this many milliseconds
-    /// (Linux only). Without this limit, TCP would retransmit at growing intervals during an
-    /// outage, and the connection could stall for minutes after the network is back.
+    /// How often the receiving side of a connection reports how many bytes it has read, in
+    /// milliseconds.
+    pub acknowledgement_interval_ms: u64,
+    /// A connection is replaced after this many milliseconds without a report that shows progress.
+    /// TCP cannot detect that by itself if a proxy keeps the connection open, and forwards nothing.
     pub unacknowledged_timeout_ms: u64,
     /// The initial upper bound of the random reconnect delay. It doubles after each failure. A lost
     /// connection first gets a few quick attempts.
@@ -92,7 +92,7 @@ impl Default for TransportConfig {
             max_non_member_connections: 8,
             connect_timeout_ms: 3_000,
             handshake_timeout_ms: 3_000,
-            write_timeout_ms: 10_000,
+            acknowledgement_interval_ms: 1_000,
             unacknowledged_timeout_ms: 5_000,
             initial_backoff_ms: 50,
             max_backoff_ms: 1_000,
@@ -125,7 +125,7 @@ impl TransportConfig {
             ("max_non_member_connections", self.max_non_member_connections > 0),
             ("connect_timeout_ms", self.connect_timeout_ms > 0),
             ("handshake_timeout_ms", self.handshake_timeout_ms > 0),
-            ("write_timeout_ms", self.write_timeout_ms > 0),
+            ("acknowledgement_interval_ms", self.acknowledgement_interval_ms > 0),
             ("unacknowledged_timeout_ms", self.unacknowledged_timeout_ms > 0),
             ("initial_backoff_ms", self.initial_backoff_ms > 0),
             ("keepalive_idle_ms", self.keepalive_idle_ms > 0),

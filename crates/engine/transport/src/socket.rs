@@ -78,9 +78,8 @@ pub(crate) async fn connect(
 ///
 /// - `TCP_NODELAY`: the link already batches its frames, so Nagle's algorithm would only add
 ///   latency.
-/// - Keepalive: the receiving side never sends, so it needs probes to notice that the peer's host
-///   has disappeared.
-/// - `TCP_USER_TIMEOUT`: see [`TransportConfig::unacknowledged_timeout_ms`].
+/// - Keepalive: the receiving side has no timeout of its own, so it needs probes to notice that
+///   the peer's host has disappeared.
 pub(crate) fn prepare(stream: &TcpStream, config: &TransportConfig) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
@@ -88,10 +87,7 @@ pub(crate) fn prepare(stream: &TcpStream, config: &TransportConfig) -> io::Resul
         .with_time(whole_seconds(config.keepalive_idle_ms))
         .with_interval(whole_seconds(config.keepalive_interval_ms))
         .with_retries(config.keepalive_probes);
-    socket.set_tcp_keepalive(&keepalive)?;
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_user_timeout(Some(Duration::from_millis(config.unacknowledged_timeout_ms)))?;
-    Ok(())
+    socket.set_tcp_keepalive(&keepalive)
 }
 
 /// Rounds up to whole seconds, at least 1, because operating systems count keepalive times in

@@ -15,6 +15,7 @@ use crate::instance::{Apply, Demand, InstanceHeader, streams_mut};
 use crate::invocation::is_cancelled;
 use crate::stream::{AppendCommand, StoredRecord, StreamKey};
 use crate::task::Task;
+use crate::topic::Topic;
 use crate::transition::{catch_up, not_found};
 
 /// The budget for validating the stream items of one append command. The size limit of a command
@@ -29,7 +30,7 @@ pub(crate) fn apply_append(apply: &mut Apply<'_>, command: &AppendCommand) -> Ap
     catch_up(apply, machine, id).map_err(reject)?;
     let instance = find_header(apply, machine, id)?;
     let appended = append_to(apply, &instance, command).map_err(reject)?;
-    apply.db.streams.note_change(machine, id);
+    apply.db.storage.changed.push(Topic::streams(machine, id));
     Ok(appended)
 }
 

@@ -12,6 +12,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `limits`, `cost` | the limits on the state, and on the work of one log entry |
+//! | `topic` | what an entry has changed, for the requests that wait |
 //! | `storage` | the table, and the encoding of keys and records |
 //! | `choice` | scheduling decisions, reported to observers |
 //! | `error` | why commands and queries fail |
@@ -21,7 +22,7 @@
 //! | `catalog` | definitions and their versions |
 //! | `events` | the event log: histories, the feed and retention |
 //! | `statistics` | counts and durations of transitions |
-//! | `suspension` | the machines whose background work is suspended after a panic |
+//! | `suspension` | the machines whose background work is suspended |
 //! | `quota` | how much is stored |
 //! | `job` | the queues of work that is left to later entries, such as messages |
 //! | `blocked` | waiting work and incidents |
@@ -90,6 +91,7 @@ mod suspension;
 pub mod task;
 mod test_clock;
 mod time_zone;
+mod topic;
 mod transition;
 mod upgrade;
 mod worker;
@@ -106,7 +108,7 @@ pub use choice::{BulkChoice, Choice, InstanceChoice, InstanceName, MessageName, 
 pub use deployment::{CanonicalDefinition, DefineCommand, Defined, FileFinding, FindingSeverity};
 pub use error::{
     CheckError, FieldSource, Hazard, InstanceState, MAX_DATA_BYTES, MAX_MICROSTEPS, Mismatch,
-    QueryError, Reason, Rejected, SignatureError, TableOutcome,
+    QueryError, Reason, Rejected, SignatureError, TableOutcome, page_bytes,
 };
 pub use events::{COMPACTION_DELAY_MS, FeedEvent, FeedPage, Purge};
 pub use instance::{
@@ -145,3 +147,4 @@ pub use statistics::{
 pub use stream::{AppendCommand, RecordContent, StoredRecord, StreamStart};
 pub use test_clock::{ClockCommand, PendingWork};
 pub use time_zone::{TimeZoneError, TimeZones};
+pub use topic::Topic;

@@ -8,13 +8,15 @@ pub const MAX_STATES_IN_USE: usize = 16_384;
 /// of commands.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The maximum number of definitions, counting each version. For fairness, a principal may add
+    /// The maximum number of definitions, counting each version in memory. For fairness, a principal may add
     /// a definition only while it owns fewer definitions than there are free slots.
     pub max_definitions: usize,
     /// The maximum memory of all compiled definitions, in bytes, as counted by
     /// [`Definition::footprint`](crate::Definition::footprint). For fairness, a principal's total,
     /// including a new definition, may not exceed the memory that is still free.
     pub max_definitions_bytes: u64,
+    /// How many of a machine's newest versions stay in memory even if nothing uses them. At least 1.
+    pub kept_versions: usize,
     /// The maximum number of principals. Further principals are refused.
     pub max_principals: usize,
     /// The maximum number of rejections in the history of an instance. Older rejections are removed
@@ -60,7 +62,7 @@ pub struct Limits {
     /// restarts every task lease at its full length. Set this if wake entries follow a real clock.
     /// `None`, the default, disables the check, so that the caller can skip time.
     pub max_timer_lag_ms: Option<u64>,
-    /// The work that one wake entry does for all machines together, in the units of a
+    /// The most work that one wake entry does for all machines together, in the units of a
     /// [`Meter`](crate::Meter). A timer, a message or a small child costs about 100. At least 1.
     pub background_budget: usize,
     /// The maximum number of items that one invocation starts in one log entry. At least 1.
@@ -89,6 +91,7 @@ impl Default for Limits {
         Limits {
             max_definitions: 10_000,
             max_definitions_bytes: 256 << 20,
+            kept_versions: 16,
             max_principals: 1_000,
             max_rejections_per_instance: 100,
             max_rejection_bytes_per_instance: 1 << 20,

@@ -3,6 +3,9 @@
 //! The machines that have due work are served round-robin, and each receives an equal share of the
 //! entry's budget. So a backlog in one machine delays the others by a few entries at most. Within a
 //! machine's turn, each kind of due work receives an equal share, and runs at least one step.
+//!
+//! Background work yields to callers: while they send commands, it receives its budget only once in
+//! [`BUDGET_PERIOD_MS`], in smaller pieces. A command therefore seldom waits, and never for long.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,26 +18,44 @@ use crate::bulk::BulkJobs;
 use crate::choice::Choice;
 use crate::executor::run_job;
 use crate::instance::{Apply, Database, publish_notices};
+use crate::job::JobLane;
 use crate::task::QueueId;
 use crate::transition::{compensate_newly_due, fire_due_timers};
 use crate::worker::catch_up_queues;
 
 /// The maximum number of machines served in one wake entry, so that each has a useful budget.
 const MAX_TURNS: usize = 32;
+/// The default budget takes up to about a third of this time.
+const BUDGET_PERIOD_MS: u64 = 80;
+/// The smallest piece is an eighth of the budget, which matches the usual pace of wake entries.
+const MIN_PIECE_MS: u64 = 10;
+/// Background work yields for this long after a command.
+const YIELD_MS: u64 = 1_000;
+/// While a machine has other jobs, deeply nested creations may use one part in this many of its
+/// budget before the others. So cancellations, which cost several times as much, catch up with a
+/// recursion, and children still start.
+const CREATION_PARTS: usize = 32;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Scheduler {
     /// The machine that was served last. The next wake entry starts with the machine after it.
     last_turn: Arc<str>,
     pub(crate) bulk_jobs: BulkJobs,
+    /// The log time of the last wake entry.
+    last_wake_ms: u64,
+    /// The log time of the last command.
+    pub(crate) last_command_ms: Option<u64>,
 }
 
 /// A kind of background work that is due in one machine.
 enum Due {
     Waiting,
-    /// Queued jobs, with their number when the wake entry began. Jobs that are added later run in
-    /// the next entry, so that a loop of messages cannot starve other commands.
-    Jobs(u64),
+    /// Queued jobs, with their number in each lane when the wake entry began. Jobs that are added
+    /// later run in the next entry, so that a loop of messages cannot starve other commands.
+    Jobs {
+        creations: u64,
+        others: u64,
+    },
     Timers,
     TaskQueues(Vec<QueueId>),
     IndexBuild,
@@ -60,6 +81,17 @@ impl Scheduler {
             .chain(deadline_ms)
             .chain(db.tasks.wake_at_ms(&db.suspensions, db.limits()))
             .min()
+    }
+
+    /// Begins a wake entry at the log time `now_ms`, and returns its part of the budget `full`.
+    pub(crate) fn take_budget(&mut self, now_ms: u64, full: usize) -> usize {
+        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_wake_ms, now_ms));
+        if self.last_command_ms.is_none_or(|at_ms| now_ms.abs_diff(at_ms) >= YIELD_MS) {
+            return full;
+        }
+        let share_ms = elapsed_ms.clamp(MIN_PIECE_MS, BUDGET_PERIOD_MS);
+        let budget = (full as u64).saturating_mul(share_ms).div_ceil(BUDGET_PERIOD_MS);
+        usize::try_from(budget).unwrap_or(full)
     }
 
     /// Runs the due work of machines round-robin, until the budget of `apply` is spent.
@@ -110,7 +142,13 @@ fn due_work(db: &Database, bulk_jobs: &BulkJobs) -> BTreeMap<Arc<str>, Vec<Due>>
     retries(db)
         .filter(|(_, at_ms)| *at_ms <= db.now_ms())
         .for_each(|(machine, _)| add(machine, Due::Waiting));
-    db.jobs.machines().for_each(|machine| add(machine, Due::Jobs(db.jobs.len_of(machine))));
+    for machine in db.jobs.machines() {
+        let len = |lane| db.jobs.len_in(machine, lane);
+        add(
+            machine,
+            Due::Jobs { creations: len(JobLane::Creations), others: len(JobLane::Others) },
+        );
+    }
     db.machines_due(db.now_ms()).iter().for_each(|machine| add(machine, Due::Timers));
     queues.into_iter().for_each(|(machine, ids)| add(machine, Due::TaskQueues(ids)));
     db.index_builds().for_each(|machine| add(machine, Due::IndexBuild));
@@ -123,15 +161,19 @@ fn due_work(db: &Database, bulk_jobs: &BulkJobs) -> BTreeMap<Arc<str>, Vec<Due>>
 fn do_due_work(apply: &mut Apply<'_>, machine: &Arc<str>, due: Due, bulk_jobs: &mut BulkJobs) {
     match due {
         Due::Waiting => return retry_waiting(apply, machine),
-        Due::Jobs(len) => {
-            apply.db.jobs.allow(len);
-            while let Some(job) = apply.jobs_mut().pop(machine) {
-                run_job(apply, machine, job, None);
-                if apply.meter.is_exhausted() {
-                    break;
-                }
+        Due::Jobs { creations, others } => {
+            // Creations come first, so that a child usually exists when a message for it is due.
+            let first = Meter::new(apply.meter.budget().div_ceil(CREATION_PARTS));
+            let rest = if others == 0 {
+                creations
+            } else {
+                run_jobs(&mut apply.with_meter(&first), machine, JobLane::Creations, creations)
+            };
+            apply.meter.charge(first.spent());
+            run_jobs(apply, machine, JobLane::Others, others);
+            if !apply.meter.is_exhausted() {
+                run_jobs(apply, machine, JobLane::Creations, rest);
             }
-            apply.db.jobs.allow(0);
         }
         Due::Timers => fire_due_timers(apply, machine),
         Due::TaskQueues(ids) => catch_up_queues(apply, ids),
@@ -139,6 +181,19 @@ fn do_due_work(apply: &mut Apply<'_>, machine: &Arc<str>, due: Due, bulk_jobs: &
         Due::IndexBuild => apply.db.build_indexes(machine, apply.meter),
     }
     apply.db.blocked.note_change();
+}
+
+/// Runs up to `len` jobs of a lane until the budget is spent, but at least one. Returns how many of
+/// them are left.
+fn run_jobs(apply: &mut Apply<'_>, machine: &Arc<str>, lane: JobLane, len: u64) -> u64 {
+    apply.db.jobs.allow(lane, len);
+    while let Some(job) = apply.jobs_mut().pop(machine) {
+        run_job(apply, machine, job, None);
+        if apply.meter.is_exhausted() {
+            break;
+        }
+    }
+    apply.db.jobs.allow(lane, 0)
 }
 
 /// Retries one batch of a machine's waiting work, and backs off if none of it made progress.

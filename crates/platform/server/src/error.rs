@@ -123,8 +123,8 @@ impl From<ProposeError> for ApiError {
             ProposeError::NoLeader { .. } => NO_LEADER,
             ProposeError::Overloaded => (
                 ProblemCode::Overloaded,
-                "retry later with fewer or cheaper writes: each client gets a share of the pending \
-                 proposals and of the time spent applying them",
+                "retry later with fewer or cheaper writes: each client may have only a little \
+                 work waiting to be replicated and applied",
             ),
             ProposeError::DiskFull => DISK_FULL,
             ProposeError::Removed => REMOVED,

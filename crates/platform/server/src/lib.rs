@@ -32,7 +32,7 @@
 //! |---|---|
 //! | `clock`, `erased`, `error`, `outbound` | the wall clock, type erasure, errors, and the URLs that the server calls |
 //! | `panic_advice`, `supervisor` | what the log says after a panic; the background tasks |
-//! | `config` | settings |
+//! | `config`, `signals` | settings; how requests wait for a change of the state |
 //! | `net`, `telemetry` | connections and fair shares of resources; logs, metrics and traces |
 //! | `auth`, `query` | principals and the audit log; reads that may touch the disk |
 //! | `integration` | what cloud storage, single sign-on and trace export plug into |
@@ -63,6 +63,7 @@ mod panic_advice;
 mod query;
 mod server;
 mod service;
+mod signals;
 mod supervisor;
 mod telemetry;
 #[cfg(feature = "test-util")]

@@ -18,12 +18,11 @@ use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
 use crate::accept::Acceptor;
-use crate::auth::observed_registry;
 use crate::config::{ConfigError, EMBEDDED_MEMORY_BYTES, ServerConfig};
 use crate::integration::Integrations;
 use crate::middleware::{AllowedHosts, App};
 use crate::net::connection_limit::connection_capacity;
-use crate::service::{ApplyTime, Service, TaskObserver};
+use crate::service::{Observers, Service};
 
 /// How many connections of clients in this process can wait to be accepted before `send` waits.
 const IN_PROCESS_BACKLOG: usize = 128;
@@ -184,16 +183,13 @@ pub(crate) fn start(
         }
         let (peer, peer_address) =
             bind(listeners.peer, "peers", &config.listen.peer, "listen.peer", Ok)?;
-        let (mut registry, principals) = observed_registry(registry);
-        let apply_time = ApplyTime::observe(&mut registry);
-        let task_observer = TaskObserver::observe(&mut registry);
+        let (registry, observers) = Observers::of(registry);
         let node = node_builder(&config, tls.clone(), peer_address, api_address)
             .listener(peer)
             .start(registry)
             .await?;
 
-        let service =
-            Service::start(node, principals, apply_time, task_observer, &config, integrations);
+        let service = Service::start(node, observers, &config, integrations);
         spawn_monitors(&service, tls.is_some());
         let acceptor =
             |hosts| Acceptor::new(service.clone(), App::new(&service, hosts), tls.clone());

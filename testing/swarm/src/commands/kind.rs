@@ -110,7 +110,9 @@ impl Kind {
             Command::Clock(ClockCommand::Start { .. }) => Kind::StartClock,
             Command::Clock(ClockCommand::Step { .. }) => Kind::StepClock,
             Command::PauseCluster => Kind::PauseCluster,
-            Command::Resume { .. } | Command::ResumeCluster => Kind::Resume,
+            Command::Suspend { .. } | Command::Resume { .. } | Command::ResumeCluster => {
+                Kind::Resume
+            }
         }
     }
 

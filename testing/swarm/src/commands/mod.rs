@@ -336,6 +336,9 @@ impl Draft<'_> {
             Kind::StepClock => self.step_clock(),
             Kind::Compact => Command::Compact,
             Kind::Resume if self.view.is_paused() || self.rng.chance(100) => Command::ResumeCluster,
+            Kind::Resume if self.view.suspended_machines().is_empty() && self.rng.chance(300) => {
+                Command::Suspend { machine }
+            }
             Kind::Resume => Command::Resume {
                 machine: self.rng.pick(&self.view.suspended_machines()).cloned().unwrap_or(machine),
             },

@@ -304,6 +304,7 @@ impl Model {
             | Command::Clock(_)
             | Command::PauseCluster
             | Command::ResumeCluster
+            | Command::Suspend { .. }
             | Command::Resume { .. }
             | Command::Drop { .. } => unreachable!("clients do not send {command:?}"),
         };

@@ -12,7 +12,6 @@ use quorate_machine::task::LeaseRequest;
 use quorate_machine::{
     BulkChoice, Choice, Command, EventFilter, Filter, HistoryKind, InstanceChoice, InstanceName,
     LogPosition, MessageName, QueryError, Registry, Reply, RunChoice, StateObserver, StreamStart,
-    View,
 };
 use quorate_replica::state_machine::{self, StateMachine};
 
@@ -208,10 +207,6 @@ pub(super) fn observe_steps(registry: &mut Registry) -> mpsc::Receiver<Step> {
 struct StepSender(mpsc::Sender<Step>);
 
 impl StateObserver for StepSender {
-    fn applied(&self, _: &View, _: &state_machine::Context, _: &Reply) {}
-
-    fn changed(&self) {}
-
     fn chosen(&self, choice: Choice<'_>) {
         let step = match choice {
             Choice::Turn(machine) => Step::Turn(Key::new(machine, IDS[0]).machine),

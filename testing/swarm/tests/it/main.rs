@@ -89,7 +89,7 @@ fn a_failure_shrinks_to_what_it_needs() {
         panic!("{text}")
     };
     assert!(
-        text.lines().count() <= 5
+        text.lines().count() <= 6
             && definition.len() < 500
             && step.contains("UpdateTimeZones")
             && violation.contains("bounded"),

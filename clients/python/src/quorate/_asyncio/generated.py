@@ -351,9 +351,9 @@ class AsyncGenerated(AsyncBase):
         return cast(types.BulkJobList, result)
 
     async def resume_machine(self, machine: AnyMachine) -> types.MachineResumed:
-        """Resumes a machine that was suspended after a panic.
+        """Resumes a suspended machine.
 
-        If the cause of the panic is still there, all nodes stop again.
+        If it was suspended after a panic whose cause is still there, all nodes stop again.
 
         It needs the role `operator`. An idempotency key makes its retries safe.
 
@@ -392,6 +392,27 @@ class AsyncGenerated(AsyncBase):
             query=query,
         )
         return cast(types.Statistics, result)
+
+    async def suspend_machine(self, machine: AnyMachine) -> types.MachineSuspended:
+        """Suspends a machine.
+
+        Until it is resumed, its timers, tasks, messages and children wait, and it rejects
+        proposals. Use it to stop a machine that has run away. Reads still work.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            machine: The name of the machine.
+
+        Raises:
+            QuorateError: Fails with `machine_not_found` if there is no such machine.
+        """
+        result = await self._call(
+            "POST",
+            path("machines", name_of(machine), "suspend"),
+            key=random_id(),
+        )
+        return cast(types.MachineSuspended, result)
 
     async def get_config(self) -> types.NodeConfig:
         """Returns the settings of the responding node, with secrets masked.

@@ -352,9 +352,9 @@ class Generated(Base):
         return cast(types.BulkJobList, result)
 
     def resume_machine(self, machine: AnyMachine) -> types.MachineResumed:
-        """Resumes a machine that was suspended after a panic.
+        """Resumes a suspended machine.
 
-        If the cause of the panic is still there, all nodes stop again.
+        If it was suspended after a panic whose cause is still there, all nodes stop again.
 
         It needs the role `operator`. An idempotency key makes its retries safe.
 
@@ -393,6 +393,27 @@ class Generated(Base):
             query=query,
         )
         return cast(types.Statistics, result)
+
+    def suspend_machine(self, machine: AnyMachine) -> types.MachineSuspended:
+        """Suspends a machine.
+
+        Until it is resumed, its timers, tasks, messages and children wait, and it rejects
+        proposals. Use it to stop a machine that has run away. Reads still work.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            machine: The name of the machine.
+
+        Raises:
+            QuorateError: Fails with `machine_not_found` if there is no such machine.
+        """
+        result = self._call(
+            "POST",
+            path("machines", name_of(machine), "suspend"),
+            key=random_id(),
+        )
+        return cast(types.MachineSuspended, result)
 
     def get_config(self) -> types.NodeConfig:
         """Returns the settings of the responding node, with secrets masked.

@@ -141,15 +141,10 @@ fn endpoint(
 }
 
 /// Converts a link event for the event loop. Connecting or disconnecting may lose messages, so the
-/// Raft core must probe the peer. The bulk connection needs no such care: lost chunks are requested again
-/// anyway.
+/// Raft core must probe the peer. One of its two links is enough to tell that it has died.
 fn link_event(class: ConnectionClass, event: &LinkEvent, mac_key: u128) -> Event {
     match *event {
-        LinkEvent::Up { .. } | LinkEvent::Down { .. } | LinkEvent::Unreachable { .. }
-            if class == ConnectionClass::Bulk =>
-        {
-            Event::Ignored
-        }
+        LinkEvent::Unreachable { .. } if class == ConnectionClass::Bulk => Event::Ignored,
         LinkEvent::Up { peer, start, .. } => Event::Connected { peer, start },
         LinkEvent::Down { peer, .. } => Event::Input(Input::Dropped { peer }),
         LinkEvent::Unreachable { peer } => Event::Input(Input::ConnectionRefused { peer }),

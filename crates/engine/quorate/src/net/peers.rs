@@ -32,7 +32,7 @@ pub(crate) struct Peers {
 
 struct PeerLinks {
     messages: Link,
-    /// Carries snapshot chunks, so that they do not delay other messages.
+    /// Carries entries and snapshot chunks, so that they do not delay heartbeats.
     bulk: Link,
     address: String,
     /// Whether the peer was a member when the links were created.
@@ -142,7 +142,7 @@ impl Peers {
         }
     }
 
-    /// Repeats the handshake with every peer, without disturbing the links for Raft messages.
+    /// Repeats the handshake with every peer, without disturbing the heartbeats.
     pub(crate) fn reconnect_bulk(&self) {
         for (node, peer) in self.write().iter_mut() {
             // Dropping the old link ends its task.
@@ -195,8 +195,6 @@ impl Peers {
         match link.try_send(Frame { kind, body }) {
             Ok(()) => Ok(()),
             Err(SendError::Down) => Err(SendFailure::Disconnected),
-            // The receiver requests missing chunks again.
-            Err(SendError::Full | SendError::TooLarge) if message.is_bulk() => Ok(()),
             Err(error @ (SendError::Full | SendError::TooLarge)) => {
                 tracing::warn!(%to, %error, "dropped a message");
                 Err(SendFailure::Dropped)
@@ -213,7 +211,17 @@ impl Peers {
             .collect()
     }
 
+    /// Returns the combined status of the two links to a peer.
     pub(crate) fn status(&self, node: NodeId) -> Option<LinkStatus> {
-        self.read().get(&node).map(|peer| peer.messages.status())
+        let [messages, bulk] =
+            self.read().get(&node).map(|it| [it.messages.status(), it.bulk.status()])?;
+        Some(LinkStatus {
+            connected: messages.connected && bulk.connected,
+            last_error: messages.last_error.or(bulk.last_error),
+            bytes_sent: messages.bytes_sent + bulk.bytes_sent,
+            frames_dropped: messages.frames_dropped + bulk.frames_dropped,
+            unacknowledged: messages.unacknowledged.max(bulk.unacknowledged),
+            ..messages
+        })
     }
 }

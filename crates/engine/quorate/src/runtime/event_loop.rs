@@ -46,7 +46,7 @@ use crate::net::address_book::AddressBook;
 use crate::net::identity::IdentityStore;
 use crate::net::peers::{Peers, SendFailure};
 use crate::status::{
-    Election, Latency, Member, NodeInfo, NodeStatus, PeerStatus, Published, merge_elections,
+    Election, Latency, Member, NodeInfo, NodeStatus, PeerStatus, Published, Stalls, merge_elections,
 };
 use crate::telemetry::metrics::{Counters, SlidingWindow};
 use crate::telemetry::traces::ProposalTrace;
@@ -575,7 +575,19 @@ impl EventLoop {
                 .filter_map(|peer| self.peer_status(peer, &replica.raft))
                 .collect(),
             elections: self.elections.clone(),
+            stalls: self.stalls(),
             ..NodeStatus::new(&self.info, &self.replica)
+        }
+    }
+
+    fn stalls(&self) -> Stalls {
+        let raft = self.replica.raft();
+        let duration = |ticks| self.config.duration_of(ticks);
+        Stalls {
+            log: duration(raft.stalls().log_ticks),
+            apply: duration(raft.stalls().apply_ticks),
+            checkpoint: duration(self.replica.checkpoint_ticks()),
+            limit: duration(raft.stall_limit_ticks()),
         }
     }
 
@@ -592,6 +604,7 @@ impl EventLoop {
             lag_entries: matched_index.map(|matched| raft.last.index.0.saturating_sub(matched.0)),
             send_failures: link.frames_dropped,
             sent_bytes: link.bytes_sent,
+            unacknowledged: link.unacknowledged,
             clock_skew_ms: progress.and_then(|progress| progress.clock_skew_ms),
         })
     }

@@ -7,8 +7,8 @@ use quorate_replica::state_machine::DecodeError;
 use quorate_replica::wire::fixed::{Reader, Wire, Writer, wire};
 
 use super::{
-    Election, Latency, MAX_ELECTIONS, MAX_METADATA_BYTES, NodeStatus, PeerStatus, StateChecksum,
-    StorageStatus, Verification,
+    Election, Latency, MAX_ELECTIONS, MAX_METADATA_BYTES, NodeStatus, PeerStatus, Stalls,
+    StateChecksum, StorageStatus, Verification,
 };
 use crate::error::ConnectionError;
 
@@ -22,12 +22,12 @@ wire! { extensible struct NodeStatus {
     commit_index, applied_index, base_index, snapshot_index, lease, damaged_entries, snapshot_lost,
     store_damaged, storage, pending_proposals, voters, voters_active, timer_lag, log_time_offset_ms,
     divergences, state_checksum, certificate_expiry, ca_expiry, fsync_latency, commit_latency,
-    feature_level, max_feature_level, peers, elections, entries_to_replay
+    feature_level, max_feature_level, peers, elections, entries_to_replay, stalls
 } }
 
 wire! { extensible struct PeerStatus {
     node, address, connected, last_error, matched_index, lag_entries, send_failures, sent_bytes,
-    clock_skew_ms
+    clock_skew_ms, unacknowledged
 } }
 
 wire! { extensible struct StorageStatus {
@@ -36,6 +36,7 @@ wire! { extensible struct StorageStatus {
 } }
 
 wire! { extensible struct Verification { index, bytes, hash, error, agrees_with, differs_from } }
+wire! { extensible struct Stalls { log, apply, checkpoint, limit } }
 wire! { extensible struct Election { term, leader, time_ms } }
 wire! { extensible struct StateChecksum { index, value } }
 wire! { extensible struct Latency { p50, p99 } }
@@ -158,7 +159,9 @@ mod tests {
                 send_failures: 8,
                 sent_bytes: 11,
                 clock_skew_ms: Some(-7),
+                unacknowledged: Duration::from_millis(12),
             }],
+            stalls: Stalls { apply: Duration::from_secs(13), ..Stalls::default() },
             elections: vec![Election { term: Term(7), leader: NodeId::new(2), time_ms: 9 }],
             entries_to_replay: 3,
         }

@@ -141,6 +141,38 @@ pub struct NodeStatus {
     /// The progress of the replay after a start: how many of the entries that the log then had are not
     /// applied yet. The last of them wait for a leader to confirm that they are committed.
     pub entries_to_replay: u64,
+    /// How long each stage of the node has been without progress.
+    pub stalls: Stalls,
+}
+
+/// For each stage of a node, how long it has had work and completed none. Part of [`NodeStatus`].
+///
+/// A leader whose log or state machine is stalled steps down, if other nodes can take over. For the
+/// links to peers, see [`PeerStatus::unacknowledged`].
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Stalls {
+    /// Writes to the log, and reads of it for followers.
+    pub log: Duration,
+    /// Applying committed entries, including the reads that it needs.
+    pub apply: Duration,
+    /// The running checkpoint of a state on disk.
+    pub checkpoint: Duration,
+    /// The time after which a stage counts as stalled: four election timeouts. A checkpoint gets 15
+    /// times as long, because it reports no progress.
+    pub limit: Duration,
+}
+
+impl Stalls {
+    /// Returns the name of the first stage that is stalled, and its time without progress.
+    pub fn stalled(&self) -> Option<(&'static str, Duration)> {
+        let Stalls { log, apply, checkpoint, limit } = *self;
+        let stages = [("log", log, 1), ("apply", apply, 1), ("checkpoint", checkpoint, 15)];
+        let mut stalled =
+            stages.into_iter().filter(|(_, age, factor)| *age > limit.saturating_mul(*factor));
+        stalled.next().map(|(stage, age, _)| (stage, age))
+    }
 }
 
 /// One node's view of a peer. Part of [`NodeStatus`].
@@ -167,6 +199,9 @@ pub struct PeerStatus {
     /// On the leader, how far the peer's wall clock is ahead, in milliseconds. Negative if it is
     /// behind.
     pub clock_skew_ms: Option<i64>,
+    /// The time since the peer last confirmed that it receives this node's messages. It does so every
+    /// second, and after five the connection is replaced. Zero while it is down.
+    pub unacknowledged: Duration,
 }
 
 /// A member of the cluster. Returned by [`Node::members`](crate::Node::members).
@@ -324,6 +359,7 @@ impl NodeStatus {
             peers: Vec::new(),
             elections: Vec::new(),
             entries_to_replay: replica.entries_to_replay(),
+            stalls: Stalls::default(),
         }
     }
 }

@@ -20,7 +20,7 @@ use quorate_replica::status::{Histogram, ReplicaMetrics};
 use tokio::sync::watch;
 
 use super::metrics::{Counters, Metrics};
-use crate::status::{NodeStatus, PeerStatus, Published};
+use crate::status::{NodeStatus, PeerStatus, Published, Stalls};
 
 /// Reads a node's metrics whenever the registry is scraped.
 #[derive(Debug)]
@@ -75,6 +75,14 @@ fn requests(
         "quorate_pending_proposals",
         "Proposals submitted to this node that have no response yet",
         status.pending_proposals,
+    )?;
+    let Stalls { log, apply, checkpoint, .. } = status.stalls;
+    let stalls = [("log", log), ("apply", apply), ("checkpoint", checkpoint)];
+    out.family(
+        "quorate_stall_seconds",
+        "Time for which a stage has had work and completed none, by stage",
+        "stage",
+        stalls.map(|(stage, time)| (stage, ConstGauge::new(time.as_secs_f64()))),
     )?;
     out.histogram(
         "quorate_commit",
@@ -339,6 +347,12 @@ fn peers(out: &mut Writer<'_>, metrics: &Metrics, status: &NodeStatus) -> fmt::R
         "How far the peer's clock is ahead of the leader's, by peer",
         peers,
         |peer| peer.clock_skew_ms.map(|ms| ConstGauge::new(ms as f64 / 1e3)),
+    )?;
+    out.by_peer(
+        "quorate_peer_unacknowledged_seconds",
+        "Time since the peer last confirmed that it receives messages, by peer",
+        peers,
+        |peer| Some(ConstGauge::new(peer.unacknowledged.as_secs_f64())),
     )?;
     out.by_peer(
         "quorate_peer_send_failures",

@@ -15,6 +15,7 @@ use crate::types::message::PeerHealth;
 pub(crate) struct NodeHealth {
     /// The measured write latency of this node's disk.
     pub(crate) disk: DiskLatency,
+    pub(crate) stalls: Stalls,
     /// Active after this node gave up leadership because of a disk or network fault. The node
     /// avoids leadership meanwhile.
     pub(crate) cooldown: Backoff,
@@ -34,6 +35,20 @@ pub(crate) struct NodeHealth {
     next_sample_ticks: u64,
 }
 
+/// For each stage of a node, the ticks for which it has had work and completed none. A stage that is
+/// slow but makes progress is not stalled.
+#[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Stalls {
+    /// Writes to the log, and reads of it for followers.
+    pub log_ticks: u64,
+    /// Applying committed entries, including the reads that it needs.
+    pub apply_ticks: u64,
+}
+
+/// A stage is stalled after this many election timeouts without progress. The limit is generous,
+/// because a new leader may be just as slow.
+pub(crate) const STALL_TIMEOUTS: u64 = 4;
+
 /// The commit index and the applied index of a node at one time.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Sample {
@@ -42,7 +57,36 @@ pub(crate) struct Sample {
 }
 
 impl Raft {
+    /// How long each stage has been without progress.
+    pub fn stalls(&self) -> Stalls {
+        self.health.stalls
+    }
+
+    /// The ticks without progress after which a stage counts as stalled.
+    pub fn stall_limit_ticks(&self) -> u64 {
+        self.config.election_timeout_ticks.saturating_mul(STALL_TIMEOUTS)
+    }
+
+    /// Ages the pending work. Work that waits for disk space, a repair or a snapshot is not stalled:
+    /// those conditions have reports and remedies of their own.
+    fn count_stalls(&mut self, elapsed: u64) {
+        let mut peers = self.role.as_leader().into_iter().flat_map(|leader| leader.peers.values());
+        let uses_log = self.log.pending_writes() > 0 || peers.any(|peer| peer.fetching.is_some());
+        let applicable = self.snapshot().index..self.commit.min(self.log.persisted());
+        let applies = applicable.contains(&self.applied) && self.log.damage.is_empty();
+        let is_paused = self.is_paused();
+        let count = |ticks: u64, is_busy| {
+            if is_busy && !is_paused { ticks.saturating_add(elapsed) } else { 0 }
+        };
+        let Stalls { log_ticks, apply_ticks } = self.health.stalls;
+        self.health.stalls = Stalls {
+            log_ticks: count(log_ticks, uses_log),
+            apply_ticks: count(apply_ticks, applies),
+        };
+    }
+
     pub(crate) fn on_health_tick(&mut self, elapsed: u64) {
+        self.count_stalls(elapsed);
         let timeout = self.config.election_timeout_ticks;
         let busy = self.log.pending_writes() > 0;
         let slow_ticks = self.config.slow_disk_ticks();

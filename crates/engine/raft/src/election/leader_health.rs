@@ -5,7 +5,8 @@
 //!
 //! - *Its disk is slow.* The followers persist each entry first, and clients wait for the leader.
 //!   If all disks are equally slow, it stays.
-//! - *Its disk hangs*, and the followers form a quorum without it.
+//! - *Its log or its state machine is stalled*, and the followers form a quorum without it. Its
+//!   heartbeats would otherwise suppress elections while no write succeeds.
 //! - *Heartbeats get through but entries do not*, for example because a link drops large packets.
 //!   It stays as long as a quorum receives entries.
 //! - *Its state machine's storage is damaged*, and that of an up-to-date voter is not. Followers get
@@ -18,6 +19,7 @@
 //! ADR 17.
 
 use crate::config::MAX_PRIORITY;
+use crate::election::health::{STALL_TIMEOUTS, Stalls};
 use crate::election::transfer::Transfer;
 use crate::event::RaftEvent;
 use crate::raft::Raft;
@@ -86,8 +88,8 @@ impl Raft {
     }
 
     /// Runs on every tick, and transfers leadership or steps down if another node would serve
-    /// better. `disk_hangs` is only true if the other nodes form a quorum without this one.
-    pub(crate) fn check_leader_health(&mut self, elapsed: u64, disk_hangs: bool) {
+    /// better.
+    pub(crate) fn check_leader_health(&mut self, elapsed: u64) {
         let timeout = self.config.election_timeout_ticks;
         let last = self.log.last.index;
         let commit = self.commit;
@@ -103,8 +105,8 @@ impl Raft {
         let leader = self.role.expect_leader();
         let slow = leader.health.disk_lag_ticks >= timeout.saturating_mul(DISK_LAG_TIMEOUTS);
         let is_transferring = leader.transfer.is_some();
-        if disk_hangs || self.loses_entries(leader) {
-            let reason = if disk_hangs { DISK_HANGS } else { ENTRIES_LOST };
+        let stall = self.replaceable_stall(leader);
+        if let Some(reason) = stall.or_else(|| self.loses_entries(leader).then_some(ENTRIES_LOST)) {
             self.begin_cooldown();
             self.role.expect_leader_mut().health.step_down_reason = Some(reason);
             self.become_follower(None, reason);
@@ -123,6 +125,24 @@ impl Raft {
             self.health.transfer_backoff.begin(timeout);
             self.yield_leadership(to, LOWER_PRIORITY);
         }
+    }
+
+    /// Returns which stage of this leader is stalled, if the other nodes can do without it.
+    ///
+    /// A stalled state machine counts only if a peer has applied more. A command that takes long
+    /// stalls every node, and an election would not help.
+    fn replaceable_stall(&self, leader: &Leader) -> Option<&'static str> {
+        let Stalls { log_ticks, apply_ticks } = self.health.stalls;
+        let is_overtaken = || leader.peers.values().any(|peer| peer.applied() > self.applied);
+        let reason = if log_ticks >= self.stall_limit_ticks() {
+            DISK_HANGS
+        } else if apply_ticks >= self.stall_limit_ticks() && is_overtaken() {
+            APPLY_HANGS
+        } else {
+            return None;
+        };
+        let timeout = self.config.election_timeout_ticks;
+        (self.quorum_silent_ticks(leader, u64::MAX) < timeout).then_some(reason)
     }
 
     /// Whether the network seems to lose this leader's appends. True if all of these conditions
@@ -246,15 +266,13 @@ impl Raft {
 /// The leader hands over to a node with a faster disk once its own disk has lagged for this many
 /// election timeouts in total.
 const DISK_LAG_TIMEOUTS: u64 = 2;
-/// The leader steps down if nothing commits for this many election timeouts although followers
-/// acknowledge heartbeats.
-const STALL_TIMEOUTS: u64 = 4;
 /// A leader serves for this many election timeouts before it yields to a higher priority.
 const STABLE_TIMEOUTS: u64 = 4;
 
 /// Reasons for giving up leadership, as logged.
 const DISK_SLOW: &str = "the local disk is slower than those of the peers";
 const DISK_HANGS: &str = "the local disk has not responded for four election timeouts";
+const APPLY_HANGS: &str = "the state machine has applied nothing for four election timeouts";
 const ENTRIES_LOST: &str = "heartbeats reach the followers but entries do not";
 const STATE_DAMAGED: &str = "the state machine's storage is damaged";
 const REPLAYING: &str = "this node is still replaying its log";

@@ -100,7 +100,7 @@ impl Raft {
         u64::MAX - self.quorum_reached(leader, &self.membership(), u64::MAX - own_ticks, heard)
     }
 
-    /// Advances the leader's timers. Steps down without a quorum or if the disk hangs, and sends
+    /// Advances the leader's timers. Steps down without a quorum or if it is stalled, and sends
     /// heartbeats when they are due.
     pub(crate) fn on_leader_tick(&mut self, elapsed: u64) {
         self.update_quorum_time();
@@ -113,17 +113,6 @@ impl Raft {
             // over time until they form a quorum.
             peer.clock.take_if(|_| peer.silent_ticks / 2 >= timeout);
         }
-        // If the leader's disk hangs, followers still commit but the leader applies nothing, while
-        // its heartbeats suppress elections.
-        //
-        // Reads are watched as well as writes. If reading back unapplied entries hangs, the window
-        // fills up and the leader refuses proposals, so there may be no write to notice.
-        let reads = self.reading_back || leader.peers.values().any(|peer| peer.fetching.is_some());
-        let is_disk_busy = !leader.peers.is_empty() && (self.log.pending_writes() > 0 || reads);
-        leader.disk_silent_ticks =
-            if is_disk_busy { leader.disk_silent_ticks.saturating_add(elapsed) } else { 0 };
-        let disk_hangs =
-            leader.disk_silent_ticks >= timeout.saturating_mul(MAX_DISK_SILENT_TIMEOUTS);
         leader.heartbeat_elapsed_ticks = leader.heartbeat_elapsed_ticks.saturating_add(elapsed);
         let due = leader.heartbeat_elapsed_ticks >= self.config.heartbeat_ticks;
         let leader = self.role.expect_leader();
@@ -132,10 +121,7 @@ impl Raft {
         if self.quorum_silent_ticks(leader, 0) >= timeout {
             return self.become_follower(None, "no quorum responded within the election timeout");
         }
-        self.check_leader_health(
-            elapsed,
-            disk_hangs && self.quorum_silent_ticks(leader, u64::MAX) < timeout,
-        );
+        self.check_leader_health(elapsed);
         // Check the role again, because `check_leader_health` may have made this leader step down.
         if let RoleState::Leader(leader) = &mut self.role {
             if due {
@@ -381,8 +367,8 @@ impl Raft {
     /// for the peer and still match the log. During the disk read, the peer may have advanced, or
     /// this node may have lost and regained leadership.
     pub(crate) fn on_fetched(&mut self, peer: NodeId, entries: Vec<Entry>) {
+        self.health.stalls.log_ticks = 0;
         let RoleState::Leader(leader) = &mut self.role else { return };
-        leader.disk_silent_ticks = 0;
         let Some(progress) = leader.peers.get_mut(&peer) else { return };
         let Some(from) = progress.fetching.take() else { return };
         let fits = |(position, entry): (usize, &Entry)| {
@@ -397,7 +383,3 @@ impl Raft {
         }
     }
 }
-
-/// The leader steps down if its own disk has not responded for this many election timeouts. The
-/// limit is generous, because a new leader's disk may be just as slow.
-const MAX_DISK_SILENT_TIMEOUTS: u64 = 4;

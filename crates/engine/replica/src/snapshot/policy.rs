@@ -30,7 +30,7 @@ pub(crate) struct SnapshotPolicy {
     /// damaged, or a peer needs a newer snapshot.
     pub(crate) wanted: bool,
     /// When the last snapshot began.
-    started_tick: u64,
+    pub(crate) started_tick: u64,
     /// The size of the newest snapshot.
     snapshot_bytes: u64,
     /// Entry bytes dispatched to the applier since the start.

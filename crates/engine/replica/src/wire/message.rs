@@ -1,7 +1,7 @@
 //! The messages that nodes exchange.
 
 use bytes::Bytes;
-use quorate_raft::message::Envelope;
+use quorate_raft::message::{Envelope, Message};
 use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, Index, NodeId};
 
@@ -130,11 +130,15 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// Whether this message uses the bulk connection, so that a transfer never delays a heartbeat.
+    /// Whether this message uses the bulk connection, so that entries and transfers never delay a
+    /// heartbeat or a vote.
     pub fn is_bulk(&self) -> bool {
         matches!(
             self,
-            PeerMessage::SnapshotChunkRequest { .. }
+            PeerMessage::Raft(Envelope { message: Message::AppendRequest { .. }, .. })
+                | PeerMessage::Forward { .. }
+                | PeerMessage::ForwardResponses { .. }
+                | PeerMessage::SnapshotChunkRequest { .. }
                 | PeerMessage::SnapshotChunk { .. }
                 | PeerMessage::SnapshotGone { .. }
                 | PeerMessage::ScanRequest { .. }

@@ -44,7 +44,7 @@ pub enum Class {
     /// The leader is isolated. Among the other nodes, only the links to and from one node work, and
     /// that node's log may be outdated.
     Constrained,
-    /// One directed link is slow.
+    /// One directed link is slow, or the leader's links have little bandwidth.
     SlowLink,
     /// The connections of one node are reset: the messages in flight are lost.
     Reset,
@@ -61,7 +61,7 @@ pub enum Class {
     /// One host is suspended for a while: the process stops and its ticks freeze, while its
     /// monotonic clock keeps running.
     Suspend,
-    /// One disk stops for a while.
+    /// One disk stops for a while, or only its reads do.
     DiskStall,
     /// A checkpoint hangs until its node has fallen behind and installed a snapshot.
     StalledCheckpoint,

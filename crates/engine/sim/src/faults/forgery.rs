@@ -61,7 +61,15 @@ pub(crate) fn send_burst(
             let at_us = env.now_us + rng.below(1_000);
             env.at(
                 at_us,
-                Event::Deliver { from: pid, to: *to, kind, body, sent_us: at_us, cluster },
+                Event::Deliver {
+                    from: pid,
+                    to: *to,
+                    kind,
+                    body,
+                    sent_us: at_us,
+                    cluster,
+                    is_bulk: false,
+                },
             );
         }
     }

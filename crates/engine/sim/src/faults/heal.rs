@@ -26,17 +26,23 @@ enum PermanentFault {
     Frozen,
     /// The node's disk hangs, while its process keeps running.
     Stuck,
+    /// The node's reads hang, so it applies nothing, while it still writes its log.
+    StuckReads,
+    /// The node's heartbeats arrive, but its entries and forwarded proposals do not.
+    SilentBulk,
     /// The node's disk is full.
     Full,
 }
 
-const ALL: [PermanentFault; 7] = [
+const ALL: [PermanentFault; 9] = [
     PermanentFault::Dead,
     PermanentFault::CutOff,
     PermanentFault::Deaf,
     PermanentFault::Mute,
     PermanentFault::Frozen,
     PermanentFault::Stuck,
+    PermanentFault::StuckReads,
+    PermanentFault::SilentBulk,
     PermanentFault::Full,
 ];
 
@@ -49,6 +55,8 @@ impl PermanentFault {
             PermanentFault::Mute => "left broken: cannot send",
             PermanentFault::Frozen => "left broken: frozen",
             PermanentFault::Stuck => "left broken: disk stuck",
+            PermanentFault::StuckReads => "left broken: reads stuck",
+            PermanentFault::SilentBulk => "left broken: bulk links silent",
             PermanentFault::Full => "left broken: disk full",
         }
     }
@@ -109,6 +117,10 @@ fn break_permanently(env: &mut Env, node: NodeId, member: &mut SimNode, fault: P
         PermanentFault::Mute => isolate(env, node, true, false),
         PermanentFault::Frozen => member.pause(FOREVER_US),
         PermanentFault::Stuck => member.stall_disk(FOREVER_US),
+        PermanentFault::StuckReads => member.stall_reads(FOREVER_US),
+        PermanentFault::SilentBulk => {
+            env.nodes.iter().for_each(|other| env.network.silence_bulk(node, *other));
+        }
         PermanentFault::Full => member.disk().set_rate(Fault::Full, 1000),
     }
 }

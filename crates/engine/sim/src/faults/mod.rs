@@ -508,6 +508,9 @@ impl FaultInjector {
                 isolate(env, target, true, true);
             }
             Class::Chain => keep_links(env, |from, to| from.get().abs_diff(to.get()) == 1),
+            Class::SlowLink if self.rng.chance(500) => {
+                env.network.throttle(target, self.rng.between(5_000, 100_000));
+            }
             Class::SlowLink if other != anyone => {
                 let extra_us = self.rng.between(20_000, 500_000);
                 env.network.slow(anyone, other, extra_us);
@@ -623,6 +626,10 @@ impl FaultInjector {
             Class::Suspend => {
                 member.pause(until_us);
                 member.set_clock(env, until_us, member.clock_per_mille());
+            }
+            Class::DiskStall if self.rng.chance(500) => {
+                let end_us = until_us + self.rng.below(4 * SECOND_US);
+                member.stall_reads(end_us.min(env.profile.faulty_us));
             }
             Class::DiskStall => member.stall_disk(until_us),
             Class::SlowDiskOfLeader => {

@@ -73,6 +73,8 @@ pub struct SimNode {
     paused_until_us: u64,
     /// The node's disk hangs until this time.
     stalled_until_us: u64,
+    /// Until then no read from the disk returns, so the node also applies nothing.
+    reads_stalled_until_us: u64,
     /// Whether the node's current disk may have faked a sync or returned wrong bytes.
     disk_was_unreliable: bool,
     /// Whether the node is shut down permanently.
@@ -148,6 +150,7 @@ impl SimNode {
             wall_offset_ms: WALL_START_MS,
             paused_until_us: 0,
             stalled_until_us: 0,
+            reads_stalled_until_us: 0,
             disk_was_unreliable: false,
             retired: false,
             start_seen_by_peers: 0,
@@ -378,6 +381,7 @@ impl SimNode {
             disk_state.map(str::to_owned),
             until("its process is paused", self.paused_until_us),
             until("its disk is stalled", self.stalled_until_us),
+            until("its reads are stalled", self.reads_stalled_until_us),
             until("its clock freeze", self.clock.since_us),
             (rate != 1000).then(|| format!("its clock runs at {rate} of 1000")),
             self.monotonic.map(|monotonic| {
@@ -505,6 +509,7 @@ impl SimNode {
         }
         self.paused_until_us = 0;
         self.stalled_until_us = 0;
+        self.reads_stalled_until_us = 0;
         env.log_node(self.node, || if power { "loses power".into() } else { "is killed".into() });
     }
 
@@ -516,6 +521,11 @@ impl SimNode {
     /// Makes the node's disk hang until `until_us`.
     pub fn stall_disk(&mut self, until_us: u64) {
         self.stalled_until_us = until_us;
+    }
+
+    /// Makes the reads of the node's log and store hang until `until_us`. Its writes still work.
+    pub fn stall_reads(&mut self, until_us: u64) {
+        self.reads_stalled_until_us = until_us;
     }
 
     /// Whether a checkpoint of the node is stalled, or is about to be.
@@ -545,6 +555,7 @@ impl SimNode {
         self.disk.heal();
         self.paused_until_us = 0;
         self.stalled_until_us = 0;
+        self.reads_stalled_until_us = 0;
         if let Some(older) = &mut self.older {
             older.heal();
         }
@@ -649,22 +660,24 @@ impl SimNode {
         let Some(work) = self.on_work_of_older(env, pid, work)? else { return Ok(()) };
         let paused = self.paused_until_us;
         let stalled = self.stalled_until_us;
+        let reads_stalled = self.reads_stalled_until_us;
         let clocks = (self.clock, self.monotonic, self.wall_offset_ms);
         let Some(running) = self.running_process(pid) else { return Ok(()) };
         let wait = match work {
-            Work::Turn | Work::Apply => paused,
+            Work::Turn => paused,
+            Work::Apply => paused.max(reads_stalled),
+            Work::FetchRead { .. } | Work::ReadChunk { .. } | Work::Scrub { .. } => {
+                paused.max(stalled).max(reads_stalled)
+            }
             Work::LogWrite
             | Work::LogSync
             | Work::FetchPlan(_)
-            | Work::FetchRead { .. }
             | Work::SnapshotWrite
             | Work::SnapshotFinish
             | Work::CheckpointWrite
             | Work::CheckpointSave
             | Work::CloseSegment { .. }
-            | Work::Scrub { .. }
             | Work::Compact { .. }
-            | Work::ReadChunk { .. }
             | Work::ChunkJob => paused.max(stalled),
         };
         if wait > env.now_us {

@@ -50,7 +50,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 129] = [
+const CONSEQUENCES: [&str; 131] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
@@ -136,6 +136,8 @@ const CONSEQUENCES: [&str; 129] = [
     "left broken: dead",
     "left broken: disk full",
     "left broken: disk stuck",
+    "left broken: reads stuck",
+    "left broken: bulk links silent",
     "left broken: frozen",
     "left broken: cannot receive",
     "left broken: cannot send",

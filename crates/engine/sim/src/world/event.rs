@@ -33,6 +33,8 @@ pub enum Event {
         sent_us: u64,
         /// The sender's cluster.
         cluster: ClusterId,
+        /// Whether the message uses the bulk connection.
+        is_bulk: bool,
     },
     /// The request of a client arrives at a node.
     Request {

@@ -347,8 +347,8 @@ impl World {
             Event::Work(pid, work) => {
                 member(&mut self.members, pid.node).on_work(env, pid, work)?
             }
-            Event::Deliver { from, to, kind, body, sent_us, cluster } => {
-                if !env.network.lost_in_reset(sent_us, from, to) {
+            Event::Deliver { from, to, kind, body, sent_us, cluster, is_bulk } => {
+                if !env.network.lost_in_reset(sent_us, from, to, is_bulk) {
                     let frame = Frame { from: from.node, kind, body, cluster };
                     member(&mut self.members, to).on_message(env, frame)?;
                 }

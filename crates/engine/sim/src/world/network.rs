@@ -3,7 +3,8 @@
 //! protocol must not rely on more.
 //!
 //! The network only computes arrival times; the event queue delivers the messages. Each direction
-//! of a link is separate, so a link can be cut in one direction only.
+//! of a link is separate, so a link can be cut in one direction only. As between real nodes, it has
+//! two connections, and the one for bulk messages does not delay the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -152,6 +153,8 @@ pub struct Packet {
     pub kind: MessageKind,
     /// The length of the message body in bytes.
     pub len: usize,
+    /// Whether it uses the bulk connection.
+    pub is_bulk: bool,
 }
 
 /// When a message arrives, in microseconds of virtual time.
@@ -170,6 +173,12 @@ impl Arrivals {
     }
 }
 
+/// The sender, the receiver, and whether it is the connection for bulk messages.
+type Connection = (NodeId, NodeId, bool);
+
+/// A connection of limited bandwidth drops messages that would wait for longer, as a full queue does.
+const MAX_BACKLOG_US: u64 = 3_000_000;
+
 /// All links between the nodes.
 #[derive(Clone, Debug)]
 pub struct Network {
@@ -177,18 +186,24 @@ pub struct Network {
     rng: Rng,
     /// The links that are cut, as (sender, receiver). The network drops all messages on them.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// When the last message of an ordered link arrives.
-    arrived_last: BTreeMap<(NodeId, NodeId), u64>,
+    /// The links whose bulk connection drops all messages, while the other one works.
+    silent_bulk: BTreeSet<(NodeId, NodeId)>,
+    /// When the last message of an ordered connection arrives.
+    arrived_last: BTreeMap<Connection, u64>,
+    /// The bandwidth of each connection from these nodes, in bytes per second.
+    bandwidths: BTreeMap<NodeId, u64>,
+    /// When a connection of limited bandwidth has sent all its messages.
+    busy_until: BTreeMap<Connection, u64>,
     /// The extra delay of each slow link, in microseconds.
     slow: BTreeMap<(NodeId, NodeId), u64>,
     /// The time of the last connection reset on each link. Messages that were in flight at that
     /// time are lost.
     reset_at: BTreeMap<(NodeId, NodeId), u64>,
-    /// Used to drop messages that were sent before the sender restarted. Each link has two values:
+    /// Used to drop messages that were sent before the sender restarted. Each connection has two values:
     /// - The simulator's number for the sender's process (`ProcessId::number`), for the last
     ///   process from which the link accepted a message.
     /// - The send time of the first message that arrived from that process.
-    heard: BTreeMap<(NodeId, NodeId), (u64, u64)>,
+    heard: BTreeMap<Connection, (u64, u64)>,
     /// If set, the network drops all messages of this kind.
     filter: Option<MessageKind>,
     /// If set, all messages above this size in bytes are dropped.
@@ -207,7 +222,10 @@ impl Network {
             options,
             rng,
             cut: BTreeSet::new(),
+            silent_bulk: BTreeSet::new(),
             arrived_last: BTreeMap::new(),
+            bandwidths: BTreeMap::new(),
+            busy_until: BTreeMap::new(),
             slow: BTreeMap::new(),
             reset_at: BTreeMap::new(),
             heard: BTreeMap::new(),
@@ -222,10 +240,10 @@ impl Network {
     /// Decides whether a message that is sent now is lost, delivered once, or delivered twice.
     /// Returns the arrival times.
     pub fn route(&mut self, now_us: u64, packet: Packet) -> Arrivals {
-        let Packet { from, to, kind, len } = packet;
+        let Packet { from, to, kind, len, is_bulk } = packet;
         assert!(from != to, "a node does not send to itself over the network");
         self.counters.sent += 1;
-        if self.cut.contains(&(from, to)) {
+        if self.cut.contains(&(from, to)) || is_bulk && self.silent_bulk.contains(&(from, to)) {
             self.counters.cut += 1;
             return Arrivals::default();
         }
@@ -246,10 +264,15 @@ impl Network {
             self.counters.lost += 1;
             return Arrivals::default();
         }
-        let mut arrivals = Arrivals { first: Some(self.arrival(now_us, from, to)), copy: None };
+        let connection = (from, to, is_bulk);
+        let Some(now_us) = self.transmit(now_us, connection, len) else {
+            self.counters.lost += 1;
+            return Arrivals::default();
+        };
+        let mut arrivals = Arrivals { first: Some(self.arrival(now_us, connection)), copy: None };
         if self.rng.chance(self.options.repeat_per_mille) {
             self.counters.repeated += 1;
-            let mut copy_us = self.arrival(now_us, from, to);
+            let mut copy_us = self.arrival(now_us, connection);
             // Delay some duplicates a lot: a duplicate is most dangerous long after its request was
             // completed.
             if self.options.straggle_per_mille > 0 && self.rng.chance(300) {
@@ -260,7 +283,19 @@ impl Network {
         arrivals
     }
 
-    fn arrival(&mut self, now_us: u64, from: NodeId, to: NodeId) -> u64 {
+    /// Returns when the last of `len` bytes has left the sender, or `None` if its queue is full.
+    fn transmit(&mut self, now_us: u64, connection: Connection, len: usize) -> Option<u64> {
+        let Some(bandwidth) = self.bandwidths.get(&connection.0) else { return Some(now_us) };
+        let busy_until = self.busy_until.entry(connection).or_default();
+        let sent_us = now_us.max(*busy_until) + len as u64 * 1_000_000 / bandwidth;
+        self.counters.slowed += 1;
+        (sent_us <= now_us + MAX_BACKLOG_US)
+            .then_some(sent_us)
+            .inspect(|at_us| *busy_until = *at_us)
+    }
+
+    fn arrival(&mut self, now_us: u64, connection: Connection) -> u64 {
+        let (from, to, _) = connection;
         let mut delay =
             self.options.min_delay_us + self.rng.exponential(self.options.delay_mean_us);
         if let Some(slow_us) = self.slow.get(&(from, to)) {
@@ -272,7 +307,7 @@ impl Network {
             return now_us + delay * 100;
         }
         if self.options.ordered {
-            let last = self.arrived_last.entry((from, to)).or_default();
+            let last = self.arrived_last.entry(connection).or_default();
             delay = delay.max((*last + 1).saturating_sub(now_us));
             *last = now_us + delay;
         }
@@ -310,6 +345,8 @@ impl Network {
     pub fn heal(&mut self) {
         self.cut.clear();
         self.slow.clear();
+        self.silent_bulk.clear();
+        self.bandwidths.clear();
         self.filter = None;
         self.max_len = None;
         self.max_len_from = None;
@@ -321,6 +358,16 @@ impl Network {
         self.slow.insert((from, to), extra_us);
     }
 
+    /// Limits each connection from the node `from` to `bytes_per_second`, which must be positive.
+    pub fn throttle(&mut self, from: NodeId, bytes_per_second: u64) {
+        self.bandwidths.insert(from, bytes_per_second);
+    }
+
+    /// Makes the bulk connection from `from` to `to` drop all messages. Heartbeats still arrive.
+    pub fn silence_bulk(&mut self, from: NodeId, to: NodeId) {
+        self.silent_bulk.insert((from, to));
+    }
+
     /// Resets the connection from `from` to `to`: the messages in flight are lost.
     pub fn reset(&mut self, now_us: u64, from: NodeId, to: NodeId) {
         self.reset_at.insert((from, to), now_us);
@@ -328,9 +375,16 @@ impl Network {
 
     /// Whether an arriving message must be dropped because its connection closed after `sent_us`. A
     /// connection closes when it is reset, or when the restarted sender opens a new connection.
-    pub fn lost_in_reset(&mut self, sent_us: u64, from: ProcessId, to: NodeId) -> bool {
+    pub fn lost_in_reset(
+        &mut self,
+        sent_us: u64,
+        from: ProcessId,
+        to: NodeId,
+        is_bulk: bool,
+    ) -> bool {
         let link = (from.node, to);
-        let (pid, first_us) = self.heard.entry(link).or_insert((from.number, sent_us));
+        let (pid, first_us) =
+            self.heard.entry((from.node, to, is_bulk)).or_insert((from.number, sent_us));
         let is_replaced = *pid != from.number && sent_us <= *first_us;
         if *pid != from.number && !is_replaced {
             *pid = from.number;

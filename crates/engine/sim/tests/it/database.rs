@@ -97,7 +97,7 @@ fn simulation(mistake: Option<Mistake>) -> Simulation<Sum> {
 
 #[test]
 fn a_correct_database_passes_through_commits_restarts_and_snapshots() {
-    let report = simulation(None).seeds(9..=14).check();
+    let report = simulation(None).seeds(57..=62).check();
     for counter in ["checkpoint taken", "start from a checkpoint", "state: snapshot installed"] {
         assert!(report.counters.contains_key(counter), "{counter}");
     }

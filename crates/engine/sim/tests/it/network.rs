@@ -18,17 +18,17 @@ fn pid(node: NodeId, number: u64) -> ProcessId {
 }
 
 fn packet(from: NodeId, to: NodeId) -> Packet {
-    Packet { from, to, kind: MessageKind::Append, len: 1000 }
+    Packet { from, to, kind: MessageKind::Append, len: 1000, is_bulk: true }
 }
 
 #[test]
 fn a_reset_drops_only_messages_in_flight() {
     let mut network = network(NetworkOptions::healthy());
     network.reset(10, ONE, TWO);
-    assert!(network.lost_in_reset(9, pid(ONE, 1), TWO));
-    assert!(!network.lost_in_reset(11, pid(ONE, 1), TWO));
+    assert!(network.lost_in_reset(9, pid(ONE, 1), TWO, false));
+    assert!(!network.lost_in_reset(11, pid(ONE, 1), TWO, false));
     assert!(
-        !network.lost_in_reset(9, pid(TWO, 1), ONE),
+        !network.lost_in_reset(9, pid(TWO, 1), ONE, false),
         "the other direction is another connection"
     );
     assert_eq!(network.counters().reset, 1);
@@ -37,11 +37,11 @@ fn a_reset_drops_only_messages_in_flight() {
 #[test]
 fn a_new_process_supersedes_messages_of_the_old_one() {
     let mut network = network(NetworkOptions::healthy());
-    assert!(!network.lost_in_reset(5, pid(ONE, 1), TWO));
-    assert!(!network.lost_in_reset(9, pid(ONE, 2), TWO));
-    assert!(network.lost_in_reset(7, pid(ONE, 1), TWO));
+    assert!(!network.lost_in_reset(5, pid(ONE, 1), TWO, false));
+    assert!(!network.lost_in_reset(9, pid(ONE, 2), TWO, false));
+    assert!(network.lost_in_reset(7, pid(ONE, 1), TWO, false));
     assert!(
-        !network.lost_in_reset(8, pid(ONE, 2), TWO),
+        !network.lost_in_reset(8, pid(ONE, 2), TWO, false),
         "messages of one process may overtake each other"
     );
 }
@@ -103,4 +103,15 @@ fn loss_repetition_and_reordering_happen_and_are_counted() {
     assert_eq!(arrivals.len() as u64, 1000 - counters.lost + counters.repeated);
     assert!(counters.lost > 0 && counters.repeated > 0 && counters.straggled > 0);
     assert!(!arrivals.is_sorted());
+}
+
+#[test]
+fn a_backlog_of_entries_on_a_thin_link_does_not_delay_heartbeats() {
+    let mut network = Network::new(NetworkOptions::healthy(), Rng::new(1));
+    network.throttle(ONE, 1_000);
+    let mut seconds = |packet| network.route(0, packet).first.map(|at_us| at_us / 1_000_000);
+
+    let entries = [(); 4].map(|()| seconds(packet(ONE, TWO)));
+    assert_eq!(entries, [Some(1), Some(2), Some(3), None]);
+    assert_eq!(seconds(Packet { len: 50, is_bulk: false, ..packet(ONE, TWO) }), Some(0));
 }

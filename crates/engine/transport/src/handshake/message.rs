@@ -49,7 +49,7 @@ pub struct Hello {
 pub enum ConnectionClass {
     /// The connection for latency-sensitive messages, such as heartbeats and votes.
     Messages,
-    /// The connection for large transfers that are not urgent, such as snapshots.
+    /// The connection for what can be large: entries, forwarded proposals and snapshots.
     Bulk,
 }
 

@@ -3,13 +3,14 @@
 //! While disconnected, a link drops frames instead of queueing them: they would be stale after the
 //! reconnect, and Raft retransmits what matters.
 //!
+//! - `acknowledgements`: detects a connection that no longer delivers.
 //! - `backoff`: the delay between connection attempts.
 //! - `crash_detector`: infers from refused connections that the peer's process has died.
 
+pub(crate) mod acknowledgements;
 mod backoff;
 mod crash_detector;
 
-use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use bytes::{Buf, BytesMut};
 use quorate_raft::bootstrap::ProbeReply;
 use quorate_raft::types::{ClusterId, NodeId, StartId};
 use quorate_tls::{PeerCertificate, Stream};
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
@@ -33,6 +34,7 @@ use crate::handshake::endpoint::{
 use crate::handshake::message::{
     ConnectionClass, HandshakeAck, HandshakeResponse, Hello, read_response, write_message,
 };
+use crate::link::acknowledgements::Acknowledgements;
 use crate::link::backoff::ReconnectBackoff;
 use crate::link::crash_detector::CrashDetector;
 use crate::socket;
@@ -104,6 +106,8 @@ pub struct LinkStatus {
     pub queue_len: usize,
     /// The bytes of the frames that are queued or being written.
     pub queue_bytes: usize,
+    /// The time since the peer last reported progress. Zero while the link is down.
+    pub unacknowledged: Duration,
 }
 
 /// A link to one peer.
@@ -147,6 +151,7 @@ impl Link {
             unknown_to_peer: AtomicBool::new(false),
             reconnect: Notify::new(),
             rejected: AtomicBool::new(false),
+            acknowledgements: Acknowledgements::default(),
         });
         // Seed the backoff with this node's random incarnation, so that nodes that lost the same
         // peer do not reconnect at the same moments.
@@ -159,6 +164,7 @@ impl Link {
             waiting,
             stop,
             backoff,
+            writing: Vec::new(),
             out: BytesMut::new(),
         };
         task::spawn(tasks, Task::Link { node, peer }, worker.run(inbox, wrap));
@@ -200,6 +206,7 @@ impl Link {
             failures: shared.failures.load(Ordering::Relaxed),
             queue_len: self.queue.max_capacity() - self.queue.capacity(),
             queue_bytes: shared.queue_bytes.load(Ordering::Relaxed),
+            unacknowledged: shared.acknowledgements.age(),
         }
     }
 
@@ -247,6 +254,7 @@ struct LinkState {
     /// Ends the delay before the next connection attempt.
     reconnect: Notify,
     rejected: AtomicBool,
+    acknowledgements: Acknowledgements,
 }
 
 /// The background task of one outgoing connection. It connects to the peer, sends the queued
@@ -257,6 +265,8 @@ struct Worker {
     waiting: mpsc::Receiver<Frame>,
     stop: CancellationToken,
     backoff: ReconnectBackoff,
+    /// The frames that have left the queue, and are being written.
+    writing: Vec<Frame>,
     /// Encoded frames for the next write.
     out: BytesMut,
 }
@@ -350,10 +360,15 @@ impl Worker {
         // If the inbox is closed, the node is stopping, and `stop` ends this task.
         let _ = inbox.send(wrap(up)).await;
         let ends = certificate_invalidated(self.endpoint.tls.clone(), certificate);
+        let (read, write) = tokio::io::split(stream);
+        let (shared, timeout_ms) =
+            (Arc::clone(&self.shared), self.endpoint.config.unacknowledged_timeout_ms);
         let error = tokio::select! {
-            error = self.send_loop(stream) => error,
+            error = self.send_loop(write) => error,
+            error = shared.acknowledgements.watch(read, timeout_ms) => error,
             error = ends => error,
         };
+        shared.acknowledgements.reset();
         self.shared.connected.store(false, Ordering::Release);
         self.discard_queue();
         if !matches!(error, LinkError::Stopping) {
@@ -468,67 +483,46 @@ impl Worker {
         Ok(ack)
     }
 
-    /// Writes queued frames until the connection fails.
-    async fn send_loop(&mut self, stream: Stream) -> LinkError {
-        let (mut read, mut write) = tokio::io::split(stream);
-        let mut frames = Vec::new();
-        loop {
-            tokio::select! {
-                _count = self.waiting.recv_many(&mut frames, MAX_FRAMES_PER_WAKE_UP) => {
-                    if frames.is_empty() {
-                        // The `Link` was dropped, so no more frames will be queued.
-                        return LinkError::Stopping;
-                    }
-                    let taken_bytes: usize = frames.iter().map(Frame::wire_len_bytes).sum();
-                    let result = self.write_frames(&frames, &mut write).await;
-                    self.shared.queue_bytes.fetch_sub(taken_bytes, Ordering::Relaxed);
-                    let counter = if result.is_ok() { &self.shared.frames_sent } else { &self.shared.frames_dropped };
-                    counter.fetch_add(frames.len() as u64, Ordering::Relaxed);
-                    frames.clear();
-                    if let Err(error) = result {
-                        return error;
-                    }
-                }
-                error = wait_closed(&mut read) => return error,
+    /// Writes queued frames until the connection fails. Cancel-safe: the frames that were being written
+    /// stay in `self.writing`.
+    async fn send_loop(&mut self, mut write: WriteHalf<Stream>) -> LinkError {
+        while self.waiting.recv_many(&mut self.writing, MAX_FRAMES_PER_WAKE_UP).await > 0 {
+            let bytes: usize = self.writing.iter().map(Frame::wire_len_bytes).sum();
+            self.shared.acknowledgements.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+            if let Err(source) = self.write_frames(&mut write).await {
+                return LinkError::Io { operation: "writing", source };
             }
+            self.shared.queue_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.shared.bytes_sent.fetch_add(bytes as u64, Ordering::Relaxed);
+            self.shared.frames_sent.fetch_add(self.writing.len() as u64, Ordering::Relaxed);
+            self.writing.clear();
         }
+        // The `Link` was dropped, so no more frames will be queued.
+        LinkError::Stopping
     }
 
-    /// Writes the frames to the socket. Small frames are copied into one buffer, so that they share
-    /// a write. A large body is not copied.
-    async fn write_frames(
-        &mut self,
-        frames: &[Frame],
-        write: &mut WriteHalf<Stream>,
-    ) -> Result<(), LinkError> {
+    /// Writes `self.writing` to the socket. Small frames are copied into one buffer, so that they
+    /// share a write. A large body is not copied.
+    async fn write_frames(&mut self, write: &mut WriteHalf<Stream>) -> std::io::Result<()> {
         self.out.clear();
-        for frame in frames {
+        for frame in &self.writing {
             frame.encode_header(&mut self.out);
             if self.out.len() + frame.body.len() < self.endpoint.config.max_write_batch_bytes {
                 self.out.extend_from_slice(&frame.body);
             } else {
-                self.write_out(&frame.body, write).await?;
+                write.write_all_buf(&mut Buf::chain(&self.out[..], &frame.body[..])).await?;
+                self.out.clear();
             }
         }
-        self.write_out(&[], write).await
-    }
-
-    /// Writes the buffer, followed by `body`, and empties the buffer.
-    async fn write_out(
-        &mut self,
-        body: &[u8],
-        write: &mut WriteHalf<Stream>,
-    ) -> Result<(), LinkError> {
-        write_all(write, Buf::chain(&self.out[..], body), self.endpoint.config.write_timeout_ms)
-            .await?;
-        self.shared.bytes_sent.fetch_add((self.out.len() + body.len()) as u64, Ordering::Relaxed);
-        self.out.clear();
-        Ok(())
+        write.write_all(&self.out).await?;
+        // TLS may still buffer the last bytes.
+        write.flush().await
     }
 
     /// Drops the queued frames, because they belong to a lost connection.
     fn discard_queue(&mut self) {
-        while let Ok(frame) = self.waiting.try_recv() {
+        let queued = std::iter::from_fn(|| self.waiting.try_recv().ok());
+        for frame in self.writing.drain(..).chain(queued) {
             self.shared.queue_bytes.fetch_sub(frame.wire_len_bytes(), Ordering::Relaxed);
             self.shared.frames_dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -548,10 +542,11 @@ impl Worker {
             LinkError::Bootstrapping(NO_CLUSTER)
                 | LinkError::Rejected(HandshakeRejection { code: RejectionCode::NoCluster, .. })
         );
-        // The bulk link logs failures only at debug level: the message link to the same peer fails
+        // The bulk link logs most failures only at debug level: the message link to the same peer fails
         // too, and logs the warning.
         if last.as_deref() == Some(reason.as_str())
             || self.shared.class == ConnectionClass::Bulk
+                && !matches!(error, LinkError::Timeout { .. })
             || is_early
         {
             tracing::debug!(address = %self.shared.address, %reason, "not connected");
@@ -559,53 +554,6 @@ impl Worker {
             tracing::warn!(address = %self.shared.address, %reason, "not connected, trying again");
         }
         *last = Some(reason);
-    }
-}
-
-/// Waits for the end of the connection. The peer never sends on it, so any received byte is an
-/// error.
-async fn wait_closed(read: &mut ReadHalf<Stream>) -> LinkError {
-    const OPERATION: &str = "idle";
-    let mut byte = [0u8; 1];
-    match read.read(&mut byte).await {
-        Ok(0) => LinkError::Closed { operation: OPERATION },
-        // TLS reports `UnexpectedEof` if the peer closed the connection without a `close_notify`
-        // alert.
-        Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-            LinkError::Closed { operation: OPERATION }
-        }
-        Ok(_) => HandshakeError::Malformed {
-            what: "unexpected bytes after the handshake on a send-only connection",
-        }
-        .into(),
-        Err(source) => LinkError::Io { operation: "reading", source },
-    }
-}
-
-/// Writes all bytes. The timeout applies to each partial write, not to the total, because a large
-/// frame takes long over a slow network. With a total timeout, each retry of such a frame would
-/// fail again.
-async fn write_all(
-    write: &mut (impl AsyncWrite + Unpin),
-    mut bytes: impl Buf,
-    write_timeout_ms: u64,
-) -> Result<(), LinkError> {
-    const OPERATION: &str = "writing";
-    while bytes.has_remaining() {
-        let written =
-            timeout(Duration::from_millis(write_timeout_ms), write.write_buf(&mut bytes)).await;
-        let written = written
-            .map_err(|_| LinkError::Timeout { operation: OPERATION, after_ms: write_timeout_ms })?;
-        match written {
-            Ok(0) => return Err(LinkError::Closed { operation: OPERATION }),
-            Ok(_) => {}
-            Err(source) => return Err(LinkError::Io { operation: OPERATION, source }),
-        }
-    }
-    // TLS may still buffer the last bytes, so flush them.
-    match timeout(Duration::from_millis(write_timeout_ms), write.flush()).await {
-        Ok(flushed) => flushed.map_err(|source| LinkError::Io { operation: OPERATION, source }),
-        Err(_) => Err(LinkError::Timeout { operation: OPERATION, after_ms: write_timeout_ms }),
     }
 }
 
@@ -621,35 +569,3 @@ const BOOTSTRAP_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// How many frames the task takes from the queue at once. Their bytes are bounded by the limit of
 /// the queue.
 const MAX_FRAMES_PER_WAKE_UP: usize = 1_024;
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use bytes::Buf;
-    use tokio::io::AsyncReadExt;
-
-    use super::write_all;
-    use crate::error::LinkError;
-
-    /// Regression test: the time limit covered the whole frame. Over a slow network the connection
-    /// was closed in the middle of each large frame, and the frame never arrived.
-    #[tokio::test(start_paused = true)]
-    async fn the_write_timeout_applies_to_stalls_not_to_slow_peers() {
-        let (mut near, mut far) = tokio::io::duplex(64);
-        let slow_reader = tokio::spawn(async move {
-            let mut got = vec![0; 6_400];
-            for part in got.chunks_mut(64) {
-                tokio::time::sleep(Duration::from_millis(900)).await;
-                far.read_exact(part).await.expect("the writer goes on");
-            }
-            assert_eq!(got, [&[1; 100][..], &[7; 6_300]].concat());
-            far
-        });
-        let written = write_all(&mut near, Buf::chain(&[1; 100][..], &[7; 6_300][..]), 1_000).await;
-        assert!(written.is_ok(), "{written:?}");
-        let _far = slow_reader.await.expect("it has read all");
-        let written = write_all(&mut near, &[7; 6_400][..], 1_000).await;
-        assert!(matches!(written, Err(LinkError::Timeout { after_ms: 1_000, .. })), "{written:?}");
-    }
-}

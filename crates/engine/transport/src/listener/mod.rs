@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use quorate_raft::types::{ClusterId, NodeId};
 use quorate_tls::{Holder, PeerCertificate, Stream};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
@@ -26,6 +26,7 @@ use crate::handshake::inquiry::{Inquiry, InquiryReply, Opening, Question};
 use crate::handshake::message::{
     ConnectionClass, HandshakeAck, HandshakeResponse, Hello, read_message, write_message,
 };
+use crate::link::acknowledgements::report;
 use crate::socket;
 use crate::task::{self, Task};
 
@@ -369,7 +370,12 @@ where
             if let Some(older) = &older {
                 older.cancelled().await;
             }
-            self.receive(peer, is_member, &mut stream).await
+            let (read, write) = tokio::io::split(&mut stream);
+            let received = AtomicU64::new(0);
+            tokio::select! {
+                error = self.receive(peer, is_member, read, &received) => error,
+                never = report(write, &received, config.acknowledgement_interval_ms) => match never {},
+            }
         };
         let error = tokio::select! {
             () = shared.stop.cancelled() => LinkError::Stopping,
@@ -399,8 +405,14 @@ where
         }
     }
 
-    /// Reads frames and passes them on until the connection ends.
-    async fn receive(&self, peer: NodeId, is_member: bool, stream: &mut Stream) -> LinkError {
+    /// Reads frames and passes them on until the connection ends. Adds their bytes to `received`.
+    async fn receive(
+        &self,
+        peer: NodeId,
+        is_member: bool,
+        mut stream: impl AsyncRead + Unpin,
+        received: &AtomicU64,
+    ) -> LinkError {
         let config = &self.shared.endpoint.config;
         let mut reader = FrameReader::new(config.max_frame_body_bytes, config.read_buffer_bytes);
         let non_members = &self.shared.budgets.non_members;
@@ -423,6 +435,7 @@ where
                     Err(error) => error.into(),
                 };
             }
+            received.fetch_add(count as u64, Ordering::Relaxed);
             self.shared.counts.bytes_received.fetch_add(count as u64, Ordering::Relaxed);
             if let Err(error) = self.deliver(peer, &mut reader, &budget).await {
                 return error;

@@ -211,7 +211,8 @@ async fn a_frame_above_the_limit_is_refused_before_it_is_sent() {
 
 #[tokio::test]
 async fn a_stalled_write_closes_the_connection() {
-    let mut one = Node::new(identity(1), TransportConfig { write_timeout_ms: 20, ..config() });
+    let mut one =
+        Node::new(identity(1), TransportConfig { unacknowledged_timeout_ms: 200, ..config() });
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
     let _deaf = response(&listener, identity(2)).await;
@@ -225,7 +226,7 @@ async fn a_stalled_write_closes_the_connection() {
             Err(_) => {}
         }
     };
-    assert_eq!(reason, "timed out after 20 ms while writing");
+    assert_eq!(reason, "timed out after 200 ms while waiting for an acknowledgement");
     one.stopped().await;
 }
 
@@ -253,11 +254,7 @@ async fn a_link_ends_with_its_handle_and_with_its_node() {
 #[tokio::test]
 async fn a_peer_that_hangs_holds_up_no_other() {
     // The hanging connection must outlast the test, even on a slow host.
-    let long_timeouts = TransportConfig {
-        write_timeout_ms: 600_000,
-        unacknowledged_timeout_ms: 600_000,
-        ..config()
-    };
+    let long_timeouts = TransportConfig { unacknowledged_timeout_ms: 600_000, ..config() };
     let mut one = Node::new(identity(1), long_timeouts);
     let deaf = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let to_deaf = one.link(2, deaf.local_addr().expect("bound").to_string());

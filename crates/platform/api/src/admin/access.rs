@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// The built-in roles, lowest first. Each includes the permissions of those before it, except that
 /// a worker is not a reader.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub enum Role {
     /// May read machines, instances and the state of the cluster.
@@ -68,7 +68,7 @@ impl Role {
 /// assert!(!many.allows(Role::Reader, Some("acmecorp_orders")));
 /// # Ok::<(), quorate_api::access::NameError>(())
 /// ```
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Grant {
     /// The role name.
     pub role: String,
@@ -77,7 +77,7 @@ pub struct Grant {
 }
 
 /// The machines that a [`Grant`] covers.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Scope {
     /// All machines, and the cluster itself.
     All,

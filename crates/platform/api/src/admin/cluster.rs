@@ -74,7 +74,7 @@ pub struct ClusterStatus {
     /// The machines with incidents or with work that has waited long, sorted by name; absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub work_problems: Vec<WorkProblems>,
-    /// The machines that are suspended after a panic, sorted by name; absent if none.
+    /// The machines that are suspended, sorted by name; absent if none.
     /// `quorate.housekeeping` stands for the background work that belongs to no machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suspended_machines: Vec<String>,
@@ -156,6 +156,9 @@ pub struct Member {
     /// Whether the disk is full, so that the node accepts no proposals; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
+    /// The stage of the node that has work and makes no progress: `log`, `apply` or `checkpoint`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stalled: Option<String>,
     /// Whether the node is new or has lost data, and therefore neither votes nor counts until it
     /// has rejoined. Absent if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

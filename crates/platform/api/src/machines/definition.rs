@@ -111,6 +111,15 @@ pub struct MachineDefinition {
 /// such as the retention of the feed. No machine can have it, because of the dot.
 pub const HOUSEKEEPING: &str = "quorate.housekeeping";
 
+/// The response to `POST /v1/machines/{machine}/suspend`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct MachineSuspended {
+    /// The machine name.
+    pub machine: String,
+}
+
 /// The response to `POST /v1/machines/{machine}/resume`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -46,11 +46,13 @@ pub struct Poll {
 /// The response to a poll.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(bound = ""))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct Polled {
+pub struct Polled<I = Map<String, Value>> {
     /// The tasks to run. It can be empty before `wait` has passed: poll again, with a new
     /// idempotency key.
-    pub tasks: Vec<LeasedTask>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<LeasedTask>))]
+    pub tasks: Vec<LeasedTask<I>>,
     /// Only for a poll with a `max` of 0: whether a task could start now. It is not reserved.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ready: bool,
@@ -64,8 +66,9 @@ pub struct Polled {
 /// An attempt at a task, which the worker must now run.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", schema(bound = ""))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct LeasedTask {
+pub struct LeasedTask<I = Map<String, Value>> {
     /// The same in all attempts, so the handler can use it as an idempotency key.
     pub id: TaskId,
     /// The name of the task.
@@ -79,7 +82,8 @@ pub struct LeasedTask {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// The input, as it was evaluated when the task was created.
-    pub input: Map<String, Value>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Map<String, Value>))]
+    pub input: I,
     /// The number of this attempt, from 1.
     pub attempt: u32,
     /// The number of the last attempt that the retry policy allows.

@@ -348,7 +348,7 @@ pub enum RejectionCode {
     LeaseLost,
     /// The machine has no task with this name, or no open task with this id.
     TaskNotFound,
-    /// The machine is suspended after a panic, or the whole cluster is paused after a restore.
+    /// The machine is suspended, or the whole cluster is paused after a restore.
     MachineSuspended,
     /// The state defers the event, but a step of a transaction and a proposal with `expect` cannot
     /// wait.

@@ -138,7 +138,7 @@ pub(crate) enum Command {
 
     /// Upload machine definitions
     Apply(machine::apply::ApplyArgs),
-    /// List, show and resume machines
+    /// List, show, suspend and resume machines
     #[command(subcommand, arg_required_else_help = true)]
     Machine(machine::MachineCommand),
     /// Migrate instances to the latest version of their machine

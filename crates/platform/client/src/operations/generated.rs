@@ -347,9 +347,9 @@ impl Client {
         self.call(&operation).await
     }
 
-    /// Resumes a machine that was suspended after a panic.
+    /// Resumes a suspended machine.
     ///
-    /// If the cause of the panic is still there, all nodes stop again.
+    /// If it was suspended after a panic whose cause is still there, all nodes stop again.
     ///
     /// It needs the role `operator`. An idempotency key makes its retries safe.
     ///
@@ -379,6 +379,26 @@ impl Client {
     /// errors](Client#errors).
     pub async fn statistics(&self, machine: impl Machine) -> Result<Statistics, ClientError> {
         let operation = Operation::get(&["v1", "machines", machine.name(), "statistics"]);
+        self.call(&operation).await
+    }
+
+    /// Suspends a machine.
+    ///
+    /// Until it is resumed, its timers, tasks, messages and children wait, and it rejects
+    /// proposals. Use it to stop a machine that has run away. Reads still work.
+    ///
+    /// It needs the role `operator`. An idempotency key makes its retries safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `machine_not_found` if there is no such machine. See also the [common
+    /// errors](Client#errors).
+    pub async fn suspend_machine(
+        &self,
+        machine: impl Machine,
+    ) -> Result<MachineSuspended, ClientError> {
+        let operation =
+            Operation::post(&["v1", "machines", machine.name(), "suspend"]).random_key()?;
         self.call(&operation).await
     }
 

@@ -97,8 +97,7 @@ impl Catalog {
         limits: &Limits,
     ) -> DefineOutcome {
         if let Some(machine) = self.get(definition.name()) {
-            if let Some(existing) = machine.version(definition.version()) {
-                let hash = existing.definition.hash();
+            if let Some(hash) = machine.hash_of(definition.version()) {
                 if hash == definition.hash() {
                     return DefineOutcome::Unchanged;
                 }

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_definition::Definition;
+use quorate_definition::{Definition, Hash};
+use serde::{Deserialize, Serialize};
 
 use crate::storage::broken_invariant;
 
@@ -18,8 +19,10 @@ pub(crate) type MachineId = DefinitionId;
 #[derive(Clone, Debug)]
 pub(crate) struct Machine {
     id: MachineId,
-    /// The versions by number. There is at least one.
+    /// The versions that are in memory, by number. The first and the latest always are.
     versions: Arc<BTreeMap<u64, Version>>,
+    /// The versions that are only in the table, by number.
+    pub(super) retired: Arc<BTreeMap<u64, Retired>>,
     /// For each stream name, the newest version that declares the stream. That declaration applies
     /// to the instances of all versions.
     streams: Arc<BTreeMap<Arc<str>, Arc<Definition>>>,
@@ -34,10 +37,22 @@ pub(crate) struct Version {
     pub(super) author: Option<Arc<str>>,
 }
 
+/// A version that nothing uses any more.
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Retired {
+    pub(super) id: DefinitionId,
+    pub(super) hash: Hash,
+    pub(super) stored_bytes: u64,
+}
+
 impl Machine {
     pub(super) fn new(first: Version) -> Machine {
-        let mut machine =
-            Machine { id: first.id, versions: Arc::default(), streams: Arc::default() };
+        let mut machine = Machine {
+            id: first.id,
+            versions: Arc::default(),
+            retired: Arc::default(),
+            streams: Arc::default(),
+        };
         machine.add_version(first);
         machine
     }
@@ -50,6 +65,35 @@ impl Machine {
             }
         }
         Arc::make_mut(&mut self.versions).insert(version.definition.version(), version);
+    }
+
+    /// Returns the numbers of the versions that may leave memory. Those from `oldest_in_use` on must
+    /// stay, because instances migrate through them, and so do the newest `kept` ones. The first gives
+    /// the machine its id, and one that is the newest to declare a stream still applies.
+    pub(crate) fn retirable(&self, oldest_in_use: u64, kept: usize) -> Vec<u64> {
+        let older = self.versions.keys().skip(1).rev().skip(kept.max(1)).copied();
+        let declares_stream = |number| self.streams.values().any(|it| it.version() == number);
+        older.filter(|number| *number < oldest_in_use && !declares_stream(*number)).collect()
+    }
+
+    /// Moves a version out of memory, and returns it.
+    pub(super) fn retire(&mut self, number: u64) -> Version {
+        let version = Arc::make_mut(&mut self.versions).remove(&number).expect("it is retirable");
+        let Version { id, definition, .. } = &version;
+        let stored_bytes = definition.canonical_json().len() as u64;
+        let retired = Retired { id: *id, hash: definition.hash(), stored_bytes };
+        Arc::make_mut(&mut self.retired).insert(number, retired);
+        version
+    }
+
+    pub(crate) fn retired_versions(&self) -> impl Iterator<Item = u64> {
+        self.retired.keys().copied()
+    }
+
+    /// Returns the hash of a version, even of a retired one.
+    pub(crate) fn hash_of(&self, number: u64) -> Option<Hash> {
+        let retired = self.retired.get(&number).map(|it| it.hash);
+        retired.or_else(|| Some(self.version(number)?.definition.hash()))
     }
 
     /// Returns the newest version of the machine that declares `stream`.
@@ -96,7 +140,7 @@ impl Machine {
         &self.known_version(number).definition
     }
 
-    /// Iterates over the versions of the machine, oldest first.
+    /// Iterates over the versions that are not retired, oldest first.
     pub(crate) fn versions(&self) -> impl DoubleEndedIterator<Item = &Version> + ExactSizeIterator {
         self.versions.values()
     }

@@ -4,13 +4,15 @@
 //! |---|---|
 //! | `DEFINITION` id | a definition in canonical form, with its author |
 //!
-//! Definitions stay in memory in compiled form. The `define` module decides whether a definition
-//! can be added, and `route` finds the versions through which an instance migrates.
+//! Definitions stay in memory in compiled form, until a deployment *retires* the old versions that
+//! nothing uses. The `define` module decides whether a definition can be added, and
+//! `route` finds the versions through which an instance migrates.
 
 mod define;
 mod machine;
 mod route;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -21,13 +23,17 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::define::verify_and_parse;
 pub use self::define::{DefineOutcome, MAX_DEFINITION_BYTES};
+use self::machine::Retired;
 pub(crate) use self::machine::{DefinitionId, Machine, MachineId, Version};
 pub(crate) use self::route::{Edge, Route, Routes};
-use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
+use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError, reading};
 use crate::storage::audit::Audit;
 use crate::storage::key::{Feature, Key, kind};
-use crate::storage::record::{to_slice, try_decode};
+use crate::storage::record::{decode, to_slice, try_decode};
 use crate::storage::{SharedMap, Storage, broken_invariant, inconsistent};
+
+/// The number of retired versions that a machine keeps. Older ones are deleted.
+const MAX_RETIRED_VERSIONS: usize = 1_000;
 
 /// The compiled definitions of all machines, and their resource usage.
 #[derive(Clone, Debug)]
@@ -37,6 +43,8 @@ pub(crate) struct Catalog {
     /// The resource usage of all definitions. `by_author` has that of each principal.
     total: Usage,
     by_author: SharedMap<Arc<str>, Usage>,
+    /// The size of the retired versions as canonical JSON. They count only against the storage quota.
+    retired_bytes: u64,
 }
 
 /// The resources that a set of definitions counts against the limits.
@@ -66,6 +74,8 @@ impl Usage {
 #[derive(Default, Serialize, Deserialize)]
 struct Metadata {
     next_id: DefinitionId,
+    /// The retired versions of each machine that has any.
+    retired: Vec<(String, Arc<BTreeMap<u64, Retired>>)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -87,6 +97,7 @@ impl Catalog {
             next_id: 1,
             total: Usage::default(),
             by_author: SharedMap::default(),
+            retired_bytes: 0,
         };
         let definition = Arc::new(Definition::lifecycle());
         catalog.insert(Version { id: 0, definition, author: None });
@@ -97,10 +108,16 @@ impl Catalog {
         let mut catalog = Catalog::new();
         let metadata: Metadata = storage.load_metadata(&Feature::Catalog.key())?;
         catalog.next_id = catalog.next_id.max(metadata.next_id);
+        let retired = || metadata.retired.iter().flat_map(|(_, versions)| versions.values());
+        let retired_ids: BTreeSet<_> = retired().map(|it| it.id).collect();
+        catalog.retired_bytes = retired().map(|it| it.stored_bytes).sum();
         let prefix = Key::new(kind::DEFINITION);
         for entry in storage.table.range(&prefix, &prefix.end()) {
             let (_, bytes) = entry?;
             let stored: DefinitionRecord<'_> = try_decode(&bytes).map_err(inconsistent)?;
+            if retired_ids.contains(&stored.id) {
+                continue;
+            }
             let definition = Definition::from_canonical_json(stored.canonical_json)
                 .map_err(|error| inconsistent(error.detail))?;
             catalog.insert(Version {
@@ -109,11 +126,17 @@ impl Catalog {
                 author: stored.author.map(Arc::from),
             });
         }
+        for (name, retired) in metadata.retired {
+            let machine = catalog.machines.get_mut(name.as_str());
+            machine.ok_or_else(|| inconsistent("a machine is missing"))?.retired = retired;
+        }
         Ok(catalog)
     }
 
     pub(crate) fn save(&self, storage: &mut Storage) {
-        storage.put(Feature::Catalog.key(), to_slice(&Metadata { next_id: self.next_id }));
+        let machines = self.machines().filter(|machine| !machine.retired.is_empty());
+        let retired = machines.map(|it| (it.name().to_owned(), Arc::clone(&it.retired))).collect();
+        storage.put(Feature::Catalog.key(), to_slice(&Metadata { next_id: self.next_id, retired }));
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Machine> {
@@ -134,20 +157,29 @@ impl Catalog {
         })
     }
 
-    /// Looks up a definition for a query, by default the newest version.
+    /// Looks up a definition for a query, by default the newest version. A retired version is read
+    /// from the table and compiled.
     pub(crate) fn find_definition(
         &self,
+        storage: &Storage,
         name: &str,
         version: Option<u64>,
-    ) -> Result<&Arc<Definition>, QueryError> {
+    ) -> Result<Arc<Definition>, QueryError> {
         let machine = self.find(name)?;
-        let Some(version) = version else { return Ok(machine.latest()) };
-        let found = machine.version(version).ok_or_else(|| QueryError::UnknownVersion {
-            machine: name.to_owned(),
-            version,
-            latest: machine.latest().version(),
-        });
-        found.map(|version| &version.definition)
+        let latest = machine.latest().version();
+        let version = version.unwrap_or(latest);
+        if let Some(found) = machine.version(version) {
+            return Ok(Arc::clone(&found.definition));
+        }
+        let unknown = || QueryError::UnknownVersion { machine: name.to_owned(), version, latest };
+        let key = definition_key(machine.retired.get(&version).ok_or_else(unknown)?.id);
+        reading(|| {
+            let bytes =
+                storage.get(&key).unwrap_or_else(|| broken_invariant("a version is missing"));
+            let stored: DefinitionRecord<'_> = decode(&bytes);
+            let definition = Definition::from_canonical_json(stored.canonical_json);
+            Ok(Arc::new(definition.unwrap_or_else(|_| broken_invariant("a version is invalid"))))
+        })
     }
 
     pub(crate) fn machines(&self) -> impl Iterator<Item = &Machine> {
@@ -180,14 +212,14 @@ impl Catalog {
         roles.iter().filter(|role| current.contains(role)).cloned().collect()
     }
 
-    /// The number of definitions: all versions of all machines.
+    /// The number of definitions: the versions of all machines that are not retired.
     pub(crate) fn definition_count(&self) -> usize {
         self.total.definitions
     }
 
     /// The bytes that the definitions count against the storage quota.
     pub(crate) fn stored_bytes(&self) -> u64 {
-        self.total.stored_bytes
+        self.total.stored_bytes + self.retired_bytes
     }
 
     /// Adds a version that [`check`](Self::check) has found to be new.
@@ -228,21 +260,51 @@ impl Catalog {
         }
     }
 
+    /// Moves these versions of a machine out of memory.
+    pub(crate) fn retire(&mut self, name: &str, numbers: &[u64]) {
+        for number in numbers {
+            let version = self.machines.get_mut(name).expect("it has versions").retire(*number);
+            self.retired_bytes += version.definition.canonical_json().len() as u64;
+            self.release(&version);
+        }
+    }
+
+    /// Deletes the oldest retired versions of a machine, if it has too many.
+    pub(crate) fn prune(&mut self, storage: &mut Storage, name: &str) {
+        self.delete_retired(storage, name, MAX_RETIRED_VERSIONS);
+    }
+
+    fn delete_retired(&mut self, storage: &mut Storage, name: &str, kept: usize) {
+        let machine = self.machines.get_mut(name).expect("the machine exists");
+        while machine.retired.len() > kept
+            && let Some((_, oldest)) = Arc::make_mut(&mut machine.retired).pop_first()
+        {
+            storage.delete(definition_key(oldest.id));
+            self.retired_bytes -= oldest.stored_bytes;
+        }
+    }
+
     /// Removes a machine that exists, with all its versions.
     pub(crate) fn remove(&mut self, storage: &mut Storage, name: &str) -> Machine {
+        self.delete_retired(storage, name, 0);
         let machine = self.known(name).clone();
         self.machines.remove_mut(name);
         for version in machine.versions() {
             storage.delete(definition_key(version.id));
-            self.total.remove(&version.definition);
-            let Some(author) = &version.author else { continue };
-            let held = self.by_author.get_mut(author).expect("the definition was counted");
-            held.remove(&version.definition);
-            if held.definitions == 0 {
-                self.by_author.remove_mut(author);
-            }
+            self.release(version);
         }
         machine
+    }
+
+    /// Stops counting a version against the limits on definitions.
+    fn release(&mut self, version: &Version) {
+        self.total.remove(&version.definition);
+        let Some(author) = &version.author else { return };
+        let held = self.by_author.get_mut(author).expect("the definition was counted");
+        held.remove(&version.definition);
+        if held.definitions == 0 {
+            self.by_author.remove_mut(author);
+        }
     }
 
     pub(crate) fn audit(&self, audit: &mut Audit) {
@@ -252,6 +314,10 @@ impl Catalog {
             if version.definition.name() != quorate_definition::BUILT_IN {
                 audit.expect_key(definition_key(version.id));
             }
+        }
+        for retired in self.machines().flat_map(|machine| machine.retired.values()) {
+            audit.expect_key(definition_key(retired.id));
+            audit.quota_bytes += retired.stored_bytes;
         }
         audit.compare("definitions", self.total.definitions, recounted.definitions);
         audit.compare("memory of definitions", self.total.memory_bytes, recounted.memory_bytes);

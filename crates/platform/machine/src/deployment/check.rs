@@ -163,14 +163,16 @@ impl<'a> Checker<'a> {
     fn is_new(&self, definition: &Definition) -> bool {
         self.before
             .get(definition.name())
-            .is_none_or(|it| it.version(definition.version()).is_none())
+            .is_none_or(|it| it.hash_of(definition.version()).is_none())
     }
 
     /// Returns the latest version of `definition`'s machine before the deployment, or `definition`
     /// itself if it was already deployed.
     fn predecessor(&self, definition: &Definition) -> Option<&'a Arc<Definition>> {
         let machine = self.before.get(definition.name())?;
-        Some(machine.version(definition.version()).map_or(machine.latest(), |it| &it.definition))
+        let number = definition.version();
+        let deployed = || Some(&machine.version(number)?.definition);
+        if machine.hash_of(number).is_some() { deployed() } else { Some(machine.latest()) }
     }
 
     fn check_pair(&mut self, from: InUse<'_>, to: InUse<'_>) {

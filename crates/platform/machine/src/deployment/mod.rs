@@ -16,6 +16,7 @@ mod command;
 mod plan;
 mod usage;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_definition::Definition;
@@ -43,6 +44,8 @@ struct Decision {
     definitions: Vec<Arc<Definition>>,
     /// The new definitions, in the order in which they are added.
     added: Vec<Arc<Definition>>,
+    /// The old versions of each machine that leave memory.
+    retired: BTreeMap<String, Vec<u64>>,
     findings: Vec<Finding>,
     /// Whether all compatibility checks finished within the budget.
     is_complete: bool,
@@ -55,11 +58,15 @@ pub(crate) fn deploy(
     command: &DefineCommand,
     author: Option<&str>,
 ) -> Defined {
-    let Decision { reply, added, .. } = match decide_deployment(db, command, author) {
+    let Decision { reply, added, retired, .. } = match decide_deployment(db, command, author) {
         Ok(decision) => decision,
         Err(refusal) => return *refusal,
     };
     if reply.outcome == DefineOutcome::New {
+        for (machine, versions) in retired {
+            db.catalog.retire(&machine, &versions);
+            db.catalog.prune(&mut db.storage, &machine);
+        }
         added.iter().for_each(|definition| db.define(entry, definition, author));
     }
     reply
@@ -74,6 +81,8 @@ fn decide_deployment(
     let mut order: Vec<_> = definitions.iter().enumerate().collect();
     order.sort_by_key(|(_, definition)| definition.version());
     let mut after = db.catalog.clone();
+    let retired = usage::retirable(db, &definitions);
+    retired.iter().for_each(|(machine, versions)| after.retire(machine, versions));
     let mut added = Vec::new();
     let mut created = vec![false; definitions.len()];
     for (position, definition) in order {
@@ -100,7 +109,7 @@ fn decide_deployment(
     };
     let first = Some(&*definitions[0]);
     let reply = Defined { created, breaks, warnings, ..Defined::new(outcome, first) };
-    Ok(Decision { reply, definitions, added, findings, is_complete })
+    Ok(Decision { reply, definitions, added, retired, findings, is_complete })
 }
 
 /// Adds a definition to a copy of the catalog, and returns whether it is new.

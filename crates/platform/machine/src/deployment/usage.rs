@@ -1,5 +1,6 @@
 //! Finds the versions of machines that are in use, and which of them can still interact.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -90,6 +91,26 @@ impl<'a> Usage<'a> {
         let unfinished = leaves.filter(|leaf| !definition.is_final(leaf.state));
         unfinished.map(|leaf| population.occupants(leaf).count).sum()
     }
+}
+
+/// Returns the versions that a deployment of `definitions` retires, by machine.
+pub(super) fn retirable(
+    db: &Database,
+    definitions: &[Arc<Definition>],
+) -> BTreeMap<String, Vec<u64>> {
+    let kept = db.limits().kept_versions;
+    let machines = definitions.iter().filter_map(|definition| db.catalog.get(definition.name()));
+    let meter = Meter::new(usize::MAX);
+    let usage = LazyCell::new(|| Usage::new(db, &meter));
+    let retirable = |machine: &Machine| {
+        let name = machine.name();
+        let with_instances = db.population(machine).versions_in_use().map(|it| it.version());
+        let with_work =
+            usage.work.keys().filter(|(it, _)| *it == name).map(|(_, version)| *version);
+        let oldest_in_use = with_instances.chain(with_work).min().unwrap_or(u64::MAX);
+        (name.to_owned(), machine.retirable(oldest_in_use, kept))
+    };
+    machines.filter(|machine| machine.versions().len() > kept).map(retirable).collect()
 }
 
 impl InUse<'_> {

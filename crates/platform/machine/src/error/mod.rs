@@ -13,6 +13,7 @@ pub(crate) use self::check::{at_most, check_instance, check_json, check_machine,
 pub use self::failure::{Failure, HandlerError};
 pub use self::hazard::{Hazard, Mismatch};
 pub use self::query::QueryError;
+pub use self::query::page_bytes;
 pub(crate) use self::query::{MAX_SUGGESTION_CANDIDATES, PAGE_BYTES, reading};
 pub use self::reason::{FieldSource, MAX_MICROSTEPS, MAX_OUTPUT_BYTES, Reason, SignatureError};
 pub(crate) use self::rejected::Applied;

@@ -9,6 +9,16 @@ use quorate_replica::state_machine::StorageFailure;
 /// their number would allow huge pages.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
 
+/// Returns what a piece of JSON counts against the size of a page, in bytes. Each object counts 64
+/// bytes more, because a small one takes a hundred times its size in memory while the page is built.
+///
+/// ```
+/// assert_eq!(quorate_machine::page_bytes(br#"[{"a":1},2]"#), 11 + 64);
+/// ```
+pub fn page_bytes(json: &[u8]) -> usize {
+    json.len() + 64 * json.iter().filter(|byte| **byte == b'{').count()
+}
+
 /// The most names compared for a "did you mean" hint. Bounded, because a query may delay `apply`.
 pub(crate) const MAX_SUGGESTION_CANDIDATES: usize = 100;
 

@@ -39,7 +39,7 @@ pub(crate) struct Event<'a> {
     /// If the history's seek index points to this event: the instance's creation event (its key).
     pub(super) skip_pointer: Option<EventId>,
     #[serde(borrow)]
-    kind: EventKind<'a>,
+    pub(super) kind: EventKind<'a>,
     #[serde(borrow)]
     pub(super) context: StoredContext<'a>,
     /// The number of bytes that this event has written to the instance's context snapshot.
@@ -250,7 +250,7 @@ impl<'a> Event<'a> {
 }
 
 /// Whether `filter` selects an event of the instance `id` whose target state is `to`.
-pub(super) fn matches_filter(filter: &EventFilter, machine: &str, id: &str, to: &str) -> bool {
+fn matches_filter(filter: &EventFilter, machine: &str, id: &str, to: &str) -> bool {
     let matches =
         |expected: &Option<String>, found| expected.as_deref().is_none_or(|it| it == found);
     matches(&filter.machine, machine)

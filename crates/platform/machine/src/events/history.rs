@@ -292,8 +292,7 @@ impl EventLog {
                 break;
             }
             bytes += event.payload_bytes();
-            let base = event.read_base(storage);
-            events.push(FeedEvent::new(self.position(event.position()), &event, base.as_deref()));
+            events.push(FeedEvent::new(self.position(event.position()), &event, storage));
             if event.position().previous() == after {
                 break;
             }

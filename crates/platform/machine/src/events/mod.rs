@@ -58,6 +58,7 @@ use crate::storage::Storage;
 use crate::storage::audit::Audit;
 use crate::storage::key::{Feature, Key, kind};
 use crate::storage::record::to_slice;
+use crate::topic::Topic;
 
 /// The metadata of the event log. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -146,7 +147,10 @@ impl EventLog {
     ) {
         let mut event = Event::new(entry, definition, kind, Details::of(entry, None));
         self.append(storage, &mut event, |bytes| bytes);
-        self.feed.set_deleted(definition.name(), matches!(kind, EventKind::Deleted { .. }));
+        // The requests that wait for its tasks may have to fail now.
+        let name = definition.name();
+        storage.changed.extend([Topic::tasks(name), Topic::cancellations(name)]);
+        self.feed.set_deleted(name, matches!(kind, EventKind::Deleted { .. }));
     }
 
     /// Appends an event that belongs only to the feed, and not to an instance's history.
@@ -162,6 +166,15 @@ impl EventLog {
         event: &mut Event<'_>,
         garbage: impl FnOnce(u64) -> u64,
     ) {
+        let Event { machine, id, .. } = *event;
+        storage.changed.extend([
+            Topic::FEED,
+            Topic::machine(machine),
+            Topic::instance(machine, id),
+        ]);
+        if matches!(event.kind, EventKind::Incident { .. }) {
+            storage.changed.push(Topic::INCIDENTS);
+        }
         let blocks = &mut self.blocks;
         self.feed.append(event, blocks.open_block, |event| {
             let bytes = blocks.push(event);

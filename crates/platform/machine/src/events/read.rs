@@ -3,25 +3,27 @@
 use std::sync::Arc;
 
 use quorate_api::feed::{EventFilter, LogPosition, Position};
-use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::history::HistoryRecord;
+use quorate_store::Slice;
 
 use super::EventLog;
 use super::blocks::{Block, probe};
-use super::event::{Event, matches_filter};
+use super::context::StoredContext;
+use super::event::Event;
 use super::feed::{FeedStart, MachineFeed};
 use crate::catalog::Catalog;
 use crate::error::{PAGE_BYTES, QueryError, reading};
 use crate::storage::Storage;
+use crate::storage::record::{decode, to_slice};
 
 /// The maximum number of bytes of the event log that one query scans.
 const MAX_FEED_SCAN_BYTES: usize = 8 << 20;
 /// The maximum number of blocks that a query for the newest events scans. A limit on bytes is not
 /// enough, because retention can leave blocks almost empty.
 const MAX_TAIL_BLOCKS: usize = 1_024;
-/// The approximate memory of an event without its id, data and context, in bytes.
-const EVENT_BYTES: usize = 400;
 
-/// One change to an instance or a machine. Cloning is cheap.
+/// One change to an instance or a machine. It stays encoded, because a parsed context can take
+/// dozens of times the memory. Cloning is cheap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FeedEvent {
     /// The position of the event in the feed.
@@ -30,8 +32,9 @@ pub struct FeedEvent {
     pub machine: Arc<str>,
     /// The id of the instance, or empty if the event is about the machine itself.
     pub id: Arc<str>,
-    record: Arc<HistoryRecord<String>>,
-    bytes: usize,
+    encoded: Slice,
+    /// The snapshot that its context is a delta against, if any.
+    base: Option<Slice>,
 }
 
 /// One page of events from the feed.
@@ -44,43 +47,32 @@ pub struct FeedPage {
 }
 
 impl FeedEvent {
-    /// Converts a stored event. `base` is the snapshot that its context is a delta against, if any.
-    pub(crate) fn new(position: Position, event: &Event<'_>, base: Option<&[u8]>) -> FeedEvent {
+    /// Copies a stored event.
+    pub(crate) fn new(position: Position, event: &Event<'_>, storage: &Storage) -> FeedEvent {
         FeedEvent {
             position,
             machine: event.machine.into(),
             id: event.id.into(),
-            record: Arc::new(event.to_record(base)),
-            bytes: EVENT_BYTES + event.id.len() + event.payload_bytes(),
+            encoded: to_slice(event),
+            base: event.read_base(storage),
         }
     }
 
     /// Whether the event matches the filter.
     pub fn matches(&self, filter: &EventFilter) -> bool {
-        let to = match &self.record.kind {
-            HistoryKind::Created { to }
-            | HistoryKind::Committed { to, .. }
-            | HistoryKind::TimedOut { to, .. }
-            | HistoryKind::Forced { to, .. }
-            | HistoryKind::Migrated { to } => to,
-            HistoryKind::Deleted { .. }
-            | HistoryKind::Incident { .. }
-            | HistoryKind::Defined
-            | HistoryKind::Rejected { .. }
-            | HistoryKind::Other => "",
-        };
-        (!filter.incidents || matches!(self.record.kind, HistoryKind::Incident { .. }))
-            && matches_filter(filter, &self.machine, &self.id, to)
-    }
-
-    /// Returns the approximate memory that the event takes, in bytes.
-    pub fn bytes(&self) -> usize {
-        self.bytes
+        decode::<Event<'_>>(&self.encoded).matches(filter)
     }
 
     /// Returns the event as a history record.
     pub fn record(&self) -> HistoryRecord<String> {
-        HistoryRecord::clone(&self.record)
+        decode::<Event<'_>>(&self.encoded).to_record(self.base.as_deref())
+    }
+
+    /// Like [`record`](Self::record), but much cheaper, because it leaves out the context.
+    pub fn record_without_context(&self) -> HistoryRecord<String> {
+        let mut event: Event<'_> = decode(&self.encoded);
+        event.context = StoredContext::None;
+        event.to_record(None)
     }
 }
 
@@ -104,12 +96,15 @@ impl<'a> FeedReader<'a> {
         self.last_evicted(filter).position
     }
 
-    /// Returns at most `limit` events that come after `after` and match the filter.
+    /// Returns at most `limit` events that come after `after`, match the filter, and whose machine
+    /// `is_visible`. The page ends once their data and contexts have `max_bytes`.
     pub(crate) fn page(
         self,
         after: LogPosition,
         filter: &EventFilter,
         limit: usize,
+        max_bytes: usize,
+        is_visible: impl Fn(&str) -> bool,
     ) -> Result<FeedPage, QueryError> {
         if self.end().is_none() || after < self.start(filter) {
             return Err(QueryError::Gone);
@@ -118,10 +113,10 @@ impl<'a> FeedReader<'a> {
         let mut bytes = 0;
         let through = reading(|| {
             Ok(self.scan(after, filter.machine.as_deref(), |event| {
-                if events.len() >= limit || bytes >= PAGE_BYTES {
+                if events.len() >= limit || bytes >= max_bytes {
                     return false;
                 }
-                if event.matches(filter) {
+                if event.matches(filter) && is_visible(event.machine) {
                     bytes += event.payload_bytes();
                     events.push(self.convert(event));
                 }
@@ -221,8 +216,7 @@ impl<'a> FeedReader<'a> {
     }
 
     fn convert(self, event: &Event<'_>) -> FeedEvent {
-        let base = event.read_base(self.storage);
-        FeedEvent::new(self.log.position(event.position()), event, base.as_deref())
+        FeedEvent::new(self.log.position(event.position()), event, self.storage)
     }
 
     /// Returns the newest evicted event that may match `filter`. A reader can start only after it.
@@ -235,7 +229,9 @@ impl<'a> FeedReader<'a> {
             let (Some(state), Some(machine)) = (&filter.state, self.catalog.get(name)) else {
                 return true;
             };
-            events.was_deleted || machine.versions().any(|it| it.definition.state(state).is_some())
+            events.was_deleted
+                || machine.retired_versions().next().is_some()
+                || machine.versions().any(|it| it.definition.state(state).is_some())
         };
         // Only consider machines that have evicted events, because inspecting definitions is slow.
         let evicted = feed.machines().filter(|(_, events)| events.start > feed.start);

@@ -16,6 +16,7 @@ use crate::events::EventId;
 use crate::storage::audit::Audit;
 use crate::stream::{Head, StreamKey, StreamWriter};
 use crate::task::Task;
+use crate::topic::Topic;
 
 impl NewInstance<'_> {
     /// The imported streams that have ever had a record.
@@ -157,7 +158,8 @@ pub(crate) fn write_attempt_end(apply: &mut Apply<'_>, task: &Task, end: Attempt
         let key = StreamKey { owner: task.item.run.owner, name };
         let attempt = apply.db.tasks.stream_attempt(task, *first_offset);
         streams_mut(apply).end_attempt(key, attempt, end);
-        apply.db.streams.note_change(apply.db.tasks.machine_of(task), &task.instance);
+        let topic = Topic::streams(apply.db.tasks.machine_of(task), &task.instance);
+        apply.db.storage.changed.push(topic);
     }
     task.without_appends()
 }
@@ -171,6 +173,6 @@ pub(super) fn delete_streams(apply: &mut Apply<'_>, instance: &Instance<'_>) {
 
 fn wake_readers(apply: &mut Apply<'_>, instance: &Instance<'_>) {
     if apply.db.catalog.known(instance.definition.name()).has_streams() {
-        apply.db.streams.note_change(instance.definition.name(), instance.id);
+        apply.db.storage.changed.push(Topic::streams(instance.definition.name(), instance.id));
     }
 }

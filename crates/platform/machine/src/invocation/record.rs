@@ -27,7 +27,7 @@ use crate::cost::{LOOKUP_COST, record_cost};
 use crate::error::Failure;
 use crate::events::{Address, EndedTask, EventId, Origin};
 use crate::instance::{Apply, Instance};
-use crate::job::{Declaration, DependencyKind, ItemKey, Job, Outcome, RunKey};
+use crate::job::{Declaration, DependencyKind, ItemKey, Job, JobLane, Outcome, RunKey};
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{SaveGuard, decode, shared_text, to_slice};
 use crate::storage::{Storage, broken_invariant};
@@ -521,10 +521,12 @@ pub(super) fn phase_of(apply: &Apply<'_>, key: RunKey) -> Phase {
     decode(&record.unwrap_or_else(|| broken_invariant("a run is missing")))
 }
 
-/// Returns the definition under which `run` was opened, or `None` if the machine was deleted.
+/// Returns the definition under which `run` was opened, or `None` if the machine was deleted. It is
+/// also `None` for a cancelled or ended run whose version has been retired.
 pub(super) fn definition_of<'a>(apply: &'a Apply<'_>, run: &Run) -> Option<&'a Arc<Definition>> {
     let machine = apply.db.catalog.get(&run.parent().machine)?;
-    (machine.id() == run.machine_id).then(|| machine.definition(run.declaration.version))
+    let version = machine.version(run.declaration.version)?;
+    (machine.id() == run.machine_id).then_some(&version.definition)
 }
 
 pub(super) fn declaration_of<'a>(apply: &'a Apply<'_>, run: &Run) -> Option<&'a Invocation> {
@@ -558,7 +560,11 @@ fn write_run(apply: &mut Apply<'_>, mut run: Run) {
     run.assert_invariants();
     if run.needs_job() && !run.is_queued {
         run.is_queued = true;
-        apply.jobs_mut().push(&run.parent().machine, &Job::AdvanceRun(run.key));
+        let creates =
+            matches!(run.work, RunWork::Children { .. }) && run.can_start() && !run.is_cancelled();
+        let is_deep = run.ancestors.len() >= JobLane::DEEP;
+        let lane = if creates && is_deep { JobLane::Creations } else { JobLane::Others };
+        apply.jobs_mut().push_to(&run.parent().machine, lane, &Job::AdvanceRun(run.key));
     }
     count_closed_run(apply, &run);
     write_record(apply, run_key(run.key), to_slice(&run), run.bytes);

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::message::{Message, Sender};
 pub(crate) use self::open_work::{Dependency, DependencyKind, OpenWork};
-pub(crate) use self::queue::{JobWriter, Jobs};
+pub(crate) use self::queue::{JobLane, JobWriter, Jobs};
 use crate::error::{Failure, Reason};
 use crate::events::{Address, EventId};
 

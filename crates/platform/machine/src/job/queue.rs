@@ -1,8 +1,8 @@
-//! The FIFO job queues, one per machine. Queued jobs count towards the storage quota.
+//! The job queues. Each machine has two FIFO lanes. Queued jobs count towards the storage quota.
 //!
 //! | key | value |
 //! |---|---|
-//! | `JOB` machine, sequence number | a [`Job`] that this machine has caused |
+//! | `JOB` machine, lane, sequence number | a [`Job`] that this machine has caused |
 //! | `CHANNEL` channel | the sequence numbers of its held jobs; exists while a job of it waits |
 //! | `HELD_JOB` channel, sequence number | a [`Job`] that must not overtake the waiting one |
 
@@ -20,12 +20,29 @@ use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{SharedMap, Storage, broken_invariant};
 
+/// One of the two queues of a machine.
+#[derive(Copy, Clone, Debug, Default)]
+pub(crate) enum JobLane {
+    /// The jobs that create the children of [deeply nested](Self::DEEP) instances.
+    Creations,
+    #[default]
+    Others,
+}
+
+impl JobLane {
+    /// The number of ancestors from which on an instance may be part of a runaway recursion. The jobs
+    /// of all other instances run in the order in which they were queued.
+    pub(crate) const DEEP: usize = 2;
+}
+
+const LANES: [JobLane; 2] = [JobLane::Creations, JobLane::Others];
+
 /// The in-memory metadata of the job queues. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Jobs {
-    /// The sequence numbers of each machine's jobs. No range is empty.
+    /// The sequence numbers of each machine's jobs, by lane. At least one lane has a job.
     #[serde(with = "crate::storage::record::map")]
-    queues: SharedMap<Arc<str>, Range<u64>>,
+    queues: SharedMap<Arc<str>, [Range<u64>; 2]>,
     /// The number of sender-receiver channels with a waiting job. If 0, no channel is looked up.
     blocked_channels: u64,
     /// Counts, for each version, the jobs and runs that keep the version in use.
@@ -36,6 +53,9 @@ pub(crate) struct Jobs {
     /// How many more jobs the scheduler may pop for the machine that it is serving. Otherwise 0.
     #[serde(skip)]
     allowance: u64,
+    /// The lane from which it may pop them.
+    #[serde(skip)]
+    served: JobLane,
 }
 
 pub(crate) struct JobWriter<'a> {
@@ -45,8 +65,8 @@ pub(crate) struct JobWriter<'a> {
     meter: &'a Meter,
 }
 
-fn job_key(machine: &str, sequence: u64) -> Key {
-    Key::new(kind::JOB).text(machine).number(sequence)
+fn job_key(machine: &str, lane: JobLane, sequence: u64) -> Key {
+    Key::new(kind::JOB).text(machine).bytes(&[lane as u8]).number(sequence)
 }
 
 impl Channel {
@@ -79,26 +99,41 @@ impl Jobs {
         self.queues.keys()
     }
 
-    /// Allows the next `len` jobs to be popped. After that, `pop` returns `None`.
-    pub(crate) fn allow(&mut self, len: u64) {
-        self.allowance = len;
+    /// Allows the next `len` jobs of `lane` to be popped. After that, `pop` returns `None`. Returns
+    /// what was left of the previous allowance.
+    pub(crate) fn allow(&mut self, lane: JobLane, len: u64) -> u64 {
+        self.served = lane;
+        std::mem::replace(&mut self.allowance, len)
+    }
+
+    fn sequences(&self, machine: &str, lane: JobLane) -> Range<u64> {
+        self.queues.get(machine).map_or(0..0, |lanes| lanes[lane as usize].clone())
+    }
+
+    pub(crate) fn len_in(&self, machine: &str, lane: JobLane) -> u64 {
+        let sequences = self.sequences(machine, lane);
+        sequences.end - sequences.start
     }
 
     pub(crate) fn len_of(&self, machine: &str) -> u64 {
-        self.queues.get(machine).map_or(0, |queue| queue.end - queue.start)
+        LANES.iter().map(|lane| self.len_in(machine, *lane)).sum()
     }
 
-    /// Reads the queue of a machine, oldest first.
+    fn keys(&self, machine: &str) -> impl Iterator<Item = Key> {
+        LANES.into_iter().flat_map(move |lane| {
+            self.sequences(machine, lane).map(move |sequence| job_key(machine, lane, sequence))
+        })
+    }
+
+    /// Reads the jobs of a machine, lane by lane and oldest first.
     pub(crate) fn read(
         &self,
         storage: &Storage,
         machine: &str,
         meter: &Meter,
     ) -> impl Iterator<Item = Job> {
-        self.queues.get(machine).cloned().unwrap_or_default().map(|sequence| {
-            let record = storage
-                .get(&job_key(machine, sequence))
-                .unwrap_or_else(|| broken_invariant("a job is missing"));
+        self.keys(machine).map(|key| {
+            let record = storage.get(&key).unwrap_or_else(|| broken_invariant("a job is missing"));
             meter.charge(record_cost(record.len()));
             decode(&record)
         })
@@ -112,9 +147,7 @@ impl Jobs {
         channels: &[Channel],
         audit: &mut Audit,
     ) -> Vec<Job> {
-        for (machine, queue) in &self.queues {
-            queue.clone().for_each(|sequence| audit.expect_key(job_key(machine, sequence)));
-        }
+        self.machines().flat_map(|it| self.keys(it)).for_each(|key| audit.expect_key(key));
         let mut jobs = Vec::new();
         for (_, record) in
             storage.scan(&Key::new(kind::JOB)).chain(storage.scan(&Key::new(kind::HELD_JOB)))
@@ -140,11 +173,16 @@ impl Jobs {
 impl JobWriter<'_> {
     /// Appends a job to the queue of the machine that has caused it.
     pub(crate) fn push(&mut self, machine: &Arc<str>, job: &Job) {
+        self.push_to(machine, JobLane::Others, job);
+    }
+
+    pub(crate) fn push_to(&mut self, machine: &Arc<str>, lane: JobLane, job: &Job) {
         if !self.jobs.queues.contains_key(machine) {
-            self.jobs.queues.insert_mut(Arc::clone(machine), 0..0);
+            self.jobs.queues.insert_mut(Arc::clone(machine), [0..0, 0..0]);
         }
-        let queue = self.jobs.queues.get_mut(machine).expect("it was just added");
-        let key = job_key(machine, queue.end);
+        let lanes = self.jobs.queues.get_mut(machine).expect("it was just added");
+        let queue = &mut lanes[lane as usize];
+        let key = job_key(machine, lane, queue.end);
         queue.end += 1;
         self.insert(key, job);
     }
@@ -168,12 +206,13 @@ impl JobWriter<'_> {
         is_wanted: impl FnOnce(&Self, &Job) -> bool,
     ) -> Option<Job> {
         let rest = self.jobs.allowance.checked_sub(1)?;
-        let key = job_key(machine, self.jobs.queues.get(machine)?.start);
+        let lane = self.jobs.served;
+        let key = job_key(machine, lane, self.jobs.sequences(machine, lane).next()?);
         let job = self.take_if(key, is_wanted)?;
         self.jobs.allowance = rest;
-        let queue = self.jobs.queues.get_mut(machine).expect("it was just read");
-        queue.start += 1;
-        if queue.is_empty() {
+        let lanes = self.jobs.queues.get_mut(machine).expect("it was just read");
+        lanes[lane as usize].start += 1;
+        if lanes.iter().all(Range::is_empty) {
             self.jobs.queues.remove_mut(machine);
         }
         Some(job)

@@ -163,6 +163,12 @@ pub enum Command {
         /// The id of the job.
         id: u64,
     },
+    /// Suspends a machine until a `Resume`: its background work waits, and it rejects proposals. The
+    /// outcome is [`Unknown`](crate::TableOutcome::Unknown) if the machine does not exist.
+    Suspend {
+        /// The machine's name.
+        machine: String,
+    },
 }
 
 /// The log encoding of `StorageChange`. Its JSON form omits unset fields, which postcard cannot do.
@@ -246,6 +252,7 @@ impl Command {
             Command::Resume { machine } if machine == HOUSEKEEPING => Ok(()),
             Command::Drop { machine, .. }
             | Command::Resume { machine }
+            | Command::Suspend { machine }
             | Command::CancelJob { machine, .. } => check_machine(machine),
             Command::RetryTasks { machine, task } => {
                 at_most("task", task.as_ref().map_or(0, String::len), MAX_NAME_BYTES)?;
@@ -308,6 +315,7 @@ impl Command {
             | Command::SetBackupLocation { .. }
             | Command::PauseCluster
             | Command::ResumeCluster
+            | Command::Suspend { .. }
             | Command::Resume { .. } => None,
         }
     }

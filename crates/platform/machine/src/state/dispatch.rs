@@ -106,6 +106,13 @@ impl Registry {
                 self.view.backup_location = Some(hash);
                 table_reply(entry, TableOutcome::Done)
             }
+            Command::Suspend { machine } if self.db.catalog.get(&machine).is_none() => {
+                table_reply(entry, TableOutcome::Unknown)
+            }
+            Command::Suspend { machine } => {
+                self.view.db.suspensions.suspend(&machine);
+                table_reply(entry, TableOutcome::Done)
+            }
             Command::Resume { machine } => table_reply(entry, self.resume(&machine)),
             Command::PauseCluster => {
                 self.view.db.suspensions.is_cluster_paused = true;
@@ -194,6 +201,7 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         | Command::PauseCluster
         | Command::ResumeCluster
         | Command::Clock(_)
+        | Command::Suspend { .. }
         | Command::Resume { .. }
         | Command::UpdateTimeZones(_) => table_reply(entry, TableOutcome::Invalid),
         Command::Create { .. }

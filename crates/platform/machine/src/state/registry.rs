@@ -28,6 +28,7 @@ use crate::instance::{Apply, Database, publish_notices};
 use crate::limits::Limits;
 use crate::scheduler::Scheduler;
 use crate::storage::Storage;
+use crate::topic::Topic;
 use crate::transition::compensate_newly_due;
 use crate::upgrade::{MIGRATIONS, StoreMigration, Upgrade};
 
@@ -86,14 +87,11 @@ pub trait ApplyObserver: Send + Sync {
 /// runs on the thread that applies commands, so it must be quick.
 pub trait StateObserver: Send + Sync {
     /// Called after a command has been applied, before its reply is sent.
-    fn applied(&self, view: &View, entry: &Context, reply: &Reply);
-    /// Called after each wake entry, and after the whole state was replaced, as by a snapshot.
-    fn changed(&self);
-    /// Called after the whole state was replaced, as by a snapshot. Any stream may have changed.
-    fn replaced(&self) {}
-    /// Called after a command or a wake entry that may have changed a stream of the given instance,
-    /// so that readers who wait for new records can be woken.
-    fn stream_changed(&self, _machine: &str, _id: &str) {}
+    fn applied(&self, _view: &View, _entry: &Context, _reply: &Reply) {}
+    /// Called after a command or a wake entry that may have changed `topics`, which can repeat.
+    fn changed(&self, _view: &View, _topics: &[Topic]) {}
+    /// Called after the whole state was replaced, as by a snapshot. Any topic may have changed.
+    fn replaced(&self, _view: &View) {}
     /// Called for each scheduling decision, such as which background work runs. See [`Choice`].
     fn chosen(&self, _step: Choice<'_>) {}
 }
@@ -217,18 +215,16 @@ impl Registry {
         work(&mut Apply::new(&mut self.view.db, entry, meter, on_step))
     }
 
-    fn notify_changed(&self) {
-        for observer in &self.observers.state {
-            observer.changed();
+    fn notify_changed(&mut self) {
+        let db = &mut self.view.db;
+        let mut topics = std::mem::take(&mut db.storage.changed);
+        topics.extend(db.tasks.changed_machines.drain(..).map(|machine| Topic::tasks(&machine)));
+        if !topics.is_empty() {
+            self.observers.state.iter().for_each(|observer| observer.changed(&self.view, &topics));
         }
-    }
-
-    fn notify_readers(&mut self) {
-        for (machine, id) in self.view.db.streams.take_changed() {
-            for observer in &self.observers.state {
-                observer.stream_changed(&machine, &id);
-            }
-        }
+        // The next command reuses the allocation.
+        topics.clear();
+        self.view.db.storage.changed = topics;
     }
 
     pub(super) fn notify_principals(&self) {
@@ -241,8 +237,7 @@ impl Registry {
     fn reload(&mut self) -> io::Result<()> {
         self.view.load_metadata(self.migrations)?;
         self.notify_principals();
-        self.observers.state.iter().for_each(|observer| observer.replaced());
-        self.notify_changed();
+        self.observers.state.iter().for_each(|observer| observer.replaced(&self.view));
         Ok(())
     }
 
@@ -350,6 +345,8 @@ impl StateMachine for Registry {
         let is_fully_metered = is_fully_metered(&command);
         let is_resume = matches!(command, Command::Resume { .. });
         let is_clock = matches!(command, Command::Clock(_));
+        // The steps of the test clock are background work themselves.
+        self.view.scheduler.last_command_ms = (!is_clock).then_some(log_entry.timestamp_ms);
         let reply = self.dispatch(entry, command, &meter);
         self.count_rejection(&reply);
         self.with_apply(entry, &meter, |apply| {
@@ -361,17 +358,17 @@ impl StateMachine for Registry {
         if !is_clock {
             self.view.db.blocked.note_change();
         }
-        self.notify_readers();
         for observer in &self.observers.state {
             observer.applied(&self.view, log_entry, &reply);
-        }
-        if let Some(observer) = &mut self.observers.apply {
-            observer.after(log_entry);
         }
         // Skip the cleanup after a `Resume` command. If the cleanup panicked here, suspending it
         // would not help, because replaying the entry would resume it again.
         if !is_resume {
             self.finish(&meter);
+        }
+        self.notify_changed();
+        if let Some(observer) = &mut self.observers.apply {
+            observer.after(log_entry);
         }
         let units = if is_fully_metered { meter.spent() } else { usize::MAX };
         self.entry_work.add(entry.entry, units);
@@ -413,11 +410,12 @@ impl StateMachine for Registry {
 
     fn wake(&mut self, log_entry: &Context) {
         let entry = &*self.begin(log_entry);
-        let meter = Meter::new(self.db.limits().background_budget);
         let mut scheduler = self.view.scheduler.clone();
+        let budget =
+            scheduler.take_budget(log_entry.timestamp_ms, self.db.limits().background_budget);
+        let meter = Meter::new(budget);
         self.with_apply(entry, &meter, |apply| scheduler.run(apply));
         self.view.scheduler = scheduler;
-        self.notify_readers();
         self.finish(&Meter::default());
         let migrations = self.migrations;
         self.do_housekeeping(|view| {

@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 
 use self::key::Key;
 use crate::limits::Limits;
+use crate::topic::Topic;
 
 /// A persistent ordered map for metadata. A clone takes constant time, and a change copies only the
 /// path to one entry, so the cost of views and savepoints is independent of the number of machines.
@@ -33,12 +34,18 @@ pub(crate) type SharedSet<T> = rpds::RedBlackTreeSetSync<T>;
 pub(crate) struct Storage {
     pub(crate) table: Table,
     pub(crate) limits: Limits,
+    /// What the current command or wake entry has changed so far. It is empty between them.
+    pub(crate) changed: Vec<Topic>,
 }
 
 impl Storage {
     pub(crate) fn new(table: Table, limits: Limits) -> Storage {
         // Keep instance records in a hash table, because every command looks one up.
-        Storage { table: table.with_hashed_prefix(key::kind::INSTANCE), limits }
+        Storage {
+            table: table.with_hashed_prefix(key::kind::INSTANCE),
+            limits,
+            changed: Vec::new(),
+        }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Slice> {

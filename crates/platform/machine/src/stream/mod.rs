@@ -76,9 +76,6 @@ pub(crate) struct Streams {
     deleted: Range<u64>,
     /// A compaction waits until the deleted streams with lower sequence numbers are removed.
     awaited: u64,
-    /// The machines and ids of the instances whose readers must be woken after the current command.
-    #[serde(skip)]
-    changed: Vec<(String, String)>,
 }
 
 /// Write access to streams. It borrows only the parts of the state that this module may change.
@@ -99,14 +96,5 @@ impl Streams {
         meter: &'a Meter,
     ) -> StreamWriter<'a> {
         StreamWriter { streams: self, storage, quota, entry, meter }
-    }
-
-    pub(crate) fn note_change(&mut self, machine: &str, id: &str) {
-        self.changed.push((machine.to_owned(), id.to_owned()));
-    }
-
-    pub(crate) fn take_changed(&mut self) -> Vec<(String, String)> {
-        self.changed.dedup();
-        std::mem::take(&mut self.changed)
     }
 }

@@ -88,7 +88,7 @@ pub use self::command::{
 };
 pub(crate) use self::keys::QueueId;
 pub(crate) use self::lifecycle::{Arguments, NewTask, Placement, Template};
-pub use self::query::{TaskChanges, Turn};
+pub use self::query::Turn;
 pub(crate) use self::queue::Tasks;
 pub(crate) use self::record::{TIMED_STATUSES, Task};
 pub use self::reply::{RenewalResult, ReportResult, RetryStep, TaskReply};

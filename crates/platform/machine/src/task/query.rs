@@ -6,7 +6,8 @@ use std::sync::Arc;
 use quorate_api::task::{self as api, Lease, LeasedTask, TaskId, TaskList, TaskQueue, TaskStatus};
 use quorate_definition::task::MAX_KEY_BYTES;
 use quorate_definition::{Definition, did_you_mean};
-use serde_json::{Map, Value};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::command::LeaseRequest;
 use super::keys::{Lane, Part, Position, QueueId};
@@ -30,15 +31,6 @@ const LISTED_STATUSES: [TaskStatus; 5] = [
     TaskStatus::Scheduled,
     TaskStatus::Ready,
 ];
-
-/// Change counters that tell a long poll when to query again. Compare them only for equality.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
-pub struct TaskChanges {
-    /// Changes whenever [`View::startable_tasks`](crate::View::startable_tasks) may have changed.
-    pub queues: u64,
-    /// Changes whenever [`View::cancelled_leases`](crate::View::cancelled_leases) may have changed.
-    pub cancellations: u64,
-}
 
 /// A task key's round-robin position among the keys that wait for a slot. Earlier ones sort first.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -71,18 +63,6 @@ impl ListCursor {
 }
 
 impl TaskReader<'_> {
-    pub(crate) fn task_changes(&self, machine: &str) -> TaskChanges {
-        let mut changes = TaskChanges::default();
-        for (_, queue) in self.tasks.of_machine(machine) {
-            changes.queues = changes.queues.max(queue.changed);
-            if queue.eligible_keys[Lane::Suspects] > 0 {
-                changes.queues = changes.queues.max(self.tasks.suspects_changed);
-            }
-            changes.cancellations = changes.cancellations.max(queue.cancellations_changed);
-        }
-        changes
-    }
-
     pub(crate) fn turn(
         &self,
         machine: &str,
@@ -171,12 +151,12 @@ impl TaskReader<'_> {
         found
     }
 
-    pub(crate) fn leased_tasks(
+    pub(crate) fn leased_tasks<I: DeserializeOwned>(
         &self,
         machine: &str,
         leases: &[Lease],
         now_ms: u64,
-    ) -> Result<Vec<LeasedTask>, QueryError> {
+    ) -> Result<Vec<LeasedTask<I>>, QueryError> {
         let now_ms = self.tasks.lease_time_at(now_ms);
         let describe = |lease: &Lease| {
             let task = self.held_task(machine, *lease)?;
@@ -358,7 +338,7 @@ impl TaskReader<'_> {
         }
     }
 
-    fn input_of(&self, task: &Task) -> Option<Map<String, Value>> {
+    fn input_of<I: DeserializeOwned>(&self, task: &Task) -> Option<I> {
         let input = serde_json::from_slice(&self.read_part(task, Part::Input)?);
         Some(input.unwrap_or_else(|_| broken_invariant("invalid input of a task")))
     }

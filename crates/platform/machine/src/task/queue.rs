@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::clock::LeaseClock;
 use super::command::{FlowLimits, RateLimit};
-use super::keys::{PerLane, QueueId};
+use super::keys::{Lane, PerLane, QueueId};
 use super::record::{Phase, TIMED_STATUSES, Task};
 use crate::error::Reason;
 use crate::limits::Limits;
@@ -45,14 +45,15 @@ pub(crate) struct Tasks {
     epoch: u64,
     /// When the last outage (a leader election or a stall) ended. Leases are extended from then.
     outage_end_ms: u64,
-    /// The sequence number at which a worker last acquired or gave up the lease of a suspect.
-    pub(super) suspects_changed: u64,
     /// The machines whose new queues start out paused.
     paused_machines: Arc<BTreeSet<String>>,
     /// The machine and id of each instance in which the current command has made a compensation
     /// step ready to run. The list is empty between commands.
     #[serde(skip)]
     pub(crate) due_compensations: Vec<(Arc<str>, String)>,
+    /// The machines whose queues the current command has changed. The list is empty between commands.
+    #[serde(skip)]
+    pub(crate) changed_machines: Vec<Arc<str>>,
 }
 
 type QueuesByName = BTreeMap<Arc<str>, QueueId>;
@@ -86,7 +87,6 @@ pub(super) struct Queue {
     due_ms: Option<u64>,
     /// The sequence number of the last change to the queue.
     pub(super) changed: u64,
-    pub(super) cancellations_changed: u64,
     pub(super) statistics: Statistics,
 }
 
@@ -321,7 +321,16 @@ impl Tasks {
         let queue = self.queues.get_mut(&id);
         let queue = queue.unwrap_or_else(|| broken_invariant("a task queue is missing"));
         queue.changed = sequence;
+        if self.changed_machines.last() != Some(&queue.machine) {
+            self.changed_machines.push(Arc::clone(&queue.machine));
+        }
         queue
+    }
+
+    /// Iterates over the machines that have a suspect which is ready to start.
+    pub(super) fn machines_with_suspects(&self) -> impl Iterator<Item = &Arc<str>> {
+        let queues = self.queues.values().filter(|it| it.eligible_keys[Lane::Suspects] > 0);
+        queues.map(|queue| &queue.machine)
     }
 
     pub(crate) fn last_number(&self) -> u64 {
@@ -419,7 +428,6 @@ impl Tasks {
             recheck_from: None,
             due_ms: None,
             changed: id,
-            cancellations_changed: id,
             statistics: Statistics::default(),
         };
         self.queues.insert_mut(id, queue);

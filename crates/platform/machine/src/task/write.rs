@@ -11,6 +11,7 @@ use super::{TaskWriter, keys};
 use crate::cost::INDEX_ENTRY_COST;
 use crate::storage::key::Key;
 use crate::storage::record::to_slice;
+use crate::topic::Topic;
 
 impl Task {
     pub(super) fn status_entry(&self) -> Slice {
@@ -114,11 +115,13 @@ impl TaskWriter<'_> {
     fn index_task(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let Some(task) = new.or(old) else { return };
         if old.and_then(Task::worker_of_suspect) != new.and_then(Task::worker_of_suspect) {
-            self.tasks.suspects_changed = self.tasks.next_sequence();
+            // A worker runs one suspect at a time, of any machine.
+            let machines = self.tasks.machines_with_suspects();
+            self.storage.changed.extend(machines.map(|machine| Topic::tasks(machine)));
         }
         let queue = self.tasks.queue_mut(task.queue);
         if old.is_some_and(Task::is_cancelling) != new.is_some_and(Task::is_cancelling) {
-            queue.cancellations_changed = queue.changed;
+            self.storage.changed.push(Topic::cancellations(&queue.machine));
         }
         if let Some(old) = old {
             queue.count(&old.state, old.phase.status(), -1);

@@ -109,6 +109,7 @@ fn commands() -> Vec<Command> {
         Command::Clock(quorate_machine::ClockCommand::Start { time_ms: 5 }),
         Command::Clock(quorate_machine::ClockCommand::Step { until_ms: 9, waits_for_tasks: true }),
         Command::Resume { machine: "order".into() },
+        Command::Suspend { machine: "order".into() },
         Command::RetryTasks { machine: "job".into(), task: Some("work".into()) },
         Command::CancelJob { machine: "job".into(), id: 7 },
         bulk(BulkAction::Purge { force: true, skip_undo: false }),

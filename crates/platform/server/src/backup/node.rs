@@ -43,6 +43,8 @@ pub(crate) struct ContinuousBackup {
     pub(crate) url: String,
     pub(crate) settings: BackupSettings,
     pub(crate) skipped: Vec<SkippedEntry>,
+    /// The setting `limits.min_snapshot_log_bytes`.
+    pub(crate) snapshot_log_bytes: u64,
     pub(crate) cloud_storage: Option<ConnectToBucket>,
     pub(crate) telemetry: Arc<Telemetry>,
     /// The state of the backup, as far as this node knows.
@@ -54,8 +56,9 @@ pub(crate) struct ContinuousBackup {
 impl ContinuousBackup {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
-        let ContinuousBackup { node, url, skipped, .. } = &self;
-        let upload = |term| self.keep_uploading(Leader { node, term, url, skipped });
+        let &ContinuousBackup { ref node, ref url, ref skipped, snapshot_log_bytes, .. } = &self;
+        let upload =
+            |term| self.keep_uploading(Leader { node, term, url, skipped, snapshot_log_bytes });
         let keep_following = async {
             while node.wait(|status| !status.is_leader()).await.is_ok() {
                 self.follow().await;
@@ -103,6 +106,8 @@ impl ContinuousBackup {
         let location = Location::parse(source.url)?;
         let is_known = source.present().await?.knows_location;
         let cloud_storage = self.cloud_storage;
+        let directory =
+            if let Location::Directory(path) = &location { Some(path.clone()) } else { None };
         let connect = blocking(move || {
             if !is_known {
                 location.create()?;
@@ -111,7 +116,7 @@ impl ContinuousBackup {
             }
             location.connect(cloud_storage, RETRIES)
         });
-        let archive = Archive::new(in_time(0, connect).await??);
+        let archive = Archive::new(in_time(0, connect).await??).in_directory(directory);
         Box::pin(upload::lead(source, archive, &self.settings, &self.status)).await
     }
 }
@@ -122,6 +127,7 @@ struct Leader<'a> {
     term: Term,
     url: &'a str,
     skipped: &'a [SkippedEntry],
+    snapshot_log_bytes: u64,
 }
 
 impl Leader<'_> {
@@ -159,6 +165,11 @@ impl Source for Leader<'_> {
             compacted_index: status.storage.compacted_index.0,
             knows_location: read.value.backup_location() == Some(self.location()),
         })
+    }
+
+    /// A node keeps about this much log by itself.
+    fn min_log_bytes(&self) -> u64 {
+        self.snapshot_log_bytes.saturating_mul(2)
     }
 
     async fn has_position(&self, position: Position) -> Result<bool> {

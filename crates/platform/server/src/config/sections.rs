@@ -267,7 +267,7 @@ pub struct BackupSettings {
     /// How often the new part of the log is uploaded. A restore can lose about this much.
     #[serde(with = "Time")]
     pub interval: Duration,
-    /// How often a new base is uploaded. A restore applies the log since the last base.
+    /// The longest time between two bases. A restore applies the log since the last base.
     #[serde(with = "Time")]
     pub base_interval: Duration,
     /// How often the leader checks that a restore would work. Each check lists the whole archive.

@@ -1,17 +1,11 @@
 //! The change feed: every creation, transition, deletion, definition and incident, in log order.
 //!
-//! The events are part of the replicated state. This module gets them to their consumers:
-//!
-//! - `reader`: follows the feed from a position, for one watch
-//! - `live`: the new events of some instances, for the waits of one request
-//! - `hub`: one task that fans new events out to all readers of this node
+//! The events are part of the replicated state. A `reader` holds only a position in them. It reads
+//! one page at a time, and shares the encoded pages with the readers that have the same selection.
 
-mod hub;
-mod live;
 mod reader;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use quorate::{Node, Proposal};
 use quorate_api::feed::{Event, EventFilter, Position, Start};
@@ -20,13 +14,12 @@ use quorate_api::signed::SignedText;
 use quorate_api::storage::StorageChange;
 use quorate_machine::{Command, FeedEvent, QueryError, Registry, View};
 
-use self::hub::Hub;
-pub(crate) use self::hub::InstanceKey;
-pub(crate) use self::live::LiveEvents;
-pub(crate) use self::reader::Reader;
+use self::reader::Pages;
+pub(crate) use self::reader::{Reader, Selection};
 use crate::error::{ApiError, Result};
-use crate::net::quota::{ClientId, FairSemaphore, Quota};
+use crate::net::quota::{ClientId, FairSemaphore};
 use crate::query;
+use crate::signals::Signals;
 
 /// Reading a page of the feed occupies a core for a few milliseconds.
 const MAX_CONCURRENT_READS: usize = 4;
@@ -34,48 +27,27 @@ const MAX_CONCURRENT_READS: usize = 4;
 /// This node's view of the feed.
 pub(crate) struct Feed {
     node: Node<Registry>,
-    hub: Arc<Hub>,
+    signals: Arc<Signals>,
     reads: FairSemaphore,
-    /// The server's memory budget, which covers the pages of readers that are catching up.
-    memory: Arc<Quota>,
-    /// The number of purges that this node has applied.
-    purges: Arc<AtomicU64>,
+    pages: Pages,
 }
 
 impl Feed {
-    pub(crate) fn new(
-        node: Node<Registry>,
-        memory: Arc<Quota>,
-        purges: Arc<AtomicU64>,
-    ) -> Arc<Feed> {
-        Arc::new(Feed {
-            node,
-            hub: Arc::default(),
-            reads: FairSemaphore::new(MAX_CONCURRENT_READS),
-            memory,
-            purges,
-        })
+    pub(crate) fn new(node: Node<Registry>, signals: Arc<Signals>) -> Arc<Feed> {
+        let reads = FairSemaphore::new(MAX_CONCURRENT_READS);
+        Arc::new(Feed { node, signals, reads, pages: reader::new_pages() })
     }
 
     /// Returns a reader of the events from `from`, or of new events if it is `None`.
     pub(crate) async fn open(
         self: &Arc<Self>,
         client: ClientId,
-        filter: EventFilter,
+        selection: Selection,
         from: Option<Start>,
     ) -> Result<Reader> {
         // A position that this node has not reached yet must not be taken for an unknown one.
         self.current_view().await?;
-        Reader::open(Arc::clone(self), client, filter, move |view, filter| {
-            resolve(view, filter, from)
-        })
-        .await
-    }
-
-    /// Returns a signal that any instance may have a new incident. It works only while the caller
-    /// has [`LiveEvents`], but then covers all incidents since this call.
-    pub(crate) fn subscribe_to_incidents(&self) -> tokio::sync::watch::Receiver<()> {
-        self.hub.incidents.subscribe()
+        Reader::open(Arc::clone(self), client, selection, from).await
     }
 
     /// Returns the state after a linearizable read. The feed has started in it.
@@ -136,12 +108,13 @@ pub(crate) fn check_satisfiable(filter: &EventFilter) -> Result<()> {
 }
 
 /// Converts a stored event for clients.
-pub(crate) fn decode_event(event: &FeedEvent) -> Result<Event> {
+pub(crate) fn decode_event(event: &FeedEvent, with_context: bool) -> Result<Event> {
+    let record = if with_context { event.record() } else { event.record_without_context() };
     Ok(Event {
         position: event.position,
         machine: event.machine.to_string(),
         id: Some(event.id.to_string()).filter(|id| !id.is_empty()),
-        record: decode_record(event.record())?,
+        record: decode_record(record)?,
     })
 }
 
@@ -158,45 +131,4 @@ pub(crate) fn decode_record(record: HistoryRecord<impl AsRef<str>>) -> Result<Hi
         record.data = text.proposal.data;
     }
     Ok(record)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use quorate_api::problem::ProblemCode;
-    use quorate_api::storage::StorageChange;
-    use quorate_machine::Limits;
-    use tokio::time::{sleep, timeout};
-
-    use super::{ClientId, Command, EventFilter, Registry};
-    use crate::tests::support::Cluster;
-
-    #[tokio::test]
-    async fn a_reader_detects_events_that_were_evicted_before_the_hub_read_them() {
-        let limits = || Limits { event_block_bytes: 256, ..Limits::default() };
-        let cluster =
-            Cluster::new(1).registry(move || Registry::with_limits(limits())).start().await;
-        let node = cluster.node();
-        let feed = &cluster.service().feed;
-        let change = StorageChange { feed_max_bytes: Some(1_000), ..StorageChange::default() };
-        node.propose(Command::Configure(change)).await.unwrap();
-        let mut reader =
-            feed.open(ClientId::Anonymous, EventFilter::default(), None).await.unwrap();
-        let create = |id: u64| Command::Create {
-            machine: "lifecycle".into(),
-            id: id.to_string(),
-            context: None,
-        };
-        node.propose(create(0)).await.unwrap();
-        assert!(reader.next().await.is_ok());
-        // Let the reader catch up and switch to the hub.
-        assert!(timeout(Duration::from_millis(200), reader.next()).await.is_err());
-        // This one log entry produces more events than the feed retains.
-        node.propose(Command::Transact((1..100).map(create).collect())).await.unwrap();
-        sleep(Duration::from_millis(200)).await;
-        node.propose(create(100)).await.unwrap();
-        let next = timeout(Duration::from_secs(60), reader.next()).await.unwrap();
-        assert_eq!(next.unwrap_err().code(), ProblemCode::Compacted);
-    }
 }

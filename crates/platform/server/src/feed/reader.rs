@@ -1,249 +1,253 @@
-//! Follows the feed from a position.
-//!
-//! A reader first catches up by reading from the state machine, and then gets new events from the
-//! hub, so readers that are up to date put no load on the state machine. One that is too slow for
-//! the hub goes back to catching up.
+//! Follows the feed from a position, and encodes its events as server-sent events.
 
+use std::io::Write;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use quorate_api::feed::{EventFilter, Position};
-use quorate_machine::{FeedEvent, FeedPage, QueryError, View};
-use tokio::sync::mpsc;
+use bytes::Bytes;
+use quick_cache::Weighter;
+use quick_cache::sync::Cache;
+use quorate_api::access::{Grant, Role};
+use quorate_api::feed::{EventFilter, LogPosition, Position, Start};
+use quorate_machine::{QueryError, Topic, View};
+use tokio::time::{Instant, sleep_until};
 
-use super::Feed;
-use super::hub::{BATCH_DELAY, Notification};
-use crate::error::Result;
-use crate::net::quota::{ClientId, Permit};
+use super::{Feed, decode_event, resolve};
+use crate::error::{ApiError, Result};
+use crate::net::quota::ClientId;
+use crate::signals::{Changes, Subscription};
 
-/// The maximum number of events in one read.
+/// A page ends after this many events, or once their data and contexts have this size.
 const PAGE_LEN: usize = 256;
+const PAGE_BYTES: usize = 64 << 10;
+/// The memory for the pages that readers share, and the estimate for a page without its text.
+const CACHE_BYTES: u64 = 8 << 20;
+const PAGE_OVERHEAD_BYTES: u64 = 512;
+/// A reader of many instances that has caught up pauses for this long, so that it reads in batches.
+const BATCH_DELAY: Duration = Duration::from_millis(10);
+
+/// The events that a reader receives, and their form.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Selection {
+    pub(crate) filter: EventFilter,
+    /// If set, only the machines for which these have the reader role.
+    pub(crate) grants: Option<Vec<Grant>>,
+    pub(crate) with_context: bool,
+}
+
+/// The encoded events of one part of the feed.
+#[derive(Clone)]
+pub(super) struct Page {
+    text: Bytes,
+    through: Position,
+}
+
+/// The selection, the position before the page, and the number of purges before it was read.
+type PageKey = (Arc<Selection>, LogPosition, u64);
+pub(super) type Pages = Cache<PageKey, Page, PageWeight>;
+
+#[derive(Clone)]
+pub(super) struct PageWeight;
+
+impl Weighter<PageKey, Page> for PageWeight {
+    fn weight(&self, _: &PageKey, page: &Page) -> u64 {
+        PAGE_OVERHEAD_BYTES + page.text.len() as u64
+    }
+}
+
+pub(super) fn new_pages() -> Pages {
+    // The library derives the number of shards from this estimate, and a page must fit in a shard.
+    const EXPECTED_PAGES: usize = 64;
+    Cache::with_weighter(EXPECTED_PAGES, CACHE_BYTES, PageWeight)
+}
 
 pub(crate) struct Reader {
     feed: Arc<Feed>,
     client: ClientId,
-    filter: EventFilter,
+    selection: Arc<Selection>,
+    subscription: Subscription,
     position: Position,
-    /// The rest of the last page, and the position up to which that page has searched.
-    events: std::vec::IntoIter<FeedEvent>,
-    through: Position,
-    /// Covers the memory of `events`.
-    permit: Option<Permit>,
-    state: State,
-    /// The number of purges before any of the waiting events was read.
-    purges: u64,
-}
-
-enum State {
-    Unsubscribed,
-    /// Meanwhile, new events queue up in the receiver.
-    CatchingUp(mpsc::Receiver<Notification>),
-    Live(mpsc::Receiver<Notification>),
+    /// The subscription does not report the events up to here, so the reader must search for them.
+    due: LogPosition,
+    /// The page with which the reader was opened, and the number of purges before it was read.
+    first_page: Option<(Page, u64)>,
+    resume_at: Instant,
 }
 
 impl Reader {
-    /// Opens a reader at the position that `start` finds.
-    ///
-    /// The first page comes from the same view. In a full feed the oldest events are evicted all
-    /// the time, and a reader that starts with them would otherwise fail at once.
+    /// The first page comes from the view in which the start was found. In a full feed the oldest
+    /// events are evicted all the time, and a reader that starts with them would otherwise fail.
     pub(super) async fn open(
         feed: Arc<Feed>,
         client: ClientId,
-        filter: EventFilter,
-        start: impl FnOnce(&View, &EventFilter) -> Result<Position, QueryError> + Send + 'static,
+        selection: Selection,
+        from: Option<Start>,
     ) -> Result<Reader> {
-        let purges = feed.purges.load(Ordering::Acquire);
+        let subscription = feed.signals.subscribe([selection.topic()]);
+        let purges = feed.signals.purges();
+        let selection = Arc::new(selection);
+        let selected = Arc::clone(&selection);
         let read = feed.query(&client, move |view| {
-            let position = start(view, &filter)?;
-            Ok((position, view.feed_after(position.log, &filter, PAGE_LEN)?, filter))
+            let position = resolve(view, &selected.filter, from)?;
+            Ok((position, view.feed_end().unwrap_or(position), selected.read(view, position.log)?))
         });
-        let (position, page, filter) = read.await?;
-        let events = Vec::new().into_iter();
-        let through = position;
-        let state = State::Unsubscribed;
-        let mut reader =
-            Reader { feed, client, filter, position, events, through, permit: None, state, purges };
-        reader.keep(page);
-        Ok(reader)
+        let (position, end, page) = read.await?;
+        let first_page = Some((page?, purges));
+        let (due, resume_at) = (end.log, Instant::now());
+        Ok(Reader { feed, client, selection, subscription, position, due, first_page, resume_at })
     }
 
-    /// All events up to this position have been returned or filtered out.
-    pub(crate) fn position(&self) -> Position {
+    /// Returns the position up to which all events have been returned or filtered out. It also
+    /// advances while no event matches, or it would fall behind the oldest retained one.
+    pub(crate) fn position(&mut self) -> Position {
+        if self.first_page.is_none() && self.is_caught_up() {
+            let changes = self.subscription.take();
+            self.note(&changes);
+        }
         self.position
     }
 
-    /// Waits for the next event. Cancel-safe.
+    /// Waits for the next events. Cancel-safe.
     ///
-    /// Fails with `compacted` if that event has been evicted, and with `stopping` if the node has
+    /// Fails with `compacted` if one of them has been evicted, and with `stopping` if the node has
     /// stopped.
-    pub(crate) async fn next(&mut self) -> Result<FeedEvent> {
-        // A slow reader can hold events for a long time. After a purge it must read them again.
-        let purges = self.feed.purges.load(Ordering::Acquire);
-        if std::mem::replace(&mut self.purges, purges) != purges {
-            self.events = Vec::new().into_iter();
-            self.through = self.position;
-            self.state = State::Unsubscribed;
-        }
+    pub(crate) async fn next(&mut self) -> Result<Bytes> {
         loop {
-            if let Some(event) = self.events.next() {
-                self.position = event.position;
-                return Ok(event);
+            let page = match self.first_page.take() {
+                Some((page, purges)) if purges == self.feed.signals.purges() => page,
+                _ if self.is_caught_up() => {
+                    if self.resume_at > Instant::now() {
+                        sleep_until(self.resume_at).await;
+                    }
+                    let changes = self.subscription.changed().await;
+                    self.note(&changes);
+                    continue;
+                }
+                _ => self.read_page().await?,
+            };
+            self.position = page.through;
+            if self.selection.filter.id.is_none() {
+                self.resume_at = Instant::now() + BATCH_DELAY;
             }
-            (self.events, self.permit) = Default::default();
-            self.advance(self.through);
-            match &mut self.state {
-                State::Unsubscribed => {
-                    // A reader that is far behind would only keep the hub busy.
-                    if self.read_page().await? {
-                        continue;
-                    }
-                    let mut live = self.feed.hub.subscribe(&self.feed.node, &self.filter);
-                    match live.recv().await {
-                        Some(Notification::Subscribed) => self.state = State::CatchingUp(live),
-                        // The hub has ended. Subscribing again restarts it.
-                        _ => tokio::time::sleep(BATCH_DELAY).await,
-                    }
-                }
-                State::CatchingUp(_) => {
-                    if !self.read_page().await?
-                        && let State::CatchingUp(live) =
-                            std::mem::replace(&mut self.state, State::Unsubscribed)
-                    {
-                        self.state = State::Live(live);
-                    }
-                }
-                State::Live(live) => match live.recv().await {
-                    Some(Notification::Event(event)) if event.position.log > self.position.log => {
-                        self.position = event.position;
-                        return Ok(event);
-                    }
-                    Some(_) => {}
-                    None => self.state = State::Unsubscribed,
-                },
+            if !page.text.is_empty() {
+                return Ok(page.text);
             }
         }
     }
 
-    /// Advances past the events that the filter excludes. With a filter that rarely matches, the
-    /// position would otherwise fall behind the oldest retained event.
-    pub(crate) fn skip_filtered(&mut self) {
-        let (State::Live(live), Some(through)) = (&self.state, self.feed.hub.through()) else {
-            return;
+    fn is_caught_up(&self) -> bool {
+        self.position.log >= self.due
+    }
+
+    /// Skips the events that `changes` shows to be of no concern. The reader must have caught up.
+    fn note(&mut self, changes: &Changes) {
+        self.position =
+            changes.after.filter(|it| it.log > self.position.log).unwrap_or(self.position);
+        self.due = changes.through.map_or(self.due, |it| it.log);
+    }
+
+    async fn read_page(&self) -> Result<Page> {
+        let (selection, after) = (Arc::clone(&self.selection), self.position.log);
+        let key = (Arc::clone(&selection), after, self.feed.signals.purges());
+        // The feed goes on after the position, so no page is without progress.
+        let read =
+            async { self.feed.query(&self.client, move |view| selection.read(view, after)).await? };
+        self.feed.pages.get_or_insert_async(&key, read).await
+    }
+}
+
+impl Selection {
+    /// Returns the narrowest topic that has all selected events.
+    fn topic(&self) -> Topic {
+        match &self.filter {
+            EventFilter { machine: Some(machine), id: Some(id), .. } => {
+                Topic::instance(machine, id)
+            }
+            EventFilter { incidents: true, .. } => Topic::INCIDENTS,
+            EventFilter { machine: Some(machine), .. } => Topic::machine(machine),
+            EventFilter { machine: None, .. } => Topic::FEED,
+        }
+    }
+
+    fn read(&self, view: &View, after: LogPosition) -> Result<Result<Page>, QueryError> {
+        let is_visible = |machine: &str| {
+            let allows = |grant: &Grant| grant.allows(Role::Reader, Some(machine));
+            self.grants.as_ref().is_none_or(|grants| grants.iter().any(allows))
         };
-        if self.events.len() == 0 && live.is_empty() && !live.is_closed() {
-            self.advance(through);
-        }
-    }
-
-    fn advance(&mut self, to: Position) {
-        if to.log > self.position.log {
-            self.position = to;
-        }
-    }
-
-    /// Reads the next page. Returns whether the feed goes on after it.
-    async fn read_page(&mut self) -> Result<bool> {
-        let after = self.position.log;
-        let filter = self.filter.clone();
-        let read = self.feed.query(&self.client, move |view| {
-            Ok((view.feed_after(after, &filter, PAGE_LEN)?, view.feed_end()))
+        let page =
+            view.visible_feed_after(after, &self.filter, PAGE_LEN, PAGE_BYTES, is_visible)?;
+        let mut text = Vec::new();
+        let encoded = page.events.iter().try_for_each(|event| {
+            let event = decode_event(event, self.with_context)?;
+            write!(text, "id: {}\ndata: ", event.position).map_err(ApiError::internal)?;
+            serde_json::to_writer(&mut text, &event).map_err(ApiError::internal)?;
+            text.write_all(b"\n\n").map_err(ApiError::internal)
         });
-        let (page, end) = read.await?;
-        self.keep(page);
-        Ok(end.is_some_and(|end| self.through.log < end.log))
-    }
-
-    /// Makes `page` the next events. A stalled reader keeps them for a long time, so a client that
-    /// is out of memory gets one event at a time.
-    fn keep(&mut self, FeedPage { mut events, through }: FeedPage) {
-        let bytes = events.iter().map(FeedEvent::bytes).sum();
-        self.through = through;
-        self.permit = self.feed.memory.acquire(self.client.clone(), bytes);
-        if let (None, Some(first)) = (&self.permit, events.first()) {
-            self.through = first.position;
-            events.truncate(1);
-        }
-        self.events = events.into_iter();
+        text.shrink_to_fit();
+        Ok(encoded.map(|()| Page { text: text.into(), through: page.through }))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use futures_util::FutureExt;
-    use quorate::ReadError;
+    use quorate_api::problem::ProblemCode;
+    use quorate_api::storage::StorageChange;
+    use quorate_machine::{Command, Limits, Registry};
 
-    use super::{ClientId, EventFilter, FeedEvent, Notification, Reader, State, mpsc};
-    use crate::tests::support::Cluster;
+    use super::*;
+    use crate::tests::support::{Cluster, bounded};
 
-    /// Returns a reader that has not seen the creations of `old` and `new`, and these two events.
-    async fn behind_two_events(cluster: &Cluster) -> (Reader, Vec<FeedEvent>) {
-        let feed = &cluster.service().feed;
-        let reader = feed.open(ClientId::Anonymous, EventFilter::default(), None).await.unwrap();
-        for id in ["old", "new"] {
-            cluster.create("lifecycle", id).await;
-        }
-        let view = feed.current_view().await.unwrap();
-        let events = view.feed_after(reader.position.log, &reader.filter, 2).unwrap().events;
-        (reader, events)
+    async fn open(cluster: &Cluster, filter: EventFilter) -> Reader {
+        let selection = Selection { filter, ..Selection::default() };
+        cluster.service().feed.open(ClientId::Anonymous, selection, None).await.unwrap()
     }
 
-    /// Regression test: the reader took a refused read for the end of the feed, and went on with
-    /// the hub's newer events.
-    #[tokio::test]
-    async fn a_reader_skips_no_event_while_the_node_refuses_reads() {
-        let cluster = Cluster::one().await;
-        let node = cluster.node();
-        let (mut reader, mut events) = behind_two_events(&cluster).await;
-        // The reader subscribed between the two events.
-        let (hub, live) = mpsc::channel(1);
-        hub.try_send(Notification::Event(events.pop().unwrap())).unwrap();
-        reader.state = State::CatchingUp(live);
+    fn create(id: u64) -> Command {
+        Command::Create { machine: "lifecycle".into(), id: id.to_string(), context: None }
+    }
 
-        // Block the thread that runs reads, and use up the node's limit of 32,768 queued ones.
-        let (unblock, blocked) = std::sync::mpsc::channel::<()>();
-        let mut blocker = Box::pin(node.read_stale(move |_| blocked.recv()));
-        assert!((&mut blocker).now_or_never().is_none());
-        let mut queued = 0;
-        loop {
-            match node.read_stale(|_| ()).now_or_never() {
-                None => queued += 1,
-                Some(Err(ReadError::Overloaded)) if queued > 32_000 => break,
-                Some(Err(ReadError::Overloaded)) => {}
-                Some(other) => panic!("{other:?}"),
-            }
-            tokio::task::yield_now().await;
-        }
-        let unblock = async {
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            drop(unblock);
-        };
-        let (first, ()) = tokio::join!(reader.next(), unblock);
-        assert_eq!(&*first.unwrap().id, "old");
-        assert_eq!(&*reader.next().await.unwrap().id, "new");
+    /// Starts a node whose feed retains only a few events.
+    async fn with_short_feed() -> Cluster {
+        let limits = || Limits { event_block_bytes: 256, ..Limits::default() };
+        let cluster =
+            Cluster::new(1).registry(move || Registry::with_limits(limits())).start().await;
+        let change = StorageChange { feed_max_bytes: Some(1_000), ..StorageChange::default() };
+        cluster.node().propose(Command::Configure(change)).await.unwrap();
+        cluster
     }
 
     #[tokio::test]
-    async fn a_reader_without_memory_keeps_one_event_and_misses_none() {
+    async fn readers_with_the_same_selection_share_the_encoded_events() {
         let cluster = Cluster::one().await;
-        let (mut reader, _) = behind_two_events(&cluster).await;
-        let memory = &cluster.service().shares.memory;
-        let _all = memory.acquire(ClientId::Anonymous, memory.capacity()).unwrap();
-        assert_eq!(&*reader.next().await.unwrap().id, "old");
-        assert_eq!(reader.events.len(), 0);
-        assert_eq!(&*reader.next().await.unwrap().id, "new");
+        let mut first = open(&cluster, EventFilter::default()).await;
+        let mut second = open(&cluster, EventFilter::default()).await;
+        cluster.create("lifecycle", "a").await;
+
+        let text = bounded(first.next()).await.unwrap();
+        assert_eq!(bounded(second.next()).await.unwrap().as_ptr(), text.as_ptr());
+        assert!(first.next().now_or_never().is_none());
     }
 
-    /// An event that arrives while the reader catches up is both in a page and in the hub's queue.
     #[tokio::test]
-    async fn a_reader_that_has_caught_up_does_not_repeat_its_last_event() {
-        let cluster = Cluster::one().await;
-        let (mut reader, events) = behind_two_events(&cluster).await;
-        reader.position = events[0].position;
-        let (hub, live) = mpsc::channel(2);
-        events.into_iter().for_each(|event| hub.try_send(Notification::Event(event)).unwrap());
-        reader.state = State::Live(live);
-        assert_eq!(&*reader.next().await.unwrap().id, "new");
+    async fn a_reader_detects_events_that_were_evicted_before_it_read_them() {
+        let cluster = with_short_feed().await;
+        let mut reader = open(&cluster, EventFilter::default()).await;
+        cluster.node().propose(Command::Transact((1..100).map(create).collect())).await.unwrap();
+
+        assert_eq!(bounded(reader.next()).await.unwrap_err().code(), ProblemCode::Compacted);
+    }
+
+    #[tokio::test]
+    async fn the_eviction_of_other_instances_events_does_not_concern_a_reader() {
+        let cluster = with_short_feed().await;
+        let (machine, id) = (Some("lifecycle".into()), Some("100".into()));
+        let mut reader =
+            open(&cluster, EventFilter { machine, id, ..EventFilter::default() }).await;
+        cluster.node().propose(Command::Transact((1..100).map(create).collect())).await.unwrap();
+        cluster.node().propose(create(100)).await.unwrap();
+
+        let text = bounded(reader.next()).await.unwrap();
+        assert!(String::from_utf8_lossy(&text).contains(r#""id":"100""#));
     }
 }

@@ -3,7 +3,9 @@
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList, MachineResumed};
+use quorate_api::definition::{
+    DefinitionApplied, MachineDefinition, MachineList, MachineResumed, MachineSuspended,
+};
 use quorate_api::deletion::{DeletedMachine, Deletion};
 use quorate_api::deployment::{ApplyDefinitions, Deployment};
 use quorate_api::simulation::{Simulate, Simulated};
@@ -27,6 +29,7 @@ resource![
     define_machine,
     get_machine,
     delete_machine,
+    suspend_machine,
     resume_machine,
     simulate,
     get_statistics,
@@ -141,9 +144,28 @@ async fn delete_machine(
     Ok(response::outcome(deletion.status_codes(), &deletion))
 }
 
-/// Resume a machine that was suspended after a panic
+/// Suspend a machine
 ///
-/// If the cause of the panic is still there, all nodes stop again.
+/// Until it is resumed, its timers, tasks, messages and children wait, and it rejects proposals. Use
+/// it to stop a machine that has run away. Reads still work.
+///
+/// Fails with `machine_not_found` if there is no such machine.
+#[cfg_attr(feature = "schemas", utoipa::path(
+    post, path = "/v1/machines/{machine}/suspend", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
+    responses((status = 200, description = "The machine is suspended.", body = MachineSuspended)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("machines.suspend"))),
+))]
+async fn suspend_machine(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+) -> Result<Json<MachineSuspended>> {
+    service.suspend_machine(&context, path.machine).await.map(Json)
+}
+
+/// Resume a suspended machine
+///
+/// If it was suspended after a panic whose cause is still there, all nodes stop again.
 ///
 /// Fails with `machine_not_found` if the name is neither suspended nor that of a machine.
 #[cfg_attr(feature = "schemas", utoipa::path(

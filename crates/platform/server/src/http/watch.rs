@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
-use axum::response::sse::{self, Sse};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use hyper::body::Frame;
-use quorate_api::feed::{Event, EventFilter, RecentEvents};
+use quorate_api::feed::{Event, EventFilter, Position, RecentEvents};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -71,24 +71,12 @@ async fn watch(
         single_header(&headers, "last-event-id")?.filter(|id| !id.is_empty()).or(from.as_deref());
     let filter = EventFilter { machine, id, state, incidents };
     let subscription = service.watch(context, filter, from, with_context.unwrap_or(true)).await?;
-    let events = subscription.items.enumerate().map(|(index, item)| {
-        let event = if index == 0 {
-            sse::Event::default().retry(RETRY_DELAY)
-        } else {
-            sse::Event::default()
-        };
-        match item {
-            Ok(WatchItem::Event(change)) => event.id(change.position.to_string()).json_data(change),
-            // Some parsers ignore the id of an event without data, and others report it as empty.
-            Ok(WatchItem::Heartbeat(position)) => event
-                .event("position")
-                .id(position.to_string())
-                .json_data(json!({ "position": position })),
-            Err(error) => event.event("end").json_data(error.into_problem()),
-        }
+    let frames = subscription.items.enumerate().map(|(index, item)| match item {
+        Ok(WatchItem::Events(text)) => Ok(text),
+        Ok(WatchItem::Heartbeat(position)) => Ok(position_event(position, index == 0)),
+        Err(error) => end_text(error),
     });
-    let mut response =
-        response::streamed("text/event-stream", Sse::new(events).into_response().into_body());
+    let mut response = response::streamed("text/event-stream", Body::from_stream(frames));
     response
         .extensions_mut()
         .insert(Interruptible { interrupt: subscription.interrupt, last_frame: end_event });
@@ -132,7 +120,20 @@ async fn list_events(
         .map(Json)
 }
 
+/// Encodes a heartbeat. It has data, because some parsers ignore the id of an event without any, and
+/// others report it as empty.
+fn position_event(position: Position, is_first: bool) -> Bytes {
+    let retry =
+        if is_first { format!("retry: {}\n", RETRY_DELAY.as_millis()) } else { String::new() };
+    let data = json!({ "position": position });
+    format!("{retry}event: position\nid: {position}\ndata: {data}\n\n").into()
+}
+
 fn end_event(reason: ApiError) -> Result<Frame<Bytes>, axum::Error> {
+    end_text(reason).map(Frame::data)
+}
+
+fn end_text(reason: ApiError) -> Result<Bytes, axum::Error> {
     let problem = serde_json::to_string(&reason.into_problem()).map_err(axum::Error::new)?;
-    Ok(Frame::data(format!("event: end\ndata: {problem}\n\n").into()))
+    Ok(format!("event: end\ndata: {problem}\n\n").into())
 }

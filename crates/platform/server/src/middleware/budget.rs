@@ -39,8 +39,12 @@ pub(super) async fn charge_response(
     };
     // The response to a write is always sent, because the write may have been applied.
     let len = usize::try_from(len).unwrap_or(usize::MAX);
-    if !exchange.grow(len) && route.is_read && len > REQUEST_OVERHEAD_BYTES {
-        response = ApiError::out_of_memory().into_response();
+    if !exchange.grow(len) {
+        if route.is_read && len > REQUEST_OVERHEAD_BYTES {
+            response = ApiError::out_of_memory().into_response();
+        } else {
+            exchange.overdraw(len);
+        }
     }
     let (parts, body) = response.into_parts();
     // The body is already in memory, so this neither waits nor copies.
@@ -110,11 +114,9 @@ impl HttpBody for MeteredBody {
         let mut frame = ready!(self.poll_inner(context));
         let mut exchange = self.exchange.connection().begin();
         match frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map(Bytes::len) {
-            Some(len) => {
-                if !exchange.grow(len) && self.abort.is_some() {
-                    frame = self.abort_with(ApiError::out_of_memory());
-                }
-            }
+            Some(len) if exchange.grow(len) => {}
+            Some(_) if self.abort.is_some() => frame = self.abort_with(ApiError::out_of_memory()),
+            Some(len) => exchange.overdraw(len),
             None => self.inner = None,
         }
         let track = |data| exchange.track_chunk(data, self.timeout);

@@ -261,6 +261,17 @@ impl Exchange {
         self.reservation.grow(bytes)
     }
 
+    /// Reserves `bytes` more bytes for data that must be sent, even if the budget is used up. The
+    /// client then gets no further memory until it has read that data.
+    pub(crate) fn overdraw(&mut self, bytes: usize) {
+        let Reservation { connection, shared, .. } = &mut self.reservation;
+        let mut state = connection.state();
+        shared
+            .get_or_insert_with(|| connection.budget.permit(state.client.clone()))
+            .overdraw(bytes);
+        state.shared += bytes;
+    }
+
     pub(crate) fn connection(&self) -> &Arc<Connection> {
         &self.reservation.connection
     }

@@ -101,6 +101,13 @@ impl Quota {
     }
 }
 
+impl Usage {
+    fn add(&mut self, client: &ClientId, amount: usize) {
+        self.total += amount;
+        *self.by_client.entry(client.clone()).or_default() += amount;
+    }
+}
+
 impl Permit {
     /// Takes `amount` more, if the client's usage and `headroom` stay free afterwards.
     #[must_use]
@@ -110,14 +117,19 @@ impl Permit {
         }
         let mut usage = self.quota.usage();
         let held = usage.by_client.get(&self.client).copied().unwrap_or(0);
-        if held.saturating_add(headroom).saturating_add(amount) > self.quota.capacity - usage.total
-        {
+        let free = self.quota.capacity.saturating_sub(usage.total);
+        if held.saturating_add(headroom).saturating_add(amount) > free {
             return false;
         }
-        usage.total += amount;
-        usage.by_client.insert(self.client.clone(), held + amount);
+        usage.add(&self.client, amount);
         self.amount += amount;
         true
+    }
+
+    /// Takes `amount` more, even beyond the client's share and the capacity.
+    pub(crate) fn overdraw(&mut self, amount: usize) {
+        self.quota.usage().add(&self.client, amount);
+        self.amount += amount;
     }
 
     pub(crate) fn amount(&self) -> usize {

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use quorate_api::access::Role;
-use quorate_api::feed::{Event, EventFilter, Position, RecentEvents, Start};
+use quorate_api::feed::{EventFilter, Position, RecentEvents, Start};
 use quorate_machine::View;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use crate::error::{ApiError, Result};
-use crate::feed::{Reader, check_satisfiable, decode_event};
+use crate::feed::{Reader, Selection, check_satisfiable, decode_event};
 use crate::service::request::read::page_len;
 use crate::service::{RequestContext, Service, Subscription};
 
@@ -17,17 +18,16 @@ use crate::service::{RequestContext, Service, Subscription};
 pub(in crate::service) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) enum WatchItem {
-    Event(Box<Event>),
+    /// One or more events, encoded as server-sent events.
+    Events(Bytes),
     /// The position from which the client can resume. It is the first item and is then repeated, so
     /// that a client whose filter rarely matches does not fall behind the retained events.
     Heartbeat(Position),
 }
 
 struct Watcher {
-    context: RequestContext,
     reader: Reader,
     heartbeats: Interval,
-    with_context: bool,
 }
 
 impl Service {
@@ -46,8 +46,14 @@ impl Service {
         check_satisfiable(&filter)?;
         let from = from.map(parse_start).transpose()?;
         let interrupt = self.register_interrupt(&context)?;
-        let open = self.feed.open(context.client.clone(), filter.clone(), from);
-        let reader = interrupt.guard(open).await??;
+        let grants = context
+            .caller
+            .as_ref()
+            .filter(|_| filter.machine.is_none())
+            .map(|it| it.grants.clone());
+        let selection = Selection { filter: filter.clone(), grants, with_context };
+        let open = self.feed.open(context.client.clone(), selection, from);
+        let mut reader = interrupt.guard(open).await??;
         if !matches!(from, Some(Start::After(_))) {
             // A stale read will do, because `open` has made this node catch up.
             let context = context.clone();
@@ -60,7 +66,7 @@ impl Service {
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         heartbeats.reset();
         let first = stream::iter([Ok(WatchItem::Heartbeat(reader.position()))]);
-        let watcher = Watcher { context, reader, heartbeats, with_context };
+        let watcher = Watcher { reader, heartbeats };
         let rest = stream::try_unfold(watcher, |mut watcher| async move {
             Ok(Some((watcher.next().await?, watcher)))
         });
@@ -81,7 +87,9 @@ impl Service {
         let query = move |view: &View, _| {
             let is_visible = |machine: &str| caller.has_role(Role::Reader, machine);
             view.check_filter(&filter, is_visible)?;
-            Ok((view.feed_tail(&filter, limit, is_visible)?, view.feed_end()))
+            let events = view.feed_tail(&filter, limit, is_visible)?;
+            let events: Result<Vec<_>> = events.iter().map(|it| decode_event(it, true)).collect();
+            Ok((events, view.feed_end()))
         };
         let mut found = self.scan(context, query.clone()).await?.value;
         if found.1.is_none() {
@@ -91,7 +99,7 @@ impl Service {
         }
         let (events, position) = found;
         Ok(RecentEvents {
-            events: events.iter().map(decode_event).collect::<Result<_>>()?,
+            events: events?,
             position: position.ok_or_else(|| ApiError::internal("the feed has not started"))?,
         })
     }
@@ -107,25 +115,11 @@ impl Service {
 
 impl Watcher {
     async fn next(&mut self) -> Result<WatchItem> {
-        loop {
-            tokio::select! {
-                biased;
-                // First, so that a flood of events that the caller may not read cannot starve it.
-                _ = self.heartbeats.tick() => {
-                    self.reader.skip_filtered();
-                    return Ok(WatchItem::Heartbeat(self.reader.position()));
-                }
-                event = self.reader.next() => {
-                    let event = event?;
-                    if self.context.has_role(Role::Reader, &event.machine) {
-                        let mut event = decode_event(&event)?;
-                        if !self.with_context {
-                            event.record.context = None;
-                        }
-                        return Ok(WatchItem::Event(Box::new(event)));
-                    }
-                }
-            }
+        tokio::select! {
+            biased;
+            // First, so that a long search for matching events cannot starve it.
+            _ = self.heartbeats.tick() => Ok(WatchItem::Heartbeat(self.reader.position())),
+            events = self.reader.next() => events.map(WatchItem::Events),
         }
     }
 }

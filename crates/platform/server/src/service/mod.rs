@@ -35,7 +35,7 @@ pub(crate) use self::feed::WatchItem;
 pub(crate) use self::instances::batch::BatchLine;
 pub(crate) use self::instances::wait::{WaitProgress, WaitSet};
 pub(crate) use self::instances::{DeleteOptions, InstanceFilter};
-pub(crate) use self::request::apply_time::ApplyTime;
+use self::request::admission::Admission;
 pub(crate) use self::request::context::{
     RequestContext, WriteMetadata, parse_actor, parse_json, parse_request_id,
 };
@@ -44,13 +44,15 @@ pub(crate) use self::request::read::{Consistency, Page, Read};
 use self::request::shares::Shares;
 use self::request::{interrupt, read_rounds};
 pub(crate) use self::streams::{StreamPath, StreamStartParams};
-pub(crate) use self::tasks::{TaskObserver, completion};
-use crate::auth::{AuditLog, Authenticator, oidc};
+use self::tasks::TaskObserver;
+pub(crate) use self::tasks::completion;
+use crate::auth::{AuditLog, Authenticator, observed_registry, oidc};
 use crate::backup::ContinuousBackup;
 use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
 use crate::error::Result;
 use crate::feed::Feed;
 use crate::integration::{ConnectToBucket, Integrations};
+use crate::signals::Signals;
 use crate::supervisor::Supervisor;
 use crate::telemetry::{Telemetry, export_proposal_traces};
 
@@ -72,9 +74,9 @@ pub(crate) struct ServiceState {
     pub(crate) supervisor: Supervisor,
     pub(crate) shares: Shares,
     read_rounds: read_rounds::ReadRounds,
-    apply_time: Arc<ApplyTime>,
+    admission: Arc<Admission>,
     interrupts: interrupt::Interrupts,
-    stream_waiters: Arc<streams::StreamWaiters>,
+    signals: Arc<Signals>,
     pub(crate) tasks: tasks::Tasks,
     /// The state of the continuous backup, as far as this node knows. `None` without a `backup.url`.
     pub(crate) backup: watch::Sender<Option<BackupStatus>>,
@@ -91,13 +93,32 @@ pub(crate) struct Subscription<T> {
     pub(crate) items: BoxStream<'static, Result<T>>,
 }
 
+/// What the thread that applies commands tells a service.
+pub(crate) struct Observers {
+    principals: watch::Receiver<Principals>,
+    admission: Arc<Admission>,
+    tasks: Arc<TaskObserver>,
+    signals: Arc<Signals>,
+}
+
+impl Observers {
+    /// Starts to observe `registry`, before a node takes it over.
+    pub(crate) fn of(registry: Registry) -> (Registry, Observers) {
+        let (mut registry, principals) = observed_registry(registry);
+        let admission = Arc::new(Admission::default());
+        registry.observe_apply(admission.timer());
+        let signals = Arc::new(Signals::default());
+        registry.observe_state(Arc::<Signals>::clone(&signals));
+        let tasks = TaskObserver::observe(&mut registry);
+        (registry, Observers { principals, admission, tasks, signals })
+    }
+}
+
 impl Service {
     /// Creates the service and starts its background tasks, which run until the server stops.
     pub(crate) fn start(
         node: Node<Registry>,
-        principals: watch::Receiver<Principals>,
-        apply_time: Arc<ApplyTime>,
-        task_observer: Arc<TaskObserver>,
+        Observers { principals, admission, tasks, signals }: Observers,
         config: &ServerConfig,
         integrations: Integrations,
     ) -> Service {
@@ -111,11 +132,7 @@ impl Service {
                 oidc::Provider::new(&config.oidc, integrations.oidc),
             ),
             audit: AuditLog::default(),
-            feed: Feed::new(
-                node.clone(),
-                Arc::clone(&shares.memory),
-                Arc::clone(&task_observer.purges),
-            ),
+            feed: Feed::new(node.clone(), Arc::clone(&signals)),
             telemetry: Arc::new(Telemetry::new(&node)),
             read_rounds: read_rounds::ReadRounds::start(node.clone(), &supervisor),
             node,
@@ -124,10 +141,10 @@ impl Service {
             draining: CancellationToken::new(),
             supervisor,
             shares,
-            apply_time,
+            admission,
             interrupts: interrupt::Interrupts::default(),
-            stream_waiters: Arc::clone(&task_observer.stream_waiters),
-            tasks: tasks::Tasks::new(task_observer),
+            signals,
+            tasks: tasks::Tasks::new(tasks),
             backup: watch::Sender::new(config.backup.url.as_ref().map(|_| BackupStatus::default())),
             samples: monitoring::Samples::default(),
             members: config.cluster.members.clone(),
@@ -144,6 +161,7 @@ impl Service {
         config: &ServerConfig,
     ) {
         let supervisor = &self.supervisor;
+        supervisor.spawn("signals", Arc::clone(&self.signals).deliver());
         supervisor.spawn("interrupts", interrupt::monitor(self.clone(), principals));
         supervisor.spawn("task dispatch", tasks::dispatch(self.clone()));
         supervisor.spawn("metadata", metadata::publish(self.clone()));
@@ -167,6 +185,7 @@ impl Service {
             settings: config.backup.clone(),
             // The settings have been validated, so every name parses.
             skipped: config.node.skip.iter().filter_map(|name| name.parse().ok()).collect(),
+            snapshot_log_bytes: config.limits.min_snapshot_log_bytes,
             cloud_storage,
             telemetry: Arc::clone(&self.telemetry),
             status: self.backup.clone(),

@@ -1,10 +1,14 @@
 //! Log output on stderr, with a filter that operators can change at run time.
+//!
+//! A thread of its own writes the lines. If the reader of stderr hangs, lines are dropped and counted,
+//! because a node that waits for its log stops the cluster.
 
 use std::io::{self, IsTerminal};
 use std::sync::OnceLock;
 
 use quorate_api::log::LogLevelChanged;
 use quorate_api::text::{escape, escape_json};
+use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
@@ -15,8 +19,28 @@ type FilterHandle = reload::Handle<Targets, Registry>;
 /// Set by [`init_telemetry`](super::init_telemetry).
 pub(super) static FILTER: OnceLock<FilterHandle> = OnceLock::new();
 
+/// Counts the dropped lines. Set by [`start_writer`].
+static DROPPED: OnceLock<ErrorCounter> = OnceLock::new();
+
+/// The number of lines that may wait for stderr.
+const MAX_BUFFERED_LINES: usize = 8_192;
+
+/// Starts the thread that writes to stderr. Dropping the guard flushes the lines that wait.
+pub(super) fn start_writer() -> (NonBlocking, WorkerGuard) {
+    let builder = NonBlockingBuilder::default().buffered_lines_limit(MAX_BUFFERED_LINES);
+    let (writer, guard) = builder.thread_name("stderr").finish(io::stderr());
+    DROPPED.get_or_init(|| writer.error_counter());
+    (writer, guard)
+}
+
+/// Returns the number of lines that were dropped because stderr was not read in time.
+pub(super) fn dropped_lines() -> u64 {
+    DROPPED.get().map_or(0, ErrorCounter::dropped_lines) as u64
+}
+
 pub(super) fn layer(
     settings: &LogSettings,
+    writer: NonBlocking,
 ) -> Result<(impl Layer<Registry> + use<>, FilterHandle), ConfigError> {
     let filter =
         parse_log_filter(&settings.level).map_err(|error| ConfigError::new("log.level", error))?;
@@ -24,7 +48,11 @@ pub(super) fn layer(
     let format = settings.format;
     let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let color = format == LogFormat::Text && io::stderr().is_terminal() && !no_color;
-    let layer = fmt::layer().with_ansi(color).with_writer(move || EscapingStderr { format, color });
+    let layer = fmt::layer().with_ansi(color).with_writer(move || EscapingStderr {
+        format,
+        color,
+        writer: writer.clone(),
+    });
     let layer = match format {
         LogFormat::Text => layer.compact().boxed(),
         LogFormat::Json => layer.json().with_current_span(false).boxed(),
@@ -57,6 +85,7 @@ pub(crate) fn set_log_level(level: &str) -> Result<LogLevelChanged, SetLogLevelE
 struct EscapingStderr {
     format: LogFormat,
     color: bool,
+    writer: NonBlocking,
 }
 
 impl io::Write for EscapingStderr {
@@ -69,12 +98,12 @@ impl io::Write for EscapingStderr {
             let (line, end) = text.strip_suffix('\n').map_or((&*text, ""), |line| (line, "\n"));
             (if self.color { escape_except_colors(line) } else { escape(line).into_owned() }) + end
         };
-        io::stderr().lock().write_all(line.as_bytes())?;
+        self.writer.write_all(line.as_bytes())?;
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        self.writer.flush()
     }
 }
 

@@ -46,6 +46,8 @@ pub(crate) struct Telemetry {
     backup_check_age: Gauge,
     backup_failing: Gauge,
     log_time_offset_ms: AtomicI64,
+    log_lines_dropped: Counter,
+    pub(crate) suspended_machines: Gauge,
     started_ms: u64,
     /// Absent until it is known, because 0 would claim that a restored cluster runs.
     cluster_paused: OnceLock<Gauge>,
@@ -125,6 +127,16 @@ impl Telemetry {
             SPANS_DROPPED.clone(),
         );
         Telemetry {
+            suspended_machines: register(
+                registry,
+                "suspended_machines",
+                "Machines that are suspended",
+            ),
+            log_lines_dropped: register(
+                registry,
+                "log_lines_dropped",
+                "Log lines that were dropped because stderr was not read in time",
+            ),
             requests: register(
                 registry,
                 "http_requests",
@@ -247,6 +259,7 @@ impl Telemetry {
     /// not visible.
     pub(crate) fn page(&self, is_visible: impl Fn(&str) -> bool) -> Result<String, fmt::Error> {
         let mut page = String::new();
+        self.log_lines_dropped.inner().store(super::log::dropped_lines(), Ordering::Relaxed);
         text::encode_registry(&mut page, &self.registry)?;
         if let Some(gauge) = self.cluster_paused.get() {
             let mut registry = Registry::default();

@@ -14,7 +14,10 @@ mod tasks;
 mod trace;
 
 use std::error::Error;
+use std::sync::mpsc;
+use std::time::Duration;
 
+use tracing_appender::non_blocking::WorkerGuard;
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
@@ -31,10 +34,13 @@ use crate::config::{ConfigError, ServerConfig, missing};
 pub type ConnectToCollector =
     fn(url: &str, config: &ServerConfig) -> Result<TraceExport, Box<dyn Error + Send + Sync>>;
 
-/// Flushes buffered spans when dropped, blocking for at most five seconds.
+/// How long a process that ends waits for its last log lines to be written.
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Flushes buffered spans and log lines when dropped, blocking for at most seven seconds.
 #[derive(Debug)]
-#[must_use = "dropping the guard stops trace export"]
-pub struct TelemetryGuard(());
+#[must_use = "dropping the guard stops logging and trace export"]
+pub struct TelemetryGuard(Option<WorkerGuard>);
 
 /// An error from [`init_telemetry`].
 #[derive(Debug, thiserror::Error)]
@@ -65,9 +71,10 @@ pub fn init_telemetry(
     config: &ServerConfig,
     otlp: Option<ConnectToCollector>,
 ) -> Result<TelemetryGuard, TelemetryError> {
-    let (logs, log_filter) = log::layer(&config.log)?;
+    let (writer, guard) = log::start_writer();
+    let (logs, log_filter) = log::layer(&config.log, writer.clone())?;
     // The SDK warns about invalid variables during setup, before the global subscriber exists.
-    let setup_logs = tracing_subscriber::registry().with(log::layer(&config.log)?.0);
+    let setup_logs = tracing_subscriber::registry().with(log::layer(&config.log, writer)?.0);
     let export = trace::collector_url(&config.traces).map(|url| {
         let connect = otlp.ok_or_else(|| {
             let cause = "a collector is set, as by OTEL_EXPORTER_OTLP_ENDPOINT";
@@ -84,7 +91,7 @@ pub fn init_telemetry(
     if let Some(exporter) = exporter {
         trace::EXPORTER.get_or_init(|| exporter);
     }
-    Ok(TelemetryGuard(()))
+    Ok(TelemetryGuard(Some(guard)))
 }
 
 impl Drop for TelemetryGuard {
@@ -92,5 +99,11 @@ impl Drop for TelemetryGuard {
         if let Some(exporter) = trace::EXPORTER.get() {
             exporter.shutdown();
         }
+        // If its buffer is full, the guard of tracing-appender 0.2.6 prints to stdout, which may be
+        // as blocked as stderr. So another thread drops it.
+        let (flushed, is_flushed) = mpsc::channel::<()>();
+        let guard = self.0.take();
+        let _ = std::thread::Builder::new().spawn(move || drop((guard, flushed)));
+        let _ = is_flushed.recv_timeout(LOG_FLUSH_TIMEOUT);
     }
 }

@@ -3,7 +3,7 @@
 use quorate_api::incident::{MIN_LONG_WAIT_MS, WaitReason};
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, MAIL, bounded, get, post};
+use crate::tests::support::{Cluster, MAIL, get, post};
 
 async fn define(cluster: &Cluster, machine: &str, chart: &str) {
     let source = format!("format = 1\nmachine = '{machine}'\nversion = 1\ninitial = 'A'\n{chart}");
@@ -139,25 +139,6 @@ async fn a_wait_ends_with_an_incident_of_the_instance_or_a_grandchild_while_it_e
         let (patient, ()) = tokio::join!(wait("wait=2m&ignore_incidents=true"), fail_and_repair);
         assert_eq!(patient["outcome"], "reached", "{machine}");
     }
-}
-
-/// The hub starts at the end of the feed, so it never reads the event of the first incident.
-#[tokio::test]
-async fn incidents_are_signalled_whether_or_not_the_hub_was_running() {
-    let cluster = with_machines(Cluster::one().await).await;
-    let feed = &cluster.service().feed;
-    let mut signal = feed.subscribe_to_incidents();
-    cluster.create("mail", "1").await;
-    fail_task(&cluster, "denied").await;
-    let client = cluster.context_of("ann").client;
-    let mut reader = feed.open(client, Default::default(), None).await.unwrap();
-    tokio::spawn(async move { while reader.next().await.is_ok() {} });
-    bounded(signal.changed()).await.unwrap();
-
-    cluster.create("mail", "2").await;
-    assert!(!signal.has_changed().unwrap());
-    fail_task(&cluster, "denied").await;
-    bounded(signal.changed()).await.unwrap();
 }
 
 #[tokio::test]

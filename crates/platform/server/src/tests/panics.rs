@@ -28,8 +28,6 @@ impl StateObserver for Bug {
         assert!(view.instance("lifecycle", "poison").is_err(), "planted in a command");
     }
 
-    fn changed(&self) {}
-
     fn chosen(&self, step: Choice<'_>) {
         assert!(!matches!(step, Choice::Expire(_)), "planted in background work");
     }
@@ -110,6 +108,23 @@ async fn next_task(cluster: &Cluster) -> LeasedTask {
 async fn doctor(cluster: &Cluster) -> Option<String> {
     let findings = findings(&[client(cluster).cluster().await.ok()?]);
     findings.into_iter().find(|it| it.code == FindingCode::MachineSuspended).map(|it| it.action)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_operator_suspends_a_machine_and_loses_none_of_its_work() {
+    let cluster = with_bug(1).start().await;
+    let operator = client(&cluster);
+    operator.apply("mail", MAIL).await.unwrap();
+    cluster.node().propose(create("mail", "1")).await.unwrap();
+    assert!(operator.suspend_machine("mial").await.is_err());
+
+    operator.suspend_machine("mail").await.unwrap();
+    assert!(operator.poll_tasks("mail", "w", ["send"]).await.unwrap().tasks.is_empty());
+    assert!(doctor(&cluster).await.unwrap().contains("`quorate machine resume mail`"));
+    cluster.metrics_with("quorate_suspended_machines 1").await;
+
+    assert!(operator.resume_machine("mail").await.unwrap().was_suspended);
+    assert_eq!(next_task(&cluster).await.instance, "1");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -97,7 +97,10 @@ impl Queue {
 
     fn spawn(&self, context: RequestContext, poll: Poll) -> Polling {
         let service = self.0.service().clone();
-        tokio::spawn(async move { service.poll_tasks(&context, "job", poll, Some("1h")).await })
+        tokio::spawn(async move {
+            let response = service.poll_tasks(&context, "job", poll, Some("1h")).await?;
+            Ok(serde_json::from_str(&serde_json::to_string(&response).unwrap()).unwrap())
+        })
     }
 
     /// Starts a poll, and returns when it waits.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::apply::{Applier, PendingCheckpoint, VersionedHash};
@@ -33,6 +33,9 @@ use crate::telemetry::metrics::Counters;
 
 /// The replica queues only a few batches at a time, so most of this capacity is for reads.
 pub(crate) const MAX_APPLIER_QUEUE_LEN: usize = 65_536;
+/// After this time within a batch, the applier responds to its callers and reports its progress. So a
+/// long batch is not taken for a stall.
+const MAX_SLICE: Duration = Duration::from_millis(10);
 
 /// The local callers that wait for a batch, in the order of their entries.
 type Callers = Vec<(Ticket, oneshot::Sender<ProposalResponse>)>;
@@ -237,7 +240,8 @@ impl<S: StateMachine> ApplierWorker<S> {
     }
 
     fn apply(&mut self, batch: ApplyBatch, mut callers: Callers) -> Result<(), NodeError> {
-        let applied = self.applier.apply(batch);
+        let until = Instant::now() + MAX_SLICE;
+        let applied = self.applier.apply_while(batch, || Instant::now() < until);
         self.unmark_diverged()?;
         if let Some(error) = applied.too_new {
             return Err(NodeError::binary_too_old(error));

@@ -207,28 +207,46 @@ fn the_next_deadline_is_the_earliest_moment_at_which_a_timer_fires() {
     );
 }
 
-/// A leader must step down if a disk read of entries hangs. Watching only writes is not enough: a
-/// leader that cannot load entries to apply refuses proposals, and so writes nothing.
+/// Returns a cluster in which the leader, node 1, has committed a command that only `appliers` apply.
+fn with_command_applied_by(appliers: &[u64]) -> Cluster {
+    let mut cluster = cluster_with(|_| {});
+    cluster.settle();
+    for number in cluster.numbers().into_iter().filter(|number| !appliers.contains(number)) {
+        cluster.slow_appliers.insert(id(number));
+    }
+    cluster.propose(1, b"x");
+    cluster.settle();
+    cluster
+}
+
+/// Watching only the writes to the log is not enough: they still work if the store's reads hang.
 #[test]
-fn leader_steps_down_if_a_read_hangs_for_four_timeouts() {
-    let gives_way = |responds_every: Option<u64>| {
-        let mut cluster = cluster_with(|_| {});
-        cluster.settle();
-        let timeout = cluster.node(1).config.election_timeout_ticks;
-        cluster.step(1, Input::ReadingBack(true));
-        for tick in 1..timeout * 4 {
-            cluster.tick(1);
-            if responds_every.is_some_and(|every| tick % every == 0) {
-                cluster.step(1, Input::ReadingBack(false));
-                cluster.step(1, Input::ReadingBack(true));
-            }
-            assert_eq!(cluster.raft(1).role(), Role::Leader, "not before its time: tick {tick}");
-        }
-        cluster.tick(1);
-        cluster.raft(1).role() != Role::Leader
-    };
-    assert!(gives_way(None));
-    assert!(!gives_way(Some(7)), "a disk that responds now and then is slow, not silent");
+fn a_leader_that_applies_nothing_for_four_timeouts_steps_down() {
+    let mut cluster = with_command_applied_by(&[2, 3]);
+    cluster.tick(4 * cluster.node(1).config.election_timeout_ticks - 1);
+    assert_eq!(cluster.raft(1).role(), Role::Leader);
+    cluster.tick(1);
+    assert_eq!(cluster.raft(1).role(), Role::Follower);
+}
+
+#[test]
+fn a_leader_stays_if_a_command_stalls_every_node() {
+    let mut cluster = with_command_applied_by(&[]);
+    let ticks = 10 * cluster.node(1).config.election_timeout_ticks;
+    cluster.tick(ticks);
+    assert_eq!(cluster.raft(1).role(), Role::Leader);
+    assert_eq!(cluster.raft(1).stalls().apply_ticks, ticks);
+}
+
+#[test]
+fn a_leader_that_applies_slowly_stays() {
+    let mut cluster = with_command_applied_by(&[2, 3]);
+    for _ in 0..5 {
+        cluster.propose(1, b"y");
+        cluster.tick(3 * cluster.node(1).config.election_timeout_ticks);
+        cluster.step(1, Input::Applied(cluster.raft(1).status().applied.next()));
+    }
+    assert_eq!(cluster.raft(1).role(), Role::Leader);
 }
 
 #[test]

@@ -172,13 +172,23 @@ impl<S: StateMachine> Applier<S> {
     /// panics. If a command does not decode, the payload is an
     /// [`UndecodableCommand`](crate::apply::UndecodableCommand). The node must then stop.
     pub fn apply(&mut self, batch: ApplyBatch) -> ApplyResult {
+        self.apply_while(batch, || true)
+    }
+
+    /// Like [`apply`](Self::apply), but also stops early once `has_time` returns false.
+    ///
+    /// # Panics
+    ///
+    /// As [`apply`](Self::apply).
+    pub fn apply_while(&mut self, batch: ApplyBatch, has_time: impl Fn() -> bool) -> ApplyResult {
         let mut waiting = batch.waiters.into_iter().peekable();
         let mut responses = Vec::with_capacity(waiting.len());
         let mut forwarded = Vec::new();
         let mut unknown_sessions = Vec::new();
         let mut entries = batch.entries.into_iter();
         let before = self.applied;
-        while self.too_new().is_none() && (self.applied == before || !self.is_held()) {
+        while self.too_new().is_none() && (self.applied == before || !self.is_held() && has_time())
+        {
             let Some(entry) = &entries.next() else { break };
             let applied = self.apply_entry(entry);
             let Some(waiter) = waiting.next_if(|waiter| waiter.index == entry.id.index) else {
@@ -360,7 +370,7 @@ impl<S: StateMachine> Applier<S> {
                 let shared =
                     CommandEnvelope { principal, actor, age_ms, term, ..Default::default() };
                 applier.apply_group(&body, &shared)
-            } else if applier.apply_once(&body, actor, request_id) {
+            } else if applier.apply_once(&body, principal, actor, request_id) {
                 CachedReply::Reply(applier.reply.as_slice().into())
             } else {
                 CachedReply::Skipped
@@ -464,7 +474,8 @@ impl<S: StateMachine> Applier<S> {
             // A command without an id has nothing to do with the session table.
             let result = if request_id.is_none() {
                 self.check_term(shared.term).and_then(|()| {
-                    let applied = self.apply_once(&body, shared.actor.clone(), None);
+                    let applied =
+                        self.apply_once(&body, shared.principal, shared.actor.clone(), None);
                     if applied { Ok(()) } else { Err(CommandError::Skipped.into()) }
                 })
             } else {
@@ -552,12 +563,13 @@ impl<S: StateMachine> Applier<S> {
     fn apply_once(
         &mut self,
         body: &Bytes,
+        principal: PrincipalId,
         actor: Option<String>,
         request_id: Option<RequestId>,
     ) -> bool {
         let Some(command) = self.decode_unless_skipped(body, decode_command) else { return false };
         let applied = catch_unwind(AssertUnwindSafe(|| {
-            let context = self.context(actor, request_id);
+            let context = Context { principal, ..self.context(actor, request_id) };
             let reply = self.machine.apply(&context, command);
             reply.encode(&mut self.reply);
             self.is_reply_transient = S::is_transient(&reply);

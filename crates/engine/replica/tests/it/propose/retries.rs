@@ -395,7 +395,12 @@ fn a_leader_that_cannot_read_back_unapplied_entries_transfers_leadership() {
     let mut ticks = 0;
     while leads(&driver) && ticks < 10_000 {
         ticks += 100;
-        let alive = |peer| raft(peer, 2, heartbeat_response(0, 0));
+        let mut response = heartbeat_response(0, 0);
+        if let Message::HeartbeatResponse { health, .. } = &mut response {
+            // The peers do apply, but are not up to date for a transfer.
+            health.applied = Index(1);
+        }
+        let alive = |peer| raft(peer, 2, response.clone());
         driver.turn(vec![Input::Tick { elapsed: 100 }, alive(PEER), alive(NodeId::new(3))]);
     }
     assert_eq!(ticks, 4 * Config::new(ME).election_timeout_ticks);

@@ -867,13 +867,15 @@ impl Process {
             }
         }
         let (kind, body) = wire::encode(message);
-        let packet = Packet { from, to, kind: MessageKind::of(message), len: body.len() };
+        let is_bulk = message.is_bulk();
+        let packet = Packet { from, to, kind: MessageKind::of(message), len: body.len(), is_bulk };
         let sent_us = env.now_us;
         let cluster = self.cluster().id;
         let arrivals = env.network.route(sent_us, packet);
         self.trace_message(env, to, message, arrivals);
         let Arrivals { first: Some(first_us), copy } = arrivals else { return Ok(()) };
-        let arrival = |body| Event::Deliver { from: self.pid, to, kind, body, sent_us, cluster };
+        let arrival =
+            |body| Event::Deliver { from: self.pid, to, kind, body, sent_us, cluster, is_bulk };
         // Clone the body only for a duplicate: a move is cheaper, and nearly all messages arrive
         // once.
         let repeated = copy.map(|copy_us| (copy_us, body.clone()));

@@ -33,6 +33,8 @@ pub enum FindingCode {
     Diverged,
     /// The disk of a node is full.
     DiskFull,
+    /// The log, the state machine or a checkpoint of a node makes no progress.
+    Stalled,
     /// So many disks are almost full that the cluster refuses new instances.
     WatermarkReached,
     /// A node needs a snapshot, and has no room for it.
@@ -45,7 +47,7 @@ pub enum FindingCode {
     Replaying,
     /// The cluster was restored, and nobody has resumed it yet.
     ClusterPaused,
-    /// A machine is suspended, because its background work has panicked.
+    /// A machine is suspended, by an operator or because its background work has panicked.
     MachineSuspended,
     /// The cluster has used up its storage quota, or most of it.
     StorageQuota,
@@ -107,6 +109,7 @@ impl FindingCode {
             | FindingCode::DifferentClusters
             | FindingCode::Diverged
             | FindingCode::DiskFull
+            | FindingCode::Stalled
             | FindingCode::WatermarkReached
             | FindingCode::NoSpaceForSnapshot
             | FindingCode::LogTimeBehind
@@ -224,11 +227,11 @@ fn suspended(machine: &str) -> Finding {
             .to_owned()
     } else {
         format!(
-            "machine {machine} is suspended after a panic: its timers, tasks and messages wait, and it rejects proposals"
+            "machine {machine} is suspended: its timers, tasks and messages wait, and it rejects proposals"
         )
     };
     let action = format!(
-        "once all nodes run a fixed binary, run `quorate machine resume {}`",
+        "once the cause is fixed, run `quorate machine resume {}`; after a panic, all nodes need a fixed binary first",
         escape(machine)
     );
     Finding { code: FindingCode::MachineSuspended, node: None, detail, action }
@@ -495,6 +498,15 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
             FindingCode::DiskFull,
             format!("the disk of node {id} is full: it cannot accept writes or become leader"),
             "free some space on this disk; the node resumes without a restart",
+        ),
+        (
+            member.stalled.is_some(),
+            FindingCode::Stalled,
+            format!(
+                "node {id} is stalled: its {} stage makes no progress",
+                escape(member.stalled.as_deref().unwrap_or_default())
+            ),
+            "check its disk and the kernel's log; restart the node if the disk does not respond again",
         ),
         (
             *damaged_entries > 0,

@@ -38,7 +38,12 @@ pub(crate) enum MachineCommand {
         #[arg(long, value_name = "N")]
         version: Option<u64>,
     },
-    /// Resume a machine that was suspended after a panic; fix the cause first
+    /// Stop a machine's timers, tasks, messages and children, and make it reject proposals
+    Suspend {
+        /// The machine name
+        name: String,
+    },
+    /// Resume a suspended machine; after a panic, fix the cause first
     Resume {
         /// The name that `quorate doctor` shows
         name: String,
@@ -49,8 +54,21 @@ pub(crate) async fn run(context: &mut Context, command: MachineCommand) -> Resul
     match command {
         MachineCommand::List { limit } => list(context, limit).await,
         MachineCommand::Show { name, version } => show(context, &name, version).await,
+        MachineCommand::Suspend { name } => suspend(context, &name).await,
         MachineCommand::Resume { name } => resume(context, &name).await,
     }
+}
+
+async fn suspend(context: &mut Context, name: &str) -> Result<Exit, CliError> {
+    let suspended = context.client.suspend_machine(name).await.map_err(CliError::from_write)?;
+    if context.output.is_table() {
+        context
+            .output
+            .line(&format!("suspended {name}; undo this with `quorate machine resume {name}`"))?;
+    } else {
+        context.output.value(&suspended)?;
+    }
+    Ok(Exit::Ok)
 }
 
 async fn resume(context: &mut Context, name: &str) -> Result<Exit, CliError> {

@@ -100,7 +100,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
     if !args.attached {
         let api = running.api_address().map_or("off".to_owned(), |api| format!("{scheme}://{api}"));
         let peer = running.peer_address();
-        note(&format!("quorate server: clients {api}, peers {peer}"));
+        note_in_background(format!("quorate server: clients {api}, peers {peer}"));
     }
     let failed = loop {
         tokio::select! {
@@ -110,10 +110,10 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
             }
             request = signals.next() => match request {
                 SignalRequest::Stop => break None,
-                SignalRequest::Reload => note(
-                    "SIGHUP ignored: settings are only read at startup, and certificates are reloaded automatically",
+                SignalRequest::Reload => note_in_background(
+                    "SIGHUP ignored: settings are only read at startup, and certificates are reloaded automatically".to_owned(),
                 ),
-                SignalRequest::Status => note(&status_line(&running)),
+                SignalRequest::Status => note_in_background(status_line(&running)),
             },
             cause = running.failed() => break Some(cause),
         }
@@ -135,6 +135,11 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
             Err(CliError::new(Exit::Error, cause.to_string()).hint(advice))
         }
     }
+}
+
+/// Prints a line without waiting for stderr, so that a full pipe cannot keep the node from stopping.
+fn note_in_background(line: String) {
+    let _ = std::thread::Builder::new().spawn(move || note(&line));
 }
 
 /// With `--attached`, the parent process controls the node through stdin. A byte starts a graceful

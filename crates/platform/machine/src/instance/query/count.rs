@@ -35,7 +35,7 @@ impl Database {
     /// Counts the instances in each state, over all versions. The states of the newest version
     /// appear even if they have none.
     pub(crate) fn count(&self, machine: &str) -> Result<Count, QueryError> {
-        let definition = self.catalog.find_definition(machine, None)?;
+        let definition = self.catalog.find(machine)?.latest();
         let population = self.find_population(machine)?;
         let occupied = population.occupied(None);
         let mut count = Count {

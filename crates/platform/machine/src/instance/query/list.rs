@@ -5,7 +5,7 @@ use quorate_definition::expr::{Data, Expression};
 use quorate_definition::meter::Meter;
 use quorate_definition::{field, is_within_path};
 
-use crate::error::QueryError;
+use crate::error::{QueryError, page_bytes};
 use crate::instance::Database;
 use crate::instance::condition::Condition;
 use crate::instance::index::age::Entered;
@@ -19,7 +19,7 @@ pub const MAX_LIST_SCAN: usize = 100_000;
 const RANDOM_READ_COST: usize = 8;
 /// The budget that one page may spend on sorting the instances with an id prefix by age.
 const SORT_BUDGET: usize = 10_000;
-/// A page ends when its contexts reach this size as JSON, in bytes.
+/// A page ends when its contexts reach this size, as [`page_bytes`] counts it.
 const PAGE_CONTEXT_BYTES: usize = 1 << 20;
 
 /// Selects the instances that a list query returns.
@@ -102,10 +102,13 @@ impl Database {
         let selection = &mut Selection::new(population, filter, meter)?;
         let mut rows = Vec::new();
         let mut json = Vec::new();
+        let mut bytes = 0;
         let accept = |instance: &Instance<'_>| {
             let Instance { id, record, definition, .. } = instance;
             let context = filter.with_context.then(|| {
+                json.clear();
                 field::write_json(definition.context(), &record.context, &mut json);
+                bytes += page_bytes(&json);
                 field::to_json(definition.context(), &record.context)
             });
             rows.push(InstanceSummary {
@@ -120,7 +123,7 @@ impl Database {
                 streams: context.iter().flat_map(|_| self.describe_streams(instance)).collect(),
                 context,
             });
-            rows.len() < limit && json.len() < PAGE_CONTEXT_BYTES
+            rows.len() < limit && bytes < PAGE_CONTEXT_BYTES
         };
         let next = match filter.before_ms {
             _ if limit == 0 => after.map(str::to_owned),

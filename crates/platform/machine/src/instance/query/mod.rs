@@ -63,10 +63,13 @@ impl Database {
 
     pub(crate) fn describe_machine(&self, machine: &Machine) -> MachineSummary {
         let latest = machine.latest();
+        let loaded = machine.versions().map(|version| version.definition.version());
+        let mut versions: Vec<_> = loaded.chain(machine.retired_versions()).collect();
+        versions.sort_unstable();
         MachineSummary {
             machine: latest.name().to_owned(),
             version: latest.version(),
-            versions: machine.versions().map(|version| version.definition.version()).collect(),
+            versions,
             hash: latest.hash().to_string(),
             description: latest.description().map(str::to_owned),
             instances: self.population(machine).total(),

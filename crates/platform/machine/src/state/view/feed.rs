@@ -3,7 +3,7 @@
 use quorate_api::feed::{EventFilter, LogPosition, Position};
 
 use super::View;
-use crate::error::{QueryError, reading};
+use crate::error::{PAGE_BYTES, QueryError, reading};
 use crate::events::{FeedEvent, FeedPage, Purge, is_purged_after};
 
 impl View {
@@ -59,7 +59,23 @@ impl View {
         filter: &EventFilter,
         limit: usize,
     ) -> Result<FeedPage, QueryError> {
-        self.db.feed().page(after, filter, limit)
+        self.db.feed().page(after, filter, limit, PAGE_BYTES, |_| true)
+    }
+
+    /// Like [`View::feed_after`], but only with the events whose machine satisfies `is_visible`, and
+    /// only until their data and contexts have `max_bytes`.
+    ///
+    /// # Errors
+    /// As [`View::feed_after`].
+    pub fn visible_feed_after(
+        &self,
+        after: LogPosition,
+        filter: &EventFilter,
+        limit: usize,
+        max_bytes: usize,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> Result<FeedPage, QueryError> {
+        self.db.feed().page(after, filter, limit, max_bytes, is_visible)
     }
 
     /// Returns the creation, the transitions and the migrations of one instance that come after

@@ -104,7 +104,7 @@ impl View {
         machine: &str,
         version: Option<u64>,
     ) -> Result<Arc<Definition>, QueryError> {
-        self.db.catalog.find_definition(machine, version).cloned()
+        self.db.catalog.find_definition(&self.db.storage, machine, version)
     }
 
     /// Returns whether the `indexes` of the machine's newest version are still being built.

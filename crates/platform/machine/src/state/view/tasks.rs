@@ -2,11 +2,12 @@
 
 use quorate_api::task::{self as api, Lease, LeasedTask, TaskId, TaskList, TaskQueue, TaskStatus};
 use quorate_definition::meter::Meter;
+use serde::de::DeserializeOwned;
 
 use super::View;
 use crate::error::{QueryError, reading};
 use crate::events::Address;
-use crate::task::{LeaseRequest, TaskChanges, TaskReader, Turn};
+use crate::task::{LeaseRequest, TaskReader, Turn};
 
 impl View {
     pub(super) fn read_tasks<T>(&self, query: impl FnOnce(TaskReader<'_>) -> T) -> T {
@@ -16,12 +17,6 @@ impl View {
     /// Returns the sorted names of the machines that declare a task in any of their versions.
     pub fn machines_with_tasks(&self) -> impl Iterator<Item = &str> {
         self.db.tasks.machines()
-    }
-
-    /// Returns counters that change whenever a machine's tasks do, without reading the disk. Expiry
-    /// happens in wake entries, which also change the counters, so a long poll needs no timer.
-    pub fn task_changes(&self, machine: &str) -> TaskChanges {
-        self.read_tasks(|tasks| tasks.task_changes(machine))
     }
 
     /// Returns the round-robin position of the task key that `request` polls for, so that polls can
@@ -74,6 +69,19 @@ impl View {
         leases: &[Lease],
         now_ms: u64,
     ) -> Result<Vec<LeasedTask>, QueryError> {
+        self.leased_tasks_as(machine, leases, now_ms)
+    }
+
+    /// Like [`View::leased_tasks`], with inputs of the type `I`, such as unparsed JSON.
+    ///
+    /// # Errors
+    /// If the store fails, or an input is no `I`.
+    pub fn leased_tasks_as<I: DeserializeOwned>(
+        &self,
+        machine: &str,
+        leases: &[Lease],
+        now_ms: u64,
+    ) -> Result<Vec<LeasedTask<I>>, QueryError> {
         // Return no tasks while the cluster is paused after a restore. A retried poll from before
         // the backup could otherwise obtain tasks through its cached reply.
         if self.is_paused() {

@@ -525,7 +525,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "a1aa56568969489231d0f89752dfc65474bba04cc748d458e442b47c681adfd4",
+        "23399ad3821d95213baf860b0afaddb6bac23f746cbb73967b54fcb053de8ae9",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -129,7 +129,7 @@ fn a_loop_of_messages_delays_no_other_machine() {
     machines.define("echo", 1, &format!("states.A.on.go.send = [{twice}, {twice}]"));
     machines.create("echo/e", json!({}));
     machines.driver.apply(&propose("echo/e go"));
-    for _ in 0..200 {
+    for _ in 0..500 {
         let before = machines.get("echo/e").revision;
         machines.driver.wake();
         assert!(machines.get("echo/e").revision - before < 200);

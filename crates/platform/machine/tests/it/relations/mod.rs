@@ -7,6 +7,7 @@ mod deferred;
 mod deployments;
 mod incidents;
 mod invocations;
+mod isolation;
 mod limits;
 mod messages;
 mod migration;

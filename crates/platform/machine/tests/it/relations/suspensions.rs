@@ -162,3 +162,17 @@ fn machines_run_while_housekeeping_is_suspended() {
     machines.resume(HOUSEKEEPING);
     assert!(machines.driver.registry.compaction_index().0 > 0);
 }
+
+#[test]
+fn an_operator_can_suspend_only_a_machine_that_exists() {
+    let mut machines = Machines::new(&[("order", TIMED)]);
+    machines.create("order/1", json!({}));
+    for machine in ["order", "unknown"] {
+        machines.apply(&Command::Suspend { machine: machine.into() });
+    }
+    assert_eq!(machines.driver.registry.suspended_machines(), ["order"]);
+    machines.wait(5_000);
+    assert_eq!(machines.state("order/1"), "A");
+    machines.resume("order");
+    assert_eq!(machines.state("order/1"), "Late");
+}

@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "20a3f03dca3b4fc8fc25751c5424fbafebe42c53d2bb33fa8732bc46bd6d88b0",
+        "8cd7b895399b40eac56da5ffe3670568a62672056777dc01abac095c0007a8ba",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -1,9 +1,9 @@
 //! Leaving a state that has a task, and waiting for that task in a `compensate` state.
 
-use quorate_machine::{Command, Limits};
+use quorate_machine::{Command, Limits, Topic};
 use serde_json::{Value, json};
 
-use super::{Jobs, failure, instances, queue, success};
+use super::{Changes, Jobs, failure, instances, queue, success};
 use crate::support::summary;
 
 const SAGA: &str = r#"
@@ -26,9 +26,9 @@ fn the_refund_waits_for_the_charge_that_is_in_flight() {
     let mut jobs = Jobs::new(SAGA);
     jobs.add("a");
     let task = jobs.poll(1).remove(0);
-    let before = jobs.driver.registry.task_changes("m");
+    let changes = Changes::of(&mut jobs);
     jobs.propose("a cancel");
-    assert_ne!(jobs.driver.registry.task_changes("m").cancellations, before.cancellations);
+    assert!(changes.take().contains(&Topic::cancellations("m")));
     assert_eq!(jobs.driver.registry.cancelled_leases("m", "w"), Ok(vec![task.lease]));
     assert_eq!(jobs.driver.registry.cancelled_leases("m", "other"), Ok(vec![]));
     jobs.wait(20_000);

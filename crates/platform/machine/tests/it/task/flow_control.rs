@@ -1,9 +1,9 @@
 //! Priorities, keys, limits, rates and order.
 
-use quorate_machine::Limits;
+use quorate_machine::{Limits, Topic};
 use serde_json::json;
 
-use super::{Jobs, failure, instances, permanent, queue};
+use super::{Changes, Jobs, failure, instances, permanent, queue};
 
 #[test]
 fn priorities_come_first_and_keys_take_turns_with_any_number_of_slots() {
@@ -106,9 +106,9 @@ fn a_rate_is_a_sliding_window_that_counts_retries() {
     assert_eq!(jobs.drain(9), "a b");
     assert_eq!(jobs.wait(399), 0);
     assert_eq!(jobs.drain(9), "");
-    let before = jobs.driver.registry.task_changes("m");
+    let changes = Changes::of(&mut jobs);
     jobs.wait(1);
-    assert_ne!(jobs.driver.registry.task_changes("m"), before);
+    assert!(changes.take().contains(&Topic::tasks("m")));
     assert_eq!(jobs.drain(9), "c");
     jobs.wait(600);
     assert_eq!(jobs.drain(9), "d e");

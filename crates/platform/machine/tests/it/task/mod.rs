@@ -12,10 +12,14 @@ mod streams;
 mod suspects;
 mod test_clock;
 
+use std::sync::{Arc, mpsc};
+
 use quorate_api::history::HistoryRecord;
 use quorate_api::task::{self as api, Lease, LeasedTask, TaskQueue};
 use quorate_machine::task::{Operation, TaskCommand, TaskReply};
-use quorate_machine::{BulkJob, Command, Limits, MigrateCommand, Reply};
+use quorate_machine::{
+    BulkJob, Command, Limits, MigrateCommand, Reply, StateObserver, Topic, View,
+};
 use quorate_replica::state_machine::StateMachine;
 use quorate_store::Table;
 use serde::de::DeserializeOwned;
@@ -246,5 +250,28 @@ impl Jobs {
         let mut table = Table::in_memory();
         table.restore(&mut &self.snapshot()[5..]).unwrap();
         table.range(&[48], &[64]).count()
+    }
+}
+
+/// Collects the topics that the registry reports as changed.
+struct Changes(mpsc::Receiver<Topic>);
+
+struct TopicSender(mpsc::Sender<Topic>);
+
+impl Changes {
+    fn of(jobs: &mut Jobs) -> Changes {
+        let (sender, receiver) = mpsc::channel();
+        jobs.driver.registry.observe_state(Arc::new(TopicSender(sender)));
+        Changes(receiver)
+    }
+
+    fn take(&self) -> Vec<Topic> {
+        self.0.try_iter().collect()
+    }
+}
+
+impl StateObserver for TopicSender {
+    fn changed(&self, _: &View, topics: &[Topic]) {
+        topics.iter().for_each(|topic| self.0.send(*topic).unwrap());
     }
 }

@@ -273,7 +273,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "872119fa04ad1d647f84d83f88e712dda1c31488f96540da948e45e1d6ff95d9",
+        "0029cf48273fffbe46db38128cf30de57f2053215644c43f5142b62e3f93a96d",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

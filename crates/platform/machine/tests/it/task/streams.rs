@@ -1,18 +1,14 @@
 //! The rules of `docs/reference/streams.md`.
 
-use std::sync::{Arc, mpsc};
-
 use quorate_api::stream::{MAX_ITEM_BYTES, StreamPage};
 use quorate_api::task::Lease;
 use quorate_machine::task::{Operation, Output};
-use quorate_machine::{
-    Command, DefineCommand, Limits, QueryError, Reply, StateObserver, StreamStart, View,
-};
+use quorate_machine::{Command, DefineCommand, Limits, QueryError, StreamStart, Topic};
 use quorate_replica::request::RequestId;
-use quorate_replica::state_machine::{Context, StateMachine};
+use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
 
-use super::{Jobs, failure, permanent, read};
+use super::{Changes, Jobs, failure, permanent, read};
 use crate::support::{definition, propose};
 
 /// A task that may append to `log`, followed by further `keys`.
@@ -522,29 +518,22 @@ fn a_transcript_costs_its_size_once_unless_the_history_keeps_it_too() {
     }
 }
 
-struct Woken(mpsc::SyncSender<String>);
-
-impl StateObserver for Woken {
-    fn applied(&self, _: &View, _: &Context, _: &Reply) {}
-
-    fn changed(&self) {}
-
-    fn stream_changed(&self, _: &str, id: &str) {
-        self.0.try_send(id.to_owned()).unwrap();
-    }
-}
-
 #[test]
 fn observers_learn_of_records_ends_and_deletions() {
     let mut jobs = with_instance("");
-    let (sender, woken) = mpsc::sync_channel(8);
-    jobs.driver.registry.observe_state(Arc::new(Woken(sender)));
+    let changes = Changes::of(&mut jobs);
+    let woken = || {
+        let topics = changes.take();
+        let ids = ["a", "b", "c", "d"].into_iter();
+        Vec::from_iter(ids.filter(|id| topics.contains(&Topic::streams("m", id))))
+    };
     let lease = jobs.start();
     jobs.add("b c d");
     jobs.append("x", Some(lease));
+    assert_eq!(woken(), ["a"]);
     jobs.wait(10_000);
-    assert_eq!(Vec::from_iter(woken.try_iter()), ["a", "a"]);
+    assert_eq!(woken(), ["a"]);
     jobs.propose("b !Done");
     jobs.delete("c");
-    assert_eq!(Vec::from_iter(woken.try_iter()), ["b", "c"]);
+    assert_eq!(woken(), ["b", "c"]);
 }

@@ -17,6 +17,9 @@ pub(in crate::backup) const DISPUTED: &str = "disputed";
 /// The end mark.
 pub(in crate::backup) const HEAD: &str = "head";
 
+pub(super) const DIRECTORIES: [&str; 4] =
+    [BaseName::DIRECTORY, PartName::DIRECTORY, SegmentName::DIRECTORY, PurgesName::DIRECTORY];
+
 /// The numbers in names are below this bound, so that no arithmetic on them overflows.
 pub(in crate::backup) const NUMBER_LIMIT: u64 = 1 << 62;
 

@@ -91,6 +91,11 @@ impl Base {
         SnapshotMeta::decode(&mut self.meta.clone().into()).map_err(|_| unreadable(&name.name()))
     }
 
+    /// The size of its files.
+    pub(in crate::backup) fn bytes(&self) -> u64 {
+        self.files.iter().map(|(_, bytes, _)| bytes).sum()
+    }
+
     pub(in crate::backup) fn files(&self) -> Vec<FileInfo> {
         let files = self.files.iter().cloned();
         files.map(|(name, bytes, checksum)| FileInfo { name, bytes, checksum }).collect()

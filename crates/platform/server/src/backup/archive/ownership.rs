@@ -89,7 +89,7 @@ impl Objects {
     }
 }
 
-fn is_archive_name(name: &str) -> bool {
+pub(super) fn is_archive_name(name: &str) -> bool {
     [OWNER, HEAD, DISPUTED].contains(&name)
         || BaseName::parse(name).is_some()
         || PartName::parse(name).is_some()

@@ -2,7 +2,8 @@
 //! because real servers differ in those (`docs/reference/backups.md`).
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +12,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use tokio::sync::watch;
 
+use super::names::DIRECTORIES;
+use super::ownership::is_archive_name;
 use crate::backup::file::FileReader;
-use crate::backup::{ArchiveError, Result};
+use crate::backup::{ArchiveError, Result, blocking};
 use crate::config::Location;
 use crate::integration::Integrations;
 
@@ -42,6 +45,8 @@ const PAGE_BYTES: usize = 512 << 10;
 #[derive(Clone)]
 pub struct Archive {
     medium: Medium,
+    /// The directory of an archive that this node uploads to, unless it is in a bucket.
+    directory: Option<PathBuf>,
     /// How often a download that has stalled is repeated.
     retries: usize,
     /// The bytes that have been downloaded, and those that are expected.
@@ -88,8 +93,18 @@ impl Archive {
         Archive::on(Medium::Store(store))
     }
 
+    pub(in crate::backup) fn in_directory(self, directory: Option<PathBuf>) -> Archive {
+        Archive { directory, ..self }
+    }
+
     fn on(medium: Medium) -> Archive {
-        Archive { medium, retries: 0, progress: watch::Sender::default(), branch: None }
+        Archive {
+            medium,
+            directory: None,
+            retries: 0,
+            progress: watch::Sender::default(),
+            branch: None,
+        }
     }
 
     /// Returns whether this is a backup file.
@@ -210,6 +225,19 @@ impl Archive {
         Ok(None)
     }
 
+    /// Deletes what uploads that were cut off have left behind, once it is `min_age` old. They may hold
+    /// purged data. A bucket has no such remains, because each object is sent in one request.
+    pub(in crate::backup) async fn delete_partial_uploads(&self, min_age: Duration) -> Result<()> {
+        let Some(directory) = self.directory.clone() else { return Ok(()) };
+        let delete = move || {
+            let deleted = delete_staged_files(&directory, "", min_age);
+            deleted.map_err(|error| {
+                ArchiveError::Store(format!("cannot delete partial uploads: {error}"))
+            })
+        };
+        in_time(PAGE_BYTES, blocking(delete)).await?
+    }
+
     /// Pass only names that were listed. Garage 2.2 fails a bulk deletion that has any other.
     pub(in crate::backup) async fn delete(&self, names: Vec<String>) -> Result<()> {
         // The library would send many pages at once, and on a slow link none would arrive in time.
@@ -227,6 +255,32 @@ impl Archive {
     }
 }
 
+/// object_store 0.14 writes an object to `NAME#NUMBER` first, and can neither list nor delete such
+/// files. This visits `directory`, whose objects have names that start with `prefix`.
+fn delete_staged_files(directory: &Path, prefix: &str, min_age: Duration) -> io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
+        let is_staged = (name.split_once('#'))
+            .is_some_and(|(name, number)| is_archive_name(name) && number.parse::<u64>().is_ok());
+        let result = if DIRECTORIES.contains(&name.as_str()) {
+            delete_staged_files(&entry.path(), &format!("{name}/"), min_age)
+        } else if is_staged {
+            entry.metadata().and_then(|it| it.modified()).and_then(|modified| {
+                let is_old = modified.elapsed().is_ok_and(|age| age >= min_age);
+                if is_old { std::fs::remove_file(entry.path()) } else { Ok(()) }
+            })
+        } else {
+            Ok(())
+        };
+        // A running upload may have renamed its file.
+        if result.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
+            return result;
+        }
+    }
+    Ok(())
+}
+
 /// Waits for a step of a request that transfers about this many bytes.
 pub(in crate::backup) async fn in_time<T>(
     bytes: usize,
@@ -241,5 +295,27 @@ pub(in crate::backup) async fn in_time<T>(
 impl std::fmt::Debug for Archive {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Archive").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_old_partial_uploads_are_deleted() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("log")).unwrap();
+        let segment = format!("log/{}#1", ["000000000000001"; 5].join("-"));
+        let files =
+            ["head", "head#1", "log/ticket#42", &segment].map(|name| root.path().join(name));
+        for file in &files {
+            std::fs::write(file, "data").unwrap();
+        }
+
+        delete_staged_files(root.path(), "", Duration::from_secs(3_600)).unwrap();
+        assert!(files.iter().all(|file| file.exists()));
+        delete_staged_files(root.path(), "", Duration::ZERO).unwrap();
+        assert_eq!(files.map(|file| file.exists()), [true, false, true, false]);
     }
 }

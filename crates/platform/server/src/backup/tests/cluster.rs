@@ -274,6 +274,10 @@ impl Source for Leader {
         })
     }
 
+    fn min_log_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     async fn has_position(&self, position: Position) -> Result<bool> {
         Ok(self.history.borrow().position(position.log.index) == Some(position))
     }

@@ -25,8 +25,10 @@ impl<S: Source> Uploader<'_, S> {
             |present| {
                 let age =
                     Duration::from_millis(present.complete_ms.saturating_sub(base.complete_ms));
-                // A compaction removes purged data, which should soon leave the archive too.
+                // A restore needs disk space and time for all of the log after the base. And a compaction
+                // removes purged data, which should soon leave the archive too.
                 age >= self.settings.base_interval
+                    || progress.log_bytes >= progress.base_bytes.max(self.source.min_log_bytes())
                     || progress.compacted_index < present.compacted_index
             },
         )
@@ -52,6 +54,7 @@ impl<S: Source> Uploader<'_, S> {
             }
         };
         self.source.retain_log(index).await;
+        let covered_bytes = self.progress.borrow().log_bytes;
         drop(log);
 
         let time_ms = checkpoint.meta().timestamp_ms;
@@ -75,6 +78,8 @@ impl<S: Source> Uploader<'_, S> {
             progress.has_fallback = previous.is_some();
             progress.next_series = previous.map_or_else(random_number, |base| base.series);
             progress.compacted_index = base.compacted_index;
+            progress.base_bytes = base.bytes();
+            progress.log_bytes -= covered_bytes;
             progress.is_base_read = false;
             progress.head_mut().is_damaged = false;
             progress.head_mut().newest_base = Some(name.name());

@@ -91,6 +91,7 @@ impl<S: Source> Uploader<'_, S> {
         garbage
             .extend(catalog.purges.keys().filter(|it| it.end <= first_purge).map(|it| it.name()));
         archive.delete(garbage).await?;
+        archive.delete_partial_uploads(self.settings.check_interval).await?;
         self.update(|progress| progress.head_mut().gaps.retain(|gap| gap.end > first_index));
         Ok(())
     }

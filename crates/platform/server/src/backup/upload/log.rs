@@ -1,5 +1,7 @@
 //! Uploads the log, the purges and the end mark, in this order.
 
+use quorate::internal::Entry;
+
 use super::{Present, Source, Uploader};
 use crate::backup::Result;
 use crate::backup::archive::Link;
@@ -42,12 +44,14 @@ impl<S: Source> Uploader<'_, S> {
                 complete_ms = complete_ms.max(present.complete_ms);
             }
             let name = SegmentName { from, to: from.after(&entries), complete_ms };
+            let bytes: usize = entries.iter().map(Entry::encoded_len).sum();
             self.objects
                 .write_segment(name, &Segment { position: present.position, entries })
                 .await?;
             self.update(|progress| {
                 progress.head_mut().link = name.to;
                 progress.last_segment = Some(name);
+                progress.log_bytes += bytes as u64;
                 if progress.head_mut().purges == present.purges {
                     progress.complete_ms = progress.complete_ms.max(complete_ms);
                 }

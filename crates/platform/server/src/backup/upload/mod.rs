@@ -99,9 +99,7 @@ impl<S: Source> Uploader<'_, S> {
         let Some(end) = chain.ends().pop() else { return Ok(evidence) };
         let name = chain.route(end, |_| true).expect("a base leads to each link").base;
         let base = if_intact(self.objects.read::<Base>(&name.name()).await)?;
-        self.update(|progress| {
-            progress.resume(&catalog, end, base.map(|it| (name, it.compacted_index)))
-        });
+        self.update(|progress| progress.resume(&catalog, end, base.map(|it| (name, it))));
         Ok(evidence)
     }
 

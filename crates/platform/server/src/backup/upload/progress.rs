@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use super::Present;
 use crate::backup::ArchiveError;
 use crate::backup::archive::names::{BaseName, NUMBER_LIMIT, Name, PartName, SegmentName};
-use crate::backup::archive::objects::Head;
+use crate::backup::archive::objects::{Base, Head};
 use crate::backup::archive::{Catalog, Link};
 
 const EXPIRY_PREFIX: &str = "expired objects remain: ";
@@ -30,6 +30,9 @@ pub(super) struct Progress {
 
     /// The newest base, unless it is known not to lead to the end of the chain.
     pub(super) base: Option<BaseName>,
+    /// The size of its files, and that of the entries after it, in bytes.
+    pub(super) base_bytes: u64,
+    pub(super) log_bytes: u64,
     /// Whether its files have been read back.
     pub(super) is_base_read: bool,
     /// The last compaction that it reflects.
@@ -64,8 +67,8 @@ impl Progress {
         Progress { next_series: random_number(), expiry_error, status, ..Progress::default() }
     }
 
-    /// Continues the chain at `end`. `base` leads there, and comes with its compacted index.
-    pub(super) fn resume(&mut self, catalog: &Catalog, end: Link, base: Option<(BaseName, u64)>) {
+    /// Continues the chain at `end`. `base` leads there.
+    pub(super) fn resume(&mut self, catalog: &Catalog, end: Link, base: Option<(BaseName, Base)>) {
         let first_purge = catalog.bases.keys().next().map_or(0, |base| base.purges);
         let head = catalog.head.clone().unwrap_or_default();
         let is_damaged = head.is_damaged;
@@ -76,9 +79,12 @@ impl Progress {
         self.complete_ms = chain.range(end).last_ms;
         if is_damaged {
             self.check_error = Some("the last leader has found damage in the archive".to_owned());
-        } else if let Some((base, compacted_index)) = base {
+        } else if let Some((base, contents)) = base {
             self.base = Some(base);
-            self.compacted_index = compacted_index;
+            self.compacted_index = contents.compacted_index;
+            self.base_bytes = contents.bytes();
+            let later = catalog.segments.iter().filter(|(it, _)| it.to.index > base.link.index);
+            self.log_bytes = later.map(|(_, bytes)| bytes).sum();
             // The end mark is written after the base, so it may still describe an earlier one.
             let head = catalog.head.as_ref().filter(|it| it.newest_base == Some(base.name()));
             let series = head.and_then(|it| it.fallback_series);

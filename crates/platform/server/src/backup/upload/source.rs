@@ -32,6 +32,9 @@ pub(in crate::backup) trait Source {
 
     async fn present(&self) -> Result<Present>;
 
+    /// The least amount of log, in bytes, after which a new base is due.
+    fn min_log_bytes(&self) -> u64;
+
     /// Whether a position is from this cluster's history.
     async fn has_position(&self, position: Position) -> Result<bool>;
 

@@ -286,6 +286,7 @@ impl Service {
             avoiding_leadership: status.avoids_leadership,
             removed: status.removed,
             disk_full: status.disk_full,
+            stalled: status.stalls.stalled().map(|(stage, _)| stage.to_owned()),
             catching_up: status.catching_up,
             bootstrapping: status.bootstrapping,
             damaged_entries: status.damaged_entries,

@@ -11,13 +11,21 @@ use crate::error::{ApiError, Result};
 use crate::service::Service;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A stall fails the liveness probe only after this time, because a restart seldom ends a short one.
+const RESTART_AFTER: Duration = Duration::from_secs(60);
+/// The same for a running checkpoint, and for commands that may be waiting for it. A checkpoint
+/// reports no progress, and a restart would only repeat a slow one.
+const RESTART_CHECKPOINT_AFTER: Duration = Duration::from_secs(15 * 60);
 /// The node is not ready while more entries than this wait to be written.
 const MAX_UNPERSISTED_ENTRIES: u64 = 100_000;
 
 impl Service {
     /// Fails only if the node must be restarted. `exclude` is a comma-separated list of checks.
     pub(crate) async fn liveness(&self, exclude: &str) -> Result<Health> {
-        report(vec![self.check_loop().await], exclude)
+        let stalls = self.node.inspect(|status| status.stalls);
+        let waits_for_checkpoint = stalls.log < RESTART_AFTER && stalls.checkpoint > stalls.apply;
+        let min_time = if waits_for_checkpoint { RESTART_CHECKPOINT_AFTER } else { RESTART_AFTER };
+        report(vec![self.check_loop().await, self.check_progress(min_time)], exclude)
     }
 
     /// Fails while requests to this node would wait or fail, and when it is about to shut down.
@@ -52,10 +60,22 @@ impl Service {
             leader,
             applied,
             disk,
+            self.check_progress(Duration::ZERO),
             pass("damage", "no data needs repair"),
             shutdown,
         ];
         report(checks.map(|check| with_findings(check, &findings)).into(), exclude)
+    }
+
+    /// Fails if a stage of the node is stalled, and has been without progress for `min_time`.
+    fn check_progress(&self, min_time: Duration) -> HealthCheck {
+        match self.node.inspect(|status| status.stalls.stalled()) {
+            Some((stage, time)) if time >= min_time => fail(
+                "progress",
+                format!("the {stage} stage has made no progress for {} s", time.as_secs()),
+            ),
+            Some(_) | None => pass("progress", "no stage has been stalled for long"),
+        }
     }
 
     /// The event loop publishes its status several times a second, even without peers.

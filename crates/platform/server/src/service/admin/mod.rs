@@ -6,7 +6,7 @@
 //! - `principals`: tokens, roles and signing keys
 //! - `metadata`: what the server adds to the status of its node
 //! - `storage`: the storage quota, the retention of the feed, verification and compaction
-//! - `suspensions`: the machines that are suspended after a panic
+//! - `suspensions`: the machines that are suspended
 //! - `watermark`: refuses new work before the disks are full
 //! - `test_clock`: the clock that tests advance
 //! - `time_zones`: the rules of time zones
@@ -142,6 +142,7 @@ impl Service {
             && let Ok(suspensions) = self.local_suspensions(context).await
         {
             self.telemetry.set_cluster_paused(suspensions.is_cluster_paused);
+            self.telemetry.suspended_machines.set(suspensions.machines.len() as i64);
         }
         let view = query::local_view(&self.node).await?;
         let service = self.clone();

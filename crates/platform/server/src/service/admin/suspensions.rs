@@ -1,10 +1,10 @@
-//! The machines that are suspended because their background work panics (ADR 92), and the pause of
-//! a restored cluster (ADR 107).
+//! The machines that are suspended by an operator or after a panic (ADR 92), and the pause of a
+//! restored cluster (ADR 107).
 
 use quorate_api::access::Role;
 use quorate_api::cluster::{ClusterResumed, PauseStatus, ReplayProgress};
-use quorate_api::definition::{HOUSEKEEPING, MachineResumed};
-use quorate_machine::{Command, Reply, TableOutcome};
+use quorate_api::definition::{HOUSEKEEPING, MachineResumed, MachineSuspended};
+use quorate_machine::{Command, QueryError, Reply, TableOutcome};
 
 use crate::error::{ApiError, Result};
 use crate::service::{Read, RequestContext, Service};
@@ -36,6 +36,23 @@ impl Service {
             return Err(ApiError::unexpected_reply());
         };
         Ok(ClusterResumed { was_paused: changed.outcome == TableOutcome::Done })
+    }
+
+    /// Suspends a machine until it is resumed.
+    pub(crate) async fn suspend_machine(
+        &self,
+        context: &RequestContext,
+        machine: String,
+    ) -> Result<MachineSuspended> {
+        self.authorize_machine(context, Role::Operator, &machine)?;
+        let command = Command::Suspend { machine: machine.clone() };
+        let Reply::Table(changed) = self.execute_admin(context, command).await? else {
+            return Err(ApiError::unexpected_reply());
+        };
+        if changed.outcome != TableOutcome::Done {
+            return Err(QueryError::MachineNotFound { machine, suggestion: None }.into());
+        }
+        Ok(MachineSuspended { machine })
     }
 
     /// Ends the suspension of a machine, if it has one.

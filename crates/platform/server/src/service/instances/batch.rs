@@ -18,22 +18,23 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use foldhash::{HashMap, HashSet};
+use futures_util::future::OptionFuture;
 use futures_util::{Stream, stream};
-use quorate::group::{GroupCommand, MAX_GROUP_LEN, PendingGroup};
+use quorate::group::{GroupCommand, MAX_GROUP_LEN};
 use quorate::{ProposeError, Proposed};
 use quorate_api::access::Role;
 use quorate_api::batch::{LineResponse, LineResult, Mutation};
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_machine::{Registry, Reply};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::Span;
 
 use crate::error::{ApiError, Result};
 use crate::net::connection::Reservation;
-use crate::service::request::write::{Submitted, WriteOptions, is_busy, validate};
+use crate::service::request::write::{WriteOptions, is_busy, validate};
 use crate::service::{Interrupt, RequestContext, Service, parse_actor, parse_request_id};
 use crate::telemetry::{ProposalContext, record_status};
 
@@ -77,6 +78,8 @@ struct Pipeline {
     waiting: Vec<ValidLine>,
     /// The submitted groups, oldest first.
     groups: VecDeque<Group>,
+    /// Closed once the newest group has been submitted. The next one waits for that, to keep the order.
+    last_submitted: Option<oneshot::Receiver<()>>,
     /// The instances that have a line in a group without a result.
     busy: HashSet<u64>,
     /// The instances that have a line without an outcome. Their later lines are refused.
@@ -103,8 +106,13 @@ struct Overrides {
 
 struct Group {
     lines: Vec<ValidLine>,
-    submitted: Result<Submitted<PendingGroup<Reply>>, ProposeError>,
+    /// Waits for the client's turn, submits the lines, and waits for their replies. It is a task, so
+    /// that a client which stops reading does not keep its window full. `None` if the batch was
+    /// interrupted before the lines were submitted.
+    task: AbortOnDropHandle<Option<Result<Proposed<Replies>, ProposeError>>>,
 }
+
+type Replies = Vec<Result<Reply, ProposeError>>;
 
 /// Why a submitted line has no reply.
 #[derive(Clone)]
@@ -314,13 +322,26 @@ impl Batch {
         let Overrides { age, actor, trace } = &oldest.overrides;
         options.actor = actor.clone().or(options.actor);
         options.trace = trace.clone().or(options.trace);
-        // The cluster uses the age to detect a retry whose key it may have evicted.
-        options.age = age.unwrap_or(options.age).saturating_add(self.started.elapsed());
+        options.age = age.unwrap_or(options.age);
         options.bytes = bytes;
         pipeline.busy.extend(group.iter().map(|line| line.instance));
         let commands = group.iter().map(|line| line.command.clone()).collect();
-        let submitted = self.service.submit_group(options, commands);
-        pipeline.groups.push_back(Group { lines: group, submitted });
+        let (is_submitting, submitted) = oneshot::channel();
+        let previous = pipeline.last_submitted.replace(submitted);
+        let (service, interrupt, started) =
+            (self.service.clone(), self.interrupt.clone(), self.started);
+        let submit = async move {
+            let _is_submitting = is_submitting;
+            OptionFuture::from(previous).await;
+            // The cluster uses the age to detect a retry whose key it may have evicted.
+            options.age = options.age.saturating_add(started.elapsed());
+            service.submit_group(options, commands).await
+        };
+        let task = tokio::spawn(async move {
+            let submitted = interrupt.guard(submit).await.ok()?;
+            Some(async { submitted?.result().await }.await)
+        });
+        pipeline.groups.push_back(Group { lines: group, task: AbortOnDropHandle::new(task) });
     }
 
     fn has_result(&self, line: &OpenLine) -> bool {
@@ -358,21 +379,22 @@ impl Batch {
     }
 
     /// Waits for the results of a group, and dispatches the lines that have waited for it.
-    async fn complete(&self, Group { lines, submitted }: Group, cutoff: &mut Option<Instant>) {
-        let replies = match submitted {
-            Ok(mut submitted) => tokio::select! {
-                biased;
-                result = &mut submitted.pending => result.map_err(Failure::Propose),
-                () = self.drained(cutoff) => Err(Failure::Abandoned),
+    async fn complete(&self, Group { lines, task }: Group, cutoff: &mut Option<Instant>) {
+        let replies = tokio::select! {
+            biased;
+            result = task => match result {
+                Ok(result) => result.map(|result| result.map_err(Failure::Propose)),
+                Err(_panic) => Some(Err(Failure::Abandoned)),
             },
-            Err(error) => Err(Failure::Propose(error)),
+            () = self.drained(cutoff) => Some(Err(Failure::Abandoned)),
         };
         let mut pipeline = self.pipeline();
         for line in &lines {
             pipeline.busy.remove(&line.instance);
         }
         match replies {
-            Ok(Proposed { reply: replies, index, .. }) => {
+            None => pipeline.results.extend(lines.iter().map(|line| (line.number, None))),
+            Some(Ok(Proposed { reply: replies, index, .. })) => {
                 for (line, reply) in lines.into_iter().zip(replies) {
                     if matches!(reply, Err(ProposeError::EntryFull)) {
                         pipeline.waiting.push(line);
@@ -388,7 +410,7 @@ impl Batch {
                 // A line that was left out must stay ahead of the later lines of its instance.
                 pipeline.waiting.sort_by_key(|line| line.number);
             }
-            Err(failure) => {
+            Some(Err(failure)) => {
                 // A line that is too large is rejected for good, and is alone in its group.
                 if !matches!(failure, Failure::Propose(ProposeError::TooLarge { .. })) {
                     pipeline.failed.extend(lines.iter().map(|line| line.instance));

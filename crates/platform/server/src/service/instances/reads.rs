@@ -1,6 +1,7 @@
 //! Reading many instances from one view, and so with one confirmation of the leader.
 
 use std::io::ErrorKind;
+use std::sync::Arc;
 
 use quorate_api::access::Role;
 use quorate_api::problem::ProblemCode;
@@ -14,6 +15,8 @@ use crate::telemetry::record_status;
 
 /// The error for an unknown machine suggests a name, which takes as long as many reads.
 const MAX_UNKNOWN_MACHINES: usize = 8;
+/// A larger response takes milliseconds to build, so it counts as a scan.
+const MAX_LOOKUP_BYTES: usize = 128 << 10;
 
 impl Service {
     /// An error in `reads` is that of an item which the transport could not decode.
@@ -29,9 +32,18 @@ impl Service {
         let authorize = |read: InstanceRead| {
             self.authorize_machine(context, Role::Reader, &read.machine).map(|()| read)
         };
-        let reads: Vec<_> = reads.into_iter().map(|read| read.and_then(authorize)).collect();
+        let reads: Arc<[_]> = reads.into_iter().map(|read| read.and_then(authorize)).collect();
 
-        let mut read = self.look_up_recent(context, move |view| read_all(view, &reads)).await?;
+        let lookup = {
+            let reads = Arc::clone(&reads);
+            move |view: &View| read_all(view, &reads, ResponseSize::with_limit(MAX_LOOKUP_BYTES))
+        };
+        let mut read = self.look_up_recent(context, lookup).await?;
+        if read.value.results.iter().any(|result| result.unprocessed) {
+            drop(read);
+            let scan = move |view: &View, _| read_all(view, &reads, ResponseSize::default());
+            read = Box::pin(self.scan(context, scan)).await?;
+        }
         for (result, span) in read.value.results.iter_mut().zip(&spans) {
             record_status(span, result.error.as_ref().map_or(200, |it| it.status_codes().status));
             if let Some(instance) = &mut result.instance {
@@ -42,8 +54,11 @@ impl Service {
     }
 }
 
-fn read_all(view: &View, reads: &[Result<InstanceRead>]) -> Result<ReadResults, QueryError> {
-    let mut size = ResponseSize::default();
+fn read_all(
+    view: &View,
+    reads: &[Result<InstanceRead>],
+    mut size: ResponseSize,
+) -> Result<ReadResults, QueryError> {
     let mut unknown_machines = 0;
     let mut results = Vec::with_capacity(reads.len());
     for read in reads {

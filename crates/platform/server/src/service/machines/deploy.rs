@@ -365,7 +365,8 @@ fn check_accepted(defined: &Defined, plan: &Deployment) -> Result<()> {
             format!(
                 "your {held} definitions and this one would exceed your share of the cluster's limits on their number and their memory"
             ),
-            "delete machines that are no longer used".to_owned(),
+            "delete machines that are no longer used, or free old versions with `quorate migrate`"
+                .to_owned(),
         ),
         DefineOutcome::TooManyStatesInUse => (
             ProblemCode::LimitReached,
@@ -385,7 +386,7 @@ fn check_accepted(defined: &Defined, plan: &Deployment) -> Result<()> {
                 format!(
                     "the storage quota, or the limit for all definitions, is reached ({max_bytes} bytes)"
                 ),
-                "delete finished instances or unused machines, or raise the quota with `PUT /v1/storage`",
+                "delete finished instances or unused machines, free old versions with `quorate migrate`, or raise the quota with `PUT /v1/storage`",
             );
             return Err(error.with_hint_code(HintCode::StorageQuota));
         }

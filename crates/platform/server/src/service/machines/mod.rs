@@ -13,7 +13,7 @@ use quorate_api::outcome::RejectionCode;
 use quorate_api::simulation::{Simulate, Simulated};
 use quorate_api::statistics::Statistics;
 use quorate_machine::simulation::{SimulationError, simulate};
-use quorate_machine::{Command, Registry, Reply};
+use quorate_machine::{Command, Reply, View};
 
 use super::request::read::{decode_cursor, encode_cursor, page_len};
 use super::{Page, Read, RequestContext, Service};
@@ -50,10 +50,15 @@ impl Service {
         version: Option<u64>,
     ) -> Result<Read<MachineDefinition>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        let query = move |registry: &Registry, _| {
-            Ok((registry.definition(&machine, version)?, registry.is_building_indexes(&machine)))
+        let query = move |view: &View, _| {
+            Ok((view.definition(&machine, version)?, view.is_building_indexes(&machine)))
         };
-        self.read(context, query).await?.try_map(|(definition, building_indexes)| {
+        // An older version may be retired, and then has to be read from the disk and compiled.
+        let read = match version {
+            Some(_) => self.scan(context, query).await?,
+            None => self.read(context, move |registry, now_ms| query(registry, now_ms)).await?,
+        };
+        read.try_map(|(definition, building_indexes)| {
             Ok(MachineDefinition {
                 building_indexes,
                 machine: definition.name().to_owned(),
@@ -103,14 +108,14 @@ impl Service {
     ) -> Result<Read<Simulated>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let caller = context.clone();
-        let query = move |registry: &Registry, now_ms| {
-            let definition = registry.definition(&machine, version)?;
+        let query = move |view: &View, now_ms| {
+            let definition = view.definition(&machine, version)?;
             let may_read = |machine: &str| caller.has_role(Role::Reader, machine);
-            let others = links::reachable(registry, &definition, may_read);
-            Ok((definition, others, registry.time_at(now_ms)))
+            let others = links::reachable(view, &definition, may_read);
+            Ok((definition, others, now_ms))
         };
         let Read { value: (definition, others, now_ms), headers } =
-            self.read(context, query).await?;
+            self.scan(context, query).await?;
         let permit = self.acquire(context, &self.shares.simulations).await?;
         let run = move || {
             let start = Instant::now();

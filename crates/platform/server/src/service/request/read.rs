@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use quorate::ReadError;
+use quorate::{NodeStatus, ReadError};
 use quorate_api::header::{QUORATE_APPLIED, QUORATE_APPLIED_MS, QUORATE_CONTACT_MS};
 use quorate_api::problem::ProblemCode;
-use quorate_machine::{QueryError, Registry, View};
+use quorate_machine::{QueryError, Registry, View, page_bytes};
 
 use super::read_rounds::Views;
 use crate::clock::now_ms;
@@ -118,7 +118,15 @@ impl Service {
                 headers: headers.into_iter().filter_map(header).collect(),
             })
         };
-        with_timeout(context.timeout, read).await.unwrap_or_else(|| Err(ReadError::TimedOut.into()))
+        with_timeout(context.timeout, read)
+            .await
+            .unwrap_or_else(|| Err(self.timeout_error().into()))
+    }
+
+    /// Returns why a read has outlasted the timeout of its request.
+    fn timeout_error(&self) -> ReadError {
+        let is_behind = |it: &NodeStatus| it.leader.is_some() && it.applied_index < it.commit_index;
+        if self.node.inspect(is_behind) { ReadError::Overloaded } else { ReadError::TimedOut }
     }
 
     /// Like [`Service::read`], for a query that is quick but may read the disk.
@@ -157,7 +165,10 @@ impl Service {
             return Ok(stale.map(Views::new));
         }
         let views = with_timeout(context.timeout, self.read_rounds.views()).await;
-        Ok(Read { value: views.unwrap_or(Err(ReadError::TimedOut))?, headers: HeaderMap::new() })
+        Ok(Read {
+            value: views.unwrap_or_else(|| Err(self.timeout_error()))?,
+            headers: HeaderMap::new(),
+        })
     }
 
     /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that
@@ -192,11 +203,20 @@ impl Service {
 }
 
 /// Counts the bytes of the results in a response, so that many large ones are not built at once.
-#[derive(Default)]
-pub(in crate::service) struct ResponseSize(usize);
+pub(in crate::service) struct ResponseSize {
+    free_bytes: usize,
+}
+
+impl Default for ResponseSize {
+    fn default() -> Self {
+        ResponseSize::with_limit(1 << 20)
+    }
+}
 
 impl ResponseSize {
-    const FULL: usize = 1 << 20;
+    pub(in crate::service) fn with_limit(bytes: usize) -> Self {
+        ResponseSize { free_bytes: bytes }
+    }
 
     pub(in crate::service) fn add(&mut self, result: &impl serde::Serialize) {
         // Results always serialize, and counting cannot fail.
@@ -204,13 +224,13 @@ impl ResponseSize {
     }
 
     pub(in crate::service) fn is_full(&self) -> bool {
-        self.0 >= Self::FULL
+        self.free_bytes == 0
     }
 }
 
 impl std::io::Write for ResponseSize {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0 += bytes.len();
+        self.free_bytes = self.free_bytes.saturating_sub(page_bytes(bytes));
         Ok(bytes.len())
     }
 

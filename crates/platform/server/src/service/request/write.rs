@@ -3,11 +3,13 @@
 use std::time::{Duration, Instant};
 
 use quorate::group::{GroupCommand, PendingGroup};
-use quorate::{Pending, PrincipalId, Proposal, ProposeError, Proposed, RequestId};
+use quorate::{Node, PrincipalId, Proposal, ProposeError, Proposed, RequestId};
 use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
 use quorate_api::problem::ProblemCode;
 use quorate_machine::{CheckError, Command, Registry, Rejected, Reply};
+use tokio::runtime::Handle;
 
+use super::admission::{Load, Slot};
 use super::read::with_timeout;
 use crate::error::{ApiError, Result};
 use crate::net::quota::{ClientId, Permit};
@@ -23,6 +25,8 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A longer wait could make a new key so old that the cluster takes it for an evicted one.
 const MAX_KEY_DELAY: Duration = Duration::from_secs(2);
+/// How long a proposal may wait for its client's earlier ones. It is half of the node's timeout.
+const MAX_ADMISSION_DELAY: Duration = Duration::from_secs(5);
 
 /// How to propose one command.
 #[derive(Clone)]
@@ -40,10 +44,62 @@ pub(in crate::service) struct WriteOptions {
     timeout: Option<Duration>,
 }
 
-/// A proposal in flight. It counts against its client's share until it is dropped.
+/// A proposal in flight. It counts against its client's shares until it has left the log's queue.
 pub(in crate::service) struct Submitted<P> {
-    pub(in crate::service) pending: P,
-    _permit: Permit,
+    pending: P,
+    node: Node<Registry>,
+    shares: Option<(Slot, Permit)>,
+}
+
+impl<T, P: Future<Output = Result<T, ProposeError>> + Unpin> Submitted<P> {
+    pub(in crate::service) async fn result(mut self) -> Result<T, ProposeError> {
+        let result = (&mut self.pending).await;
+        if !matches!(result, Err(ProposeError::TimedOut))
+            && let Some((slot, _)) = self.shares.take()
+            && result.is_ok()
+        {
+            slot.complete();
+        }
+        result
+    }
+}
+
+impl<P> Drop for Submitted<P> {
+    /// Keeps the shares of an abandoned proposal until the node has caught up with its log. Otherwise
+    /// a client could fill the log by disconnecting, or with short timeouts.
+    fn drop(&mut self) {
+        if let (Some(shares), Ok(runtime)) = (self.shares.take(), Handle::try_current()) {
+            let node = self.node.clone();
+            runtime.spawn(async move {
+                let _ = node.read(|_| ()).await;
+                drop(shares);
+            });
+        }
+    }
+}
+
+impl WriteOptions {
+    /// Accounts for time that the proposal has waited in the server.
+    fn note_delay(&mut self, delay: Duration) {
+        self.age = self.age.saturating_add(delay);
+        self.timeout = self.timeout.map(|timeout| timeout.saturating_sub(delay));
+    }
+
+    fn proposal<C>(self, command: C) -> Proposal<C> {
+        let mut proposal = Proposal::new(command);
+        proposal.request_id = self.request_id;
+        proposal.age = self.age;
+        proposal.principal = self.principal;
+        proposal.actor = self.actor;
+        proposal.timeout = self.timeout;
+        // The spans of a traced proposal are built from its steps.
+        proposal.explain = self.explain || self.trace.is_some();
+        if let Some(trace) = self.trace {
+            proposal.trace = Some(trace.traceparent);
+            proposal.baggage = trace.baggage;
+        }
+        proposal
+    }
 }
 
 impl RequestContext {
@@ -122,16 +178,15 @@ impl Service {
         if matches!(options.request_id, Some(RequestId::Key(_))) {
             let arrived = Instant::now();
             Box::pin(self.pace_keys(&options)).await?;
-            let waited = arrived.elapsed();
-            options.age = options.age.saturating_add(waited);
-            options.timeout = options.timeout.map(|timeout| timeout.saturating_sub(waited));
+            options.note_delay(arrived.elapsed());
         }
         // Let other requests be parsed first, so that their proposals share one disk write.
         tokio::task::yield_now().await;
+        let shares = self.admit(&mut options, 1).await?;
         // The node normally times out first, and knows whether the proposal may still be applied.
         let timeout = options.timeout.map(|timeout| timeout + TIMEOUT_SLACK);
-        let mut submitted = self.submit(options, command)?;
-        with_timeout(timeout, &mut submitted.pending).await.unwrap_or(Err(ProposeError::TimedOut))
+        let submitted = self.submitted(self.node.submit(options.proposal(command))?, shares);
+        with_timeout(timeout, submitted.result()).await.unwrap_or(Err(ProposeError::TimedOut))
     }
 
     /// Holds back a caller that uses idempotency keys faster than the cluster can keep them.
@@ -147,59 +202,47 @@ impl Service {
         Ok(())
     }
 
-    /// Hands a validated command to the node.
-    pub(in crate::service) fn submit(
+    /// Waits for the client's turn, and hands validated commands to the node, which applies them in
+    /// order. Cancel-safe.
+    pub(in crate::service) async fn submit_group(
         &self,
-        options: WriteOptions,
-        command: Command,
-    ) -> Result<Submitted<Pending<Reply>>, ProposeError> {
-        let (proposal, permit) = self.admit(options, command)?;
-        Ok(Submitted { pending: self.node.submit(proposal)?, _permit: permit })
-    }
-
-    /// Hands validated commands to the node, which applies them in order.
-    pub(in crate::service) fn submit_group(
-        &self,
-        options: WriteOptions,
+        mut options: WriteOptions,
         commands: Vec<GroupCommand<Registry>>,
     ) -> Result<Submitted<PendingGroup<Reply>>, ProposeError> {
-        let (proposal, permit) = self.admit(options, commands)?;
-        Ok(Submitted { pending: self.node.submit_group(proposal)?, _permit: permit })
+        let len = u32::try_from(commands.len()).expect("a group is short");
+        let shares = self.admit(&mut options, len).await?;
+        Ok(self.submitted(self.node.submit_group(options.proposal(commands))?, shares))
     }
 
-    /// Charges a proposal to the shares of its client.
-    fn admit<C>(
-        &self,
-        options: WriteOptions,
-        command: C,
-    ) -> Result<(Proposal<C>, Permit), ProposeError> {
-        if let ClientId::Principal(name) = &options.client
-            && self.apply_time.is_over_share(name)
-        {
-            return Err(ProposeError::Overloaded);
-        }
-        // The minimum charge makes this one quota also cover the node's limit on the count.
-        let capacity = self.shares.pending_proposals.capacity();
-        let charge = options.bytes.clamp(capacity / MAX_PENDING_PROPOSALS, capacity);
-        let permit = self
-            .shares
-            .pending_proposals
-            .acquire(options.client, charge)
-            .ok_or(ProposeError::Overloaded)?;
+    fn submitted<P>(&self, pending: P, shares: (Slot, Permit)) -> Submitted<P> {
+        Submitted { pending, node: self.node.clone(), shares: Some(shares) }
+    }
 
-        let mut proposal = Proposal::new(command);
-        proposal.request_id = options.request_id;
-        proposal.age = options.age;
-        proposal.principal = options.principal;
-        proposal.actor = options.actor;
-        proposal.timeout = options.timeout;
-        // The spans of a traced proposal are built from its steps.
-        proposal.explain = options.explain || options.trace.is_some();
-        if let Some(trace) = options.trace {
-            proposal.trace = Some(trace.traceparent);
-            proposal.baggage = trace.baggage;
-        }
-        Ok((proposal, permit))
+    /// Charges a proposal to the shares of its client, and waits until it may enter the log.
+    async fn admit(
+        &self,
+        options: &mut WriteOptions,
+        commands: u32,
+    ) -> Result<(Slot, Permit), ProposeError> {
+        let WriteOptions { client, principal, bytes, .. } = &*options;
+        // The minimum charge makes this one quota also cover the node's limit on the count.
+        let quota = &self.shares.pending_proposals;
+        let charge = (*bytes).clamp(quota.capacity() / MAX_PENDING_PROPOSALS, quota.capacity());
+        let permit = quota.acquire(client.clone(), charge).ok_or(ProposeError::Overloaded)?;
+
+        let arrived = Instant::now();
+        let max_wait =
+            options.timeout.map_or(MAX_ADMISSION_DELAY, |it| MAX_ADMISSION_DELAY.min(it / 2));
+        let admit =
+            self.admission.admit(client.clone(), *principal, Load { commands, bytes: *bytes });
+        let slot = tokio::time::timeout(max_wait, admit).await.map_err(|_| {
+            match self.node.inspect(|status| status.leader) {
+                Some(_) => ProposeError::Overloaded,
+                None => ProposeError::NoLeader { leader: None },
+            }
+        })?;
+        options.note_delay(arrived.elapsed());
+        Ok((slot, permit))
     }
 
     /// Separates rejections from other replies and from errors.
@@ -309,10 +352,11 @@ pub(in crate::service) fn validate(command: &Command) -> Result<Option<Rejection
 
 #[cfg(test)]
 mod tests {
-    use quorate::ProposeError;
-    use quorate_machine::{Command, Format};
+    use futures_util::FutureExt;
+    use futures_util::future::join_all;
 
-    use crate::tests::support::Cluster;
+    use super::*;
+    use crate::tests::support::{Cluster, until};
 
     #[tokio::test]
     async fn failed_proposals_are_counted_by_outcome() {
@@ -332,40 +376,36 @@ mod tests {
     #[tokio::test]
     async fn one_principal_gets_half_of_the_pending_proposals() {
         let cluster = Cluster::one().await;
-        let submit = |name: &str| {
+        let propose = |name: &str| {
             let mut options = cluster.context_of(name).write_options().unwrap();
             options.bytes = 1 << 20;
-            let command =
-                Command::Create { machine: "lifecycle".into(), id: name.into(), context: None };
-            cluster.service().submit(options, command)
+            cluster.service().propose_and_wait(options, Command::Compact)
         };
-        let _pending: Vec<_> = (0..32).map(|_| submit("ann").unwrap()).collect();
-        assert!(matches!(submit("ann"), Err(ProposeError::Overloaded)));
-        submit("bob").unwrap().pending.await.unwrap();
+        let results =
+            join_all([["ann"; 33].as_slice(), &["bob"]].concat().into_iter().map(propose)).await;
+        let errors = Vec::from_iter(results.into_iter().map(Result::err));
+        assert_eq!(errors.iter().flatten().collect::<Vec<_>>(), [&ProposeError::Overloaded]);
+        assert_eq!(errors.last(), Some(&None));
     }
 
+    /// Otherwise a client could fill the log by disconnecting.
     #[tokio::test]
-    async fn a_principal_whose_expensive_commands_delay_another_is_refused() {
+    async fn an_abandoned_proposal_fills_its_clients_window_until_it_is_applied() {
         let cluster = Cluster::one().await;
-        let submit = |name: &str, command: &Command| {
+        let options = |name: &str| {
             let options = cluster.context_of(name).write_options().unwrap();
-            cluster.service().submit(options, command.clone())
+            WriteOptions { bytes: 1 << 20, timeout: Some(Duration::from_millis(20)), ..options }
         };
-        let states: String = (0..1_000).map(|state| format!("[states.s{state}]\n")).collect();
-        let source = format!("format = 1\nmachine = 'm'\nversion = 1\ninitial = 's0'\n{states}");
-        let definition = quorate_machine::parse(&source, Format::Toml).definition.unwrap();
-        let expensive = Command::force_define(&definition);
-        let cheap = Command::Drop { machine: "none".into(), force: true };
+        let (unblock, blocked) = std::sync::mpsc::channel::<()>();
+        let mut blocker = Box::pin(cluster.node().read_stale(move |_| blocked.recv()));
+        assert!((&mut blocker).now_or_never().is_none());
+        let group = || vec![GroupCommand::new(&Command::Compact, None).unwrap()];
+        drop(cluster.service().submit_group(options("ann"), group()).await.unwrap());
 
-        // How many commands it takes depends on the host.
-        for burst in (4..12).map(|exponent| 1 << exponent) {
-            let pending: Result<Vec<_>, _> =
-                (0..burst).map(|_| submit("ann", &expensive)).collect();
-            submit("bob", &cheap).unwrap().pending.await.unwrap();
-            if let Err(error) = pending {
-                return assert_eq!(error, ProposeError::Overloaded);
-            }
-        }
-        panic!("ann was never refused");
+        let refused = cluster.service().submit_group(options("ann"), group()).await;
+        assert_eq!(refused.err(), Some(ProposeError::Overloaded));
+        assert!(cluster.service().submit_group(options("bob"), group()).await.is_ok());
+        drop(unblock);
+        until(async || cluster.service().submit_group(options("ann"), group()).await.is_ok()).await;
     }
 }

@@ -18,11 +18,13 @@ mod workers;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quick_cache::sync::Cache;
 use quorate_api::outcome::{Rejection, RejectionCode};
 use quorate_api::problem::ProblemCode;
-use quorate_api::task::TaskResponse;
+use quorate_api::task::{LeasedTask, TaskResponse};
 use quorate_machine::task::{Operation, TaskCommand, TaskReply};
 use quorate_machine::{Command, Reply};
+use serde_json::value::RawValue;
 
 pub(crate) use self::observer::TaskObserver;
 pub(crate) use self::poll::completion;
@@ -31,11 +33,19 @@ use super::request::context::{MAX_TIMEOUT, parse_duration};
 use super::{RequestContext, Service};
 use crate::error::{ApiError, Result};
 
+const MAX_REMEMBERED_MACHINES: usize = 1_024;
+
+/// The input of a task, which stays encoded on its way to the worker.
+pub(crate) type EncodedInput = Box<RawValue>;
+type EncodedTask = LeasedTask<EncodedInput>;
+
 /// What one node knows about tasks outside the log.
 pub(crate) struct Tasks {
     observer: Arc<TaskObserver>,
     waiters: waiters::Waiters,
     workers: workers::Workers,
+    /// For each machine, the average size of the tasks in the last response that had any, in bytes.
+    task_bytes: Cache<String, usize>,
 }
 
 impl Tasks {
@@ -44,6 +54,7 @@ impl Tasks {
             observer,
             waiters: waiters::Waiters::default(),
             workers: workers::Workers::default(),
+            task_bytes: Cache::new(MAX_REMEMBERED_MACHINES),
         }
     }
 }

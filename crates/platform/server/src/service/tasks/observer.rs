@@ -6,40 +6,31 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate::{Context, RequestId};
-use quorate_api::task::LeasedTask;
 use quorate_machine::task::TaskReply;
 use quorate_machine::{Registry, Reply, StateObserver, View};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
-use crate::service::streams::StreamWaiters;
+use super::EncodedTask;
 
 #[derive(Default)]
 pub(crate) struct TaskObserver {
-    /// Tells [`dispatch`](super::dispatch) that the state or the waiters have changed.
-    pub(super) changed: Notify,
-    /// Like `changed`, for a write that is not from a worker.
-    pub(super) written: Notify,
     /// An id has several subscribers if a retry arrives before its first attempt has ended.
     polls: Mutex<HashMap<RequestId, Vec<Subscriber>>>,
-    /// The number of purges, for the readers of the feed. A registry has only one observer.
-    pub(in crate::service) purges: Arc<AtomicU64>,
-    pub(in crate::service) stream_waiters: Arc<StreamWaiters>,
 }
 
 struct Subscriber {
     machine: String,
-    tasks: oneshot::Sender<Vec<LeasedTask>>,
+    tasks: oneshot::Sender<Vec<EncodedTask>>,
 }
 
 /// A poll's interest in the entry with its request id, whichever node proposes it.
 pub(super) struct Handoff<'a> {
     observer: &'a TaskObserver,
     request_id: RequestId,
-    tasks: oneshot::Receiver<Vec<LeasedTask>>,
+    tasks: oneshot::Receiver<Vec<EncodedTask>>,
 }
 
 impl TaskObserver {
@@ -64,9 +55,6 @@ impl TaskObserver {
 
 impl StateObserver for TaskObserver {
     fn applied(&self, view: &View, context: &Context, reply: &Reply) {
-        let signal = if matches!(reply, Reply::Task(_)) { &self.changed } else { &self.written };
-        signal.notify_one();
-        self.purges.store(view.purge_count(), Ordering::Release);
         let Reply::Task(TaskReply::Polled { leases, .. }) = reply else { return };
         let subscribers = context.request_id.as_ref().and_then(|id| self.polls().remove(id));
         // Only one subscriber gets the tasks, so that retries cannot multiply the work on this
@@ -74,23 +62,11 @@ impl StateObserver for TaskObserver {
         let Some(Subscriber { machine, tasks }) = subscribers.unwrap_or_default().pop() else {
             return;
         };
-        let read = || view.leased_tasks(&machine, leases, context.timestamp_ms);
+        let read = || view.leased_tasks_as(&machine, leases, context.timestamp_ms);
         // This is a query, not part of the command, so even a panic must fail only its request.
         if let Ok(Ok(leased)) = catch_unwind(AssertUnwindSafe(read)) {
             let _ = tasks.send(leased);
         }
-    }
-
-    fn stream_changed(&self, machine: &str, id: &str) {
-        self.stream_waiters.wake(machine, id);
-    }
-
-    fn replaced(&self) {
-        self.stream_waiters.wake_all();
-    }
-
-    fn changed(&self) {
-        self.changed.notify_one();
     }
 }
 
@@ -105,7 +81,7 @@ impl Handoff<'_> {
     }
 
     /// The tasks as of the timestamp of their entry, if this node has just applied it.
-    pub(super) fn into_tasks(mut self) -> Option<Vec<LeasedTask>> {
+    pub(super) fn into_tasks(mut self) -> Option<Vec<EncodedTask>> {
         self.tasks.try_recv().ok()
     }
 }

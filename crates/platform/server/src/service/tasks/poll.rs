@@ -12,8 +12,8 @@ use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::WasApplied;
 use quorate_api::strict::{check_json, json_error_message};
 use quorate_api::task::{
-    Lease, LeasedTask, Poll, Polled, Report, ReportResult, ReportStatus, ReportTasks, Reported,
-    TaskError, TaskResponse, error_code,
+    Lease, MAX_PROGRESS_BYTES, Poll, Polled, Report, ReportResult, ReportStatus, ReportTasks,
+    Reported, TaskError, TaskResponse, error_code,
 };
 use quorate_machine::Command;
 use quorate_machine::task::{LeaseRequest, Operation, TaskCommand, TaskReply};
@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::observer::Handoff;
 use super::waiters::{QueuedPoll, Want};
-use super::{Failure, parse_wait, respond, task_command};
+use super::{EncodedInput, EncodedTask, Failure, parse_wait, respond, task_command};
 use crate::error::{ApiError, Result};
 use crate::query;
 use crate::service::request::write::validate;
@@ -31,6 +31,10 @@ use crate::service::{RequestContext, Service};
 /// A lease starts at some point during its proposal, so all of that time is deducted from it. After
 /// a slower proposal, as during an election, that would cut it short, and the leader is asked.
 const MAX_HANDOFF_AGE_MS: u64 = 100;
+/// A poll starts no further task once their inputs have this size (`docs/reference/limits.md`).
+const MAX_INPUT_BYTES: usize = 4 << 20;
+/// The estimated size of a task in a response, without its input and progress.
+const TASK_BYTES: usize = 512;
 /// The parser reads 127 levels, and in a request body an output starts at the fourth.
 const MAX_JSON_DEPTH: usize = 124;
 /// Workers send unprocessed reports again at once, so an answer without any progress is delayed.
@@ -57,7 +61,7 @@ impl Service {
         machine: &str,
         poll: Poll,
         wait: Option<&str>,
-    ) -> Result<TaskResponse<Polled>> {
+    ) -> Result<TaskResponse<Polled<EncodedInput>>> {
         self.authorize_machine(context, Role::Worker, machine)?;
         let wait = parse_wait(wait)?;
         respond(self.poll(context, machine, poll, wait).await)
@@ -81,7 +85,7 @@ impl Service {
         machine: &str,
         mut poll: Poll,
         wait: Duration,
-    ) -> Result<Polled, Failure> {
+    ) -> Result<Polled<EncodedInput>, Failure> {
         let has_reports = !poll.reports.is_empty();
         // It waits like a poll for one task, so that a task does not wake all such polls at once.
         let only_waits = !has_reports && poll.max.take_if(|max| *max == 0).is_some();
@@ -114,6 +118,13 @@ impl Service {
             return Ok(Polled { ready: true, unknown_tasks, ..Polled::default() });
         }
 
+        // A worker that has no memory left for the response must not lease anything.
+        let mut memory = context.connection.reserve();
+        let task_bytes = self.tasks.task_bytes.get(machine).unwrap_or(TASK_BYTES);
+        if !memory.grow(task_bytes.saturating_mul(request.max as usize).min(MAX_INPUT_BYTES)) {
+            return Err(ApiError::out_of_memory().into());
+        }
+
         // The proposal is never interrupted, so that the worker learns what it has leased.
         let proposed_at = Instant::now();
         let Granted { results, leases } = self.propose_poll(context, command).await?;
@@ -129,6 +140,13 @@ impl Service {
                 .await
                 .map_err(|error| error.with_applied(WasApplied::Unknown))?,
         };
+        let bytes: usize = tasks.iter().map(response_bytes).sum();
+        if let Some(average) = bytes.checked_div(tasks.len()) {
+            self.tasks.task_bytes.insert(machine.to_owned(), average);
+        }
+        if !memory.grow_to(bytes) {
+            return Err(ApiError::out_of_memory().with_applied(WasApplied::Unknown).into());
+        }
         Ok(Polled { tasks, ready: false, unknown_tasks, results })
     }
 
@@ -236,15 +254,19 @@ impl Service {
         context: &RequestContext,
         machine: &str,
         leases: Vec<Lease>,
-    ) -> Result<Vec<LeasedTask>> {
+    ) -> Result<Vec<EncodedTask>> {
         let read = self.read(context, |registry, now_ms| Ok((registry.view(), now_ms)));
         let (view, now_ms) = read.await?.value;
         let read_at = Instant::now();
         let machine = machine.to_owned();
         let permit = self.shares.lookups.acquire(context.client.clone()).await;
-        let tasks = query::run(permit, move || view.leased_tasks(&machine, &leases, now_ms));
+        let tasks = query::run(permit, move || view.leased_tasks_as(&machine, &leases, now_ms));
         Ok(deduct(tasks.await?, elapsed_ms(read_at)))
     }
+}
+
+fn response_bytes(task: &EncodedTask) -> usize {
+    TASK_BYTES + task.input.get().len() + task.progress.as_ref().map_or(0, |_| MAX_PROGRESS_BYTES)
 }
 
 fn count_reports(command: &Command) -> usize {
@@ -301,7 +323,7 @@ fn elapsed_ms(since: Instant) -> u64 {
 
 /// Updates the leases of tasks that were read at most `age_ms` ago. The timeouts stay, because a
 /// worker must not interrupt a handler before the cluster counts that as a timeout.
-fn deduct(mut tasks: Vec<LeasedTask>, age_ms: u64) -> Vec<LeasedTask> {
+fn deduct(mut tasks: Vec<EncodedTask>, age_ms: u64) -> Vec<EncodedTask> {
     for task in &mut tasks {
         task.expires_in_ms = task.expires_in_ms.saturating_sub(age_ms);
     }

@@ -1,7 +1,7 @@
 //! The requests that wait for a task or a cancellation, and the dispatcher that wakes them.
 //!
 //! Whatever lets a task start is a log entry, even the end of a delay or of a rate's window. Such
-//! entries move the [`TaskChanges`] of their machine, and only then are its waiters looked at.
+//! entries signal a topic of their machine, and only then are its waiters looked at.
 //!
 //! Polls are woken in the order of their arrival, and only as many as there are tasks for. A woken
 //! poll *claims* its `max` until it ends. If its client has gone instead, the next poll is woken.
@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use foldhash::HashSet;
 use quorate_api::task::{Lease, MAX_POLL_TASKS};
-use quorate_machine::task::{LeaseRequest, TaskChanges, Turn};
-use quorate_machine::{QueryError, Registry, View};
+use quorate_machine::task::{LeaseRequest, Turn};
+use quorate_machine::{QueryError, Topic, View};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -23,10 +24,10 @@ use super::Tasks;
 use crate::error::{ApiError, Result};
 use crate::query;
 use crate::service::Service;
+use crate::signals::Subscription;
 
-/// After each round the dispatcher pauses for as long as the round took, within these bounds. So it
-/// reacts at once to a change on an idle node, and takes little from a busy one.
-const MIN_PAUSE: Duration = Duration::from_millis(5);
+/// After each round the dispatcher pauses for as long as the round took, up to this. So it reacts
+/// promptly to a change on an idle node, and takes little from a busy one.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 /// A poll whose key is not next yields for a random time up to this. An idle follower learns of a
 /// free place with the next heartbeat, so the waiters of the leader would otherwise get them all.
@@ -41,7 +42,11 @@ pub(super) enum Want {
 }
 
 #[derive(Default)]
-pub(super) struct Waiters(Mutex<Lines>);
+pub(super) struct Waiters {
+    lines: Mutex<Lines>,
+    /// Tells the dispatcher that a waiter has joined or left.
+    changed: Notify,
+}
 
 #[derive(Default)]
 struct Lines {
@@ -52,10 +57,11 @@ struct Lines {
 
 struct Waiter {
     want: Arc<Want>,
+    topic: Topic,
     /// `None` once it has been woken.
     wake: Option<oneshot::Sender<Result<Duration>>>,
-    /// The value of [`Want::version`] at which there was nothing for it.
-    empty_at: Option<u64>,
+    /// Whether the last round has found nothing for it.
+    is_parked: bool,
 }
 
 /// A request's place among the waiters. Dropping it ends the wait and the claim.
@@ -78,8 +84,8 @@ struct Round {
 /// What a round has found for one waiter.
 enum Verdict {
     Wake,
-    /// There is nothing for it at this [`Want::version`].
-    Empty(u64),
+    /// There is nothing for it until its topic changes.
+    Empty,
     /// There are tasks for it, but earlier polls are about to lease them.
     Claimed,
 }
@@ -90,11 +96,11 @@ enum Verdict {
 type Supply = HashMap<(Vec<String>, Option<String>, bool), u32>;
 
 impl Want {
-    /// The counter that moves whenever the answer to this want may have changed.
-    fn version(&self, changes: &TaskChanges) -> u64 {
+    /// The topic that changes whenever the answer to this want may.
+    fn topic(&self, machine: &str) -> Topic {
         match self {
-            Want::Tasks(_) => changes.queues,
-            Want::Cancellations { .. } => changes.cancellations,
+            Want::Tasks(_) => Topic::tasks(machine),
+            Want::Cancellations { .. } => Topic::cancellations(machine),
         }
     }
 }
@@ -103,12 +109,13 @@ impl Tasks {
     /// Adds a waiter. The next round looks at it, so it misses nothing that happened before.
     pub(super) fn join(&self, machine: &str, want: Want) -> QueuedPoll<'_> {
         let (wake, woken) = oneshot::channel();
-        let waiter = Waiter { want: Arc::new(want), wake: Some(wake), empty_at: None };
+        let topic = want.topic(machine);
+        let waiter = Waiter { want: Arc::new(want), topic, wake: Some(wake), is_parked: false };
         let mut lines = self.waiters.lock();
         let ticket = lines.next_ticket;
         lines.next_ticket += 1;
         lines.by_machine.entry(machine.to_owned()).or_default().insert(ticket, waiter);
-        self.observer.changed.notify_one();
+        self.waiters.changed.notify_one();
         QueuedPoll { tasks: self, machine: machine.to_owned(), ticket, woken }
     }
 
@@ -117,7 +124,7 @@ impl Tasks {
     pub(crate) fn parked(&self) -> usize {
         let lines = self.waiters.lock();
         let waiters = lines.by_machine.values().flat_map(BTreeMap::values);
-        waiters.filter(|waiter| waiter.wake.is_some() && waiter.empty_at.is_some()).count()
+        waiters.filter(|waiter| waiter.wake.is_some() && waiter.is_parked).count()
     }
 }
 
@@ -138,27 +145,42 @@ impl Drop for QueuedPoll<'_> {
                 lines.by_machine.remove(&self.machine);
             }
         }
-        self.tasks.observer.changed.notify_one();
+        self.tasks.waiters.changed.notify_one();
     }
 }
 
 impl Waiters {
     fn lock(&self) -> MutexGuard<'_, Lines> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns `None` if nothing has changed for any waiter of `machine`.
-    fn begin_round(&self, machine: String, changes: &TaskChanges) -> Option<Round> {
-        let mut due = BTreeMap::new();
-        let mut woken = Vec::new();
-        for (ticket, waiter) in self.lock().by_machine.get(&machine)? {
-            if waiter.wake.is_none() {
-                woken.push(Arc::clone(&waiter.want));
-            } else if waiter.empty_at != Some(waiter.want.version(changes)) {
-                due.insert(*ticket, Arc::clone(&waiter.want));
+    /// Subscribes to the topics of all waiters, and returns a round for each machine with a waiter
+    /// that is not parked, or whose topic is among those that have `changed`.
+    fn begin_rounds(
+        &self,
+        subscription: &mut Subscription,
+        changed: &HashSet<Topic>,
+    ) -> Vec<Round> {
+        let mut lines = self.lock();
+        let waiters = lines.by_machine.values().flat_map(BTreeMap::values);
+        subscription.set_topics(waiters.map(|waiter| waiter.topic));
+        let mut rounds = Vec::new();
+        for (machine, line) in &mut lines.by_machine {
+            let mut due = BTreeMap::new();
+            let mut woken = Vec::new();
+            for (ticket, waiter) in line {
+                waiter.is_parked &= !changed.contains(&waiter.topic);
+                if waiter.wake.is_none() {
+                    woken.push(Arc::clone(&waiter.want));
+                } else if !waiter.is_parked {
+                    due.insert(*ticket, Arc::clone(&waiter.want));
+                }
+            }
+            if !due.is_empty() {
+                rounds.push(Round { machine: machine.clone(), due, woken });
             }
         }
-        (!due.is_empty()).then_some(Round { machine, due, woken })
+        rounds
     }
 
     fn settle(
@@ -172,8 +194,8 @@ impl Waiters {
         let waiter = lines.by_machine.get_mut(machine).and_then(|line| line.get_mut(&ticket));
         let Some(waiter) = waiter else { return };
         match verdict {
-            Ok(Verdict::Empty(version)) => waiter.empty_at = Some(version),
-            Ok(Verdict::Claimed) => waiter.empty_at = None,
+            Ok(Verdict::Empty) => waiter.is_parked = true,
+            Ok(Verdict::Claimed) => {}
             Ok(Verdict::Wake) | Err(_) => {
                 if let Some(wake) = waiter.wake.take() {
                     let _ = wake.send(verdict.map(|_| pause).map_err(ApiError::from));
@@ -210,13 +232,12 @@ impl Round {
     }
 
     fn judge(&self, view: &View, want: &Want, supply: &mut Supply) -> Result<Verdict, QueryError> {
-        let empty = Verdict::Empty(want.version(&view.task_changes(&self.machine)));
         let request = match want {
             Want::Tasks(request) => request,
             Want::Cancellations { worker, known } => {
                 let leases = view.cancelled_leases(&self.machine, worker)?;
                 let has_news = leases.iter().any(|lease| !known.contains(lease));
-                return Ok(if has_news { Verdict::Wake } else { empty });
+                return Ok(if has_news { Verdict::Wake } else { Verdict::Empty });
             }
         };
         let has_suspect = view.has_suspect_for(&self.machine, &request.worker)?;
@@ -232,7 +253,7 @@ impl Round {
         };
         let for_key = startable(&request.key)?;
         if for_key == 0 {
-            return Ok(empty);
+            return Ok(Verdict::Empty);
         }
         // Polls for different keys want different tasks, but still share the limits of the queue.
         let is_left = for_key > self.claimed(request, request.key.as_deref())
@@ -256,53 +277,27 @@ impl Round {
     }
 }
 
-/// Wakes the waiters. Leaves the node alone while there are none, or while nothing is applied.
+/// Wakes the waiters. Leaves the node alone while nothing changes for any of them.
 pub(in crate::service) async fn dispatch(service: Service) {
-    // A worker's report seldom leaves a task for others, because the same request takes the next one.
-    // A caller's write often does, so it has its own pause, and does not wait for that after a report.
-    let observer = &service.tasks.observer;
-    let one_at_a_time = tokio::sync::Mutex::new(());
-    tokio::join!(
-        dispatch_after(&observer.changed, &service, &one_at_a_time),
-        dispatch_after(&observer.written, &service, &one_at_a_time),
-    );
-}
-
-async fn dispatch_after(changed: &Notify, service: &Service, turn: &tokio::sync::Mutex<()>) {
+    let waiters = &service.tasks.waiters;
+    let mut subscription = service.signals.subscribe([]);
     loop {
-        changed.notified().await;
-        let started = Instant::now();
-        let result = {
-            let _turn = turn.lock().await;
-            run_rounds(service).await
+        let changes = tokio::select! {
+            changes = subscription.changed() => changes,
+            () = waiters.changed.notified() => subscription.take(),
         };
-        if result.is_ok() {
-            sleep(started.elapsed().clamp(MIN_PAUSE, MAX_PAUSE)).await;
-        } else {
+        let started = Instant::now();
+        let rounds = waiters.begin_rounds(&mut subscription, &changes.topics);
+        if !rounds.is_empty() && run_rounds(&service, rounds).await.is_err() {
             // If the node stays unreadable, the interrupts of the requests end them.
-            changed.notify_one();
+            waiters.changed.notify_one();
             sleep(MAX_PAUSE).await;
         }
+        sleep(started.elapsed().min(MAX_PAUSE)).await;
     }
 }
 
-async fn run_rounds(service: &Service) -> Result<()> {
-    let waiters = &service.tasks.waiters;
-    let machines: Vec<String> = waiters.lock().by_machine.keys().cloned().collect();
-    if machines.is_empty() {
-        return Ok(());
-    }
-    // While a view exists, apply copies what it changes. So this first read does without one.
-    let read = move |registry: &Registry| {
-        Vec::from_iter(machines.into_iter().map(|name| (registry.task_changes(&name), name)))
-    };
-    let mut rounds = Vec::new();
-    for (changes, machine) in service.node.read_stale(read).await?.value {
-        rounds.extend(waiters.begin_round(machine, &changes));
-    }
-    if rounds.is_empty() {
-        return Ok(());
-    }
+async fn run_rounds(service: &Service, rounds: Vec<Round>) -> Result<()> {
     // The view must be newer than the claims. Otherwise it could still show the task of a poll
     // that has just ended, and another one would be woken for nothing.
     let view = query::local_view(&service.node).await?;

@@ -1,7 +1,5 @@
 //! What one caller waits for, and whether an event or the present state ends that wait.
 
-use std::sync::Arc;
-
 use quorate_api::feed::{EventFilter, LogPosition, Position, Start};
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::instance::Instance;
@@ -9,12 +7,12 @@ use quorate_api::problem::ProblemCode;
 use quorate_api::token::Etag;
 use quorate_api::wait::{Arrival, InstanceWait, Processed, WaitOutcome};
 use quorate_machine::{
-    Definition, FeedEvent, FinalOutcome, QueryError, StateId, View, is_within_path,
+    Definition, FeedEvent, FinalOutcome, QueryError, StateId, Topic, View, is_within_path,
 };
 use tokio::time::Instant;
 
 use crate::error::{ApiError, Result};
-use crate::feed::{self, InstanceKey};
+use crate::feed;
 
 const MAX_STATES: usize = 64;
 /// The maximum number of events that are read from a history.
@@ -55,7 +53,6 @@ pub(super) enum Finding {
 pub(super) struct Pending {
     /// Where it has caught up to.
     pub(super) position: Position,
-    pub(super) definition: Arc<Definition>,
     /// Whether an incident of another instance can end it.
     pub(super) follows_descendants: bool,
 }
@@ -79,8 +76,8 @@ impl Goal {
         Ok((Goal { machine, id, states, incidents_from, deferred }, since))
     }
 
-    pub(super) fn instance(&self) -> InstanceKey {
-        (self.machine.as_str().into(), self.id.as_str().into())
+    pub(super) fn topic(&self) -> Topic {
+        Topic::instance(&self.machine, &self.id)
     }
 
     fn filter(&self) -> EventFilter {
@@ -168,10 +165,14 @@ impl Goal {
 
     fn find_end(&self, view: &View, events: &[FeedEvent]) -> Result<Option<Finding>, QueryError> {
         for event in events {
-            let record = event.record();
+            let header = event.record_without_context();
             // If the whole machine is gone, the deletion of the instance follows.
-            let definition = view.definition(&self.machine, Some(record.version)).ok();
+            let definition = view.definition(&self.machine, Some(header.version)).ok();
             let definition = definition.as_deref();
+            if self.after_change(definition, event.position, header, None).is_none() {
+                continue;
+            }
+            let record = event.record();
             let result = match definition.zip(final_state(definition, &record.kind)) {
                 Some((definition, end)) => {
                     view.final_outcome(definition, end, &self.id, &record)?
@@ -207,7 +208,6 @@ impl Goal {
         let can_have_children = invocations.iter().any(|it| it.machine.is_some())
             || !definition.reached_machines().is_empty();
         Ok(Finding::Pending(Pending {
-            definition,
             position: view.feed_end().ok_or(QueryError::UnknownPosition)?,
             follows_descendants: can_have_children && self.incidents_from.is_some(),
         }))
@@ -237,19 +237,8 @@ impl Goal {
         }
     }
 
-    /// Whether this event is not enough to decide on the wait. After it, the instance may have an
-    /// incident, another definition, or a result to evaluate.
-    pub(super) fn needs_recheck(&self, definition: &Definition, kind: &HistoryKind) -> bool {
-        // The rejection of a deferred event shows in the feed only as an incident.
-        let heeds_incidents = self.incidents_from.is_some() || self.deferred.is_some();
-        matches!(kind, HistoryKind::Migrated { .. })
-            || matches!(kind, HistoryKind::Incident { .. }) && heeds_incidents
-            || final_state(Some(definition), kind)
-                .is_some_and(|state| definition.node(state).result.is_some())
-    }
-
     /// `definition` is that of the instance after the change, and `result` that of its final state.
-    pub(super) fn after_change(
+    fn after_change(
         &self,
         definition: Option<&Definition>,
         position: Position,

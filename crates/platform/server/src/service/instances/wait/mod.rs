@@ -1,43 +1,38 @@
 //! Waiting until instances reach a state. A request has one wait or many.
 //!
-//! A request first subscribes to the events of its instances. Then each wait *catches up*: it looks at
-//! the changes that the caller may have missed, and at the instance. From then on it is *live*, and
-//! follows the events. So it also sees a state that the instance leaves, or is deleted in, a moment
-//! later.
+//! A request first subscribes to its instances. Then each wait *catches up*: it looks at the changes
+//! that the caller may have missed, and at the instance. From then on it is *live*, and catches up
+//! again after each event of its instance. So it also sees a state that the instance leaves, or is
+//! deleted in, a moment later.
 //!
-//! Whenever events are not enough, a wait catches up again. An incident ends a wait only while it
-//! exists, so that happens after an event about one. Events do not name ancestors, so for an instance
-//! that can have children it happens after an incident of any instance.
+//! An incident of a child ends a wait too. Events do not name ancestors, so a wait for an instance
+//! that can have children catches up after an incident of any instance.
 
 mod goal;
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use quorate_api::access::Role;
 use quorate_api::feed::{Position, Start};
 use quorate_api::problem::ProblemCode;
 use quorate_api::wait::{InstanceWait, MAX_WAITS, WaitOutcome};
-use quorate_machine::{FeedEvent, QueryError, View};
-use tokio::sync::watch;
+use quorate_machine::{QueryError, Topic, View};
 use tokio::time::{Instant, sleep_until};
 use tracing::Span;
 
 use self::goal::{Finding, Goal, Pending, Since};
 use crate::error::{ApiError, Result};
-use crate::feed::{InstanceKey, LiveEvents};
 use crate::net::connection::Reservation;
-
 use crate::service::request::context::{MAX_TIMEOUT, parse_duration};
 use crate::service::request::read::{ResponseSize, check_len};
 use crate::service::{Consistency, Interrupt, RequestContext, Service, incidents};
+use crate::signals::{Changes, Subscription};
 use crate::telemetry::record_status;
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(30);
 /// The least time between two reads that the incidents of other instances cause for one wait.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often idle waits move their position on. If they have to catch up, the feed must still have it.
-const ADVANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long waits may catch up before the live ones, and other requests, get their turn.
 const CATCH_UP_SLICE: Duration = Duration::from_millis(10);
 /// The estimated memory of a wait, without its names.
@@ -76,11 +71,12 @@ pub(crate) struct WaitSet {
     /// The waits that have to catch up. They take turns.
     behind: VecDeque<(Wait, Since)>,
     /// No list is empty.
-    live: HashMap<InstanceKey, Vec<LiveWait>>,
-    events: Option<LiveEvents>,
-    /// The live waits have been shown all their events up to here.
+    live: HashMap<Topic, Vec<LiveWait>>,
+    instances: Subscription,
+    /// The live waits have no event up to here that they have not looked at.
     shown: Option<Position>,
-    any_incident: watch::Receiver<()>,
+    any_incident: Subscription,
+    has_begun: bool,
     recheck_at: Instant,
     has_sent_position: bool,
     unsent: Vec<WaitProgress>,
@@ -149,12 +145,13 @@ impl Service {
             context,
             deadline: Instant::now() + duration.unwrap_or(DEFAULT_WAIT).min(MAX_TIMEOUT),
             may_overrun: false,
+            // Subscribing before the first read leaves no gap in which an event could go unnoticed.
+            instances: self.signals.subscribe(behind.iter().map(|(wait, _)| wait.goal.topic())),
+            any_incident: self.signals.subscribe([Topic::INCIDENTS]),
             behind,
             live: HashMap::new(),
-            events: None,
             shown: None,
-            // Subscribing before the first read leaves no gap in which an incident could go unnoticed.
-            any_incident: self.feed.subscribe_to_incidents(),
+            has_begun: false,
             recheck_at: Instant::now(),
             has_sent_position: false,
             unsent,
@@ -195,12 +192,8 @@ impl WaitSet {
     /// Gives the waits that are behind one slice of time.
     async fn catch_up(&mut self) -> Result<()> {
         // The first slice always searches, so that even the shortest request makes progress.
-        let may_search = self.events.is_none() || self.has_time_to_catch_up();
-        if self.events.is_none() {
-            let instances: HashSet<_> =
-                self.behind.iter().map(|(it, _)| it.goal.instance()).collect();
-            self.events = Some(self.service.feed.follow(Vec::from_iter(instances)).await);
-        }
+        let may_search =
+            !std::mem::replace(&mut self.has_begun, true) || self.has_time_to_catch_up();
         let mut behind = std::mem::take(&mut self.behind);
         let examine = move |view: &View| Ok((examine_some(view, &mut behind, may_search), behind));
         let (findings, behind) = self.service.look_up(&self.context, examine).await?.value;
@@ -211,7 +204,7 @@ impl WaitSet {
         for (wait, finding) in findings {
             match finding {
                 Ok(Finding::Pending(pending)) => {
-                    let waits = self.live.entry(wait.goal.instance()).or_default();
+                    let waits = self.live.entry(wait.goal.topic()).or_default();
                     waits.push(LiveWait { wait, pending });
                 }
                 Ok(Finding::Behind(position)) if self.has_time_to_catch_up() => {
@@ -236,69 +229,37 @@ impl WaitSet {
     /// Waits for news for the live waits, unless others have to catch up.
     async fn follow(&mut self) {
         // After the deadline, no wait may fall behind any more, or the request might never end.
-        let Some(events) = self.events.as_mut().filter(|_| Instant::now() < self.deadline) else {
+        if Instant::now() >= self.deadline {
             return;
-        };
+        }
         let other_incident = async {
             sleep_until(self.recheck_at).await;
             self.any_incident.changed().await
         };
-        let wake_at = self.deadline.min(Instant::now() + ADVANCE_INTERVAL);
-        tokio::select! {
+        let has_incident = tokio::select! {
             biased;
-            Ok(()) = other_incident => {
-                self.shown = events.through().or(self.shown);
-                self.recheck_at = Instant::now() + RECHECK_INTERVAL;
-                self.fall_behind(|live| live.pending.follows_descendants);
-            }
-            next = events.next() => match next {
-                Some(next) => self.show(&next),
-                None => {
-                    self.events = None;
-                    self.fall_behind(|_| true);
-                }
-            },
-            () = std::future::ready(()), if !self.behind.is_empty() => {}
-            () = sleep_until(wake_at) => self.shown = events.through().or(self.shown),
+            _ = other_incident => true,
+            changes = self.instances.changed() => return self.note(changes),
+            () = std::future::ready(()), if !self.behind.is_empty() => false,
+            () = sleep_until(self.deadline) => false,
+        };
+        let changes = self.instances.take();
+        self.note(changes);
+        if has_incident {
+            self.recheck_at = Instant::now() + RECHECK_INTERVAL;
+            self.live.retain(|_, waits| {
+                let affected = waits.extract_if(.., |live| live.pending.follows_descendants);
+                self.behind.extend(affected.map(|live| live.into_behind(self.shown)));
+                !waits.is_empty()
+            });
         }
     }
 
-    /// Shows new events to the live waits.
-    fn show(&mut self, events: &[FeedEvent]) {
-        let mut size = ResponseSize::default();
-        for event in events {
-            let instance = (event.machine.clone(), event.id.clone());
-            let record = event.record();
-            let mut rest = Vec::new();
-            for live in self.live.remove(&instance).unwrap_or_default() {
-                let LiveWait { wait, pending: Pending { position, definition, .. } } = &live;
-                if event.position.log <= position.log {
-                    rest.push(live);
-                } else if size.is_full() || wait.goal.needs_recheck(definition, &record.kind) {
-                    self.behind.push_back(live.into_behind(self.shown));
-                } else if let Some(outcome) =
-                    wait.goal.after_change(Some(definition), event.position, record.clone(), None)
-                {
-                    size.add(&outcome);
-                    self.end(wait, Ok(outcome));
-                } else {
-                    rest.push(live);
-                }
-            }
-            if !rest.is_empty() {
-                self.live.insert(instance, rest);
-            }
-            self.shown = Some(event.position);
-        }
-    }
-
-    /// Makes some of the live waits catch up again.
-    fn fall_behind(&mut self, is_affected: impl Fn(&LiveWait) -> bool) {
-        self.live.retain(|_, waits| {
-            let affected = waits.extract_if(.., |live| is_affected(live));
-            self.behind.extend(affected.map(|live| live.into_behind(self.shown)));
-            !waits.is_empty()
-        });
+    /// Makes the live waits catch up whose instances have changed.
+    fn note(&mut self, Changes { topics, after, through }: Changes) {
+        let changed = topics.iter().filter_map(|topic| self.live.remove(topic)).flatten();
+        self.behind.extend(changed.map(|live| live.into_behind(after)));
+        self.shown = through;
     }
 
     fn end(&mut self, wait: &Wait, mut result: Result<WaitOutcome>) {

@@ -15,11 +15,12 @@ async fn a_node_that_serves_is_live_and_ready() {
     let health = cluster.get_until("/readyz?verbose", |status, _| status == 200).await;
     let names: Vec<_> =
         health["checks"].as_array().unwrap().iter().map(|check| &check["name"]).collect();
-    let expected = ["loop", "member", "leader", "applied", "disk", "damage", "shutdown"];
+    let expected =
+        ["loop", "member", "leader", "applied", "disk", "progress", "damage", "shutdown"];
     assert_eq!(names, expected, "{health}");
     let health =
         cluster.get_until("/readyz?verbose&exclude=disk,applied", |status, _| status == 200).await;
-    assert_eq!(health["checks"].as_array().unwrap().len(), 5);
+    assert_eq!(health["checks"].as_array().unwrap().len(), 6);
     cluster.fails(get("/readyz?exclude=nothing"), 400, "invalid_argument").await;
 }
 

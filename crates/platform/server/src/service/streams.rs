@@ -3,8 +3,6 @@
 //! A reader pulls one page after another from the table. Between two pages it holds only a cursor,
 //! so a slow one delays nobody and keeps no data alive.
 
-mod waiters;
-
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -12,17 +10,16 @@ use quorate_api::access::Role;
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::stream::{Append, MAX_PAGE_RECORDS, StreamPage};
-use quorate_machine::{CheckError, Command, QueryError, StreamStart, View};
+use quorate_machine::{CheckError, Command, QueryError, StreamStart, Topic, View};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
-pub(super) use self::waiters::StreamWaiters;
-use self::waiters::Waiter;
 use crate::error::{ApiError, Result};
 use crate::service::feed::HEARTBEAT_INTERVAL;
 use crate::service::request::context::{MAX_TIMEOUT, parse_duration};
 use crate::service::request::read::page_len;
 use crate::service::{Consistency, RequestContext, Service, Subscription};
+use crate::signals;
 
 /// The pages of a subscription are short, because each stays in memory until the client reads it.
 const SUBSCRIPTION_PAGE_LEN: usize = 100;
@@ -56,7 +53,7 @@ struct Reader {
     path: StreamPath,
     start: StreamStart,
     limit: usize,
-    waiter: Waiter,
+    changes: signals::Subscription,
     /// Whether the last page had all records that there were.
     is_caught_up: bool,
 }
@@ -147,7 +144,7 @@ impl Service {
             start: start.parse()?,
             limit: MAX_PAGE_RECORDS,
             // Subscribing before the first read leaves no gap in which a record could go unnoticed.
-            waiter: self.stream_waiters.subscribe(&path.machine, &path.id),
+            changes: self.signals.subscribe([Topic::streams(&path.machine, &path.id)]),
             path,
             is_caught_up: false,
         })
@@ -180,7 +177,7 @@ impl Reader {
         let deadline = Instant::now() + wait;
         loop {
             if self.is_caught_up {
-                let _ = timeout_at(deadline, self.waiter.changed()).await;
+                let _ = timeout_at(deadline, self.changes.changed()).await;
             }
             let page = self.read().await?;
             if has_news(&page) || Instant::now() >= deadline {

@@ -211,6 +211,9 @@ impl Job {
         let is_complete = step.next.is_none();
         self.merge.release_files();
         directory.edit(|version| self.apply(version.trees.entry(self.tree).or_default(), step))?;
+        if is_complete {
+            let _ = directory.resize_reserve();
+        }
         Ok(is_complete)
     }
 

@@ -149,7 +149,7 @@ impl Directory {
             }
             Ok(())
         })?;
-        let _ = self.grow_reserve();
+        let _ = self.resize_reserve();
         Ok(())
     }
 
@@ -296,13 +296,16 @@ impl Directory {
         })
     }
 
-    fn grow_reserve(&self) -> io::Result<()> {
+    /// Gives the reserve the size that suits the store. It shrinks only by more than one doubling,
+    /// so that a store near a boundary does not resize it all the time.
+    pub(super) fn resize_reserve(&self) -> io::Result<()> {
         let disk = self.disk();
         let stored_bytes: u64 = self.latest()?.files().map(|file| file.meta.bytes).sum();
         let bytes =
             (RESERVE_FILES * self.file_bytes(stored_bytes)).min(stored_bytes).next_power_of_two();
         let reserved_bytes = disk.open(RESERVE_FILE).and_then(|file| disk.len(&file)).unwrap_or(0);
-        if reserved_bytes < bytes && disk.available_bytes()? >= 4 * bytes {
+        let may_grow = reserved_bytes < bytes && disk.available_bytes()? >= 4 * bytes;
+        if may_grow || reserved_bytes > 2 * bytes {
             disk.allocate(&disk::recreate(disk, RESERVE_FILE)?, bytes)?;
         }
         Ok(())

@@ -86,3 +86,18 @@ fn the_files_stay_within_about_one_and_a_half_times_the_live_data() {
     }
     println!("the files had at most {worst:.2} times the size of the live data");
 }
+
+#[test]
+fn the_reserve_shrinks_with_the_store() {
+    let disk = SimDisk::new(Rng::new(0));
+    let store = open(&disk, TUNING).unwrap();
+    let key = |number: u32| Slice::fused(b"k", &number.to_be_bytes());
+    let mut entries = (0..1_000).map(|number| (key(number), Some(noise(number, 1_000))));
+    store.commit(&mut entries).unwrap();
+    let reserved_bytes = || disk.contents("reserve").unwrap().len() as u64;
+    assert!(reserved_bytes() >= 4 * TUNING.min_file_bytes);
+
+    store.commit(&mut (5..1_000).map(|number| (key(number), None))).unwrap();
+    settle(&store);
+    assert!(reserved_bytes() <= 2 * table_bytes(&disk), "{} bytes", reserved_bytes());
+}

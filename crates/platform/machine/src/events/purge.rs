@@ -218,13 +218,22 @@ impl EventLog {
         }
     }
 
-    /// Removes a batch of purge records whose retention period has ended.
-    pub(super) fn forget_purges(&mut self, storage: &mut Storage) {
+    /// Removes a batch of purge records whose retention period has ended. A record stays for another
+    /// day if its machine `has_backlog`, because that work needs the record to erase what is left.
+    pub(crate) fn forget_purges(
+        &mut self,
+        storage: &mut Storage,
+        has_backlog: impl Fn(&str) -> bool,
+    ) {
         for _ in 0..storage.limits.max_instances_per_timer_step {
             if self.purges.forget_at_ms.is_none_or(|time_ms| time_ms > self.now_ms) {
                 return;
             }
             let Purge { number, machine, id, .. } = self.oldest_purge(storage);
+            if has_backlog(&machine) {
+                self.purges.forget_at_ms = Some(self.now_ms.saturating_add(DAY_MS));
+                return;
+            }
             if read_mark(storage, &machine, &id).is_some_and(|mark| mark.number == number) {
                 storage.delete(mark_key(&machine, &id));
             }

@@ -118,7 +118,6 @@ impl EventLog {
         if is_rest_removed || !self.purges.is_sweeping() {
             self.advance_compaction(storage, settings, entry.entry.index.0);
         }
-        self.forget_purges(storage);
     }
 
     /// Starts garbage collection over the whole event log, replacing any pass in progress.

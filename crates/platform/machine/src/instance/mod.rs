@@ -68,7 +68,7 @@ pub(crate) use self::write::{
     MigratingInstance, NewInstance, change_state, change_version, count_revision, new_instance,
     record_rejection, remove_instance, save_revision, save_without_revision,
 };
-use crate::blocked::BlockedWork;
+use crate::blocked::{BlockedWork, Status};
 use crate::catalog::{Catalog, Machine, MachineId};
 use crate::events::{EventLog, FeedReader};
 use crate::job::Jobs;
@@ -314,6 +314,10 @@ impl Database {
             is_rest_removed,
         );
         drop(histories);
+        let Database { events, storage, jobs, blocked, .. } = self;
+        events.forget_purges(storage, |machine| {
+            jobs.len_of(machine) + blocked.len_of(machine, Status::Waiting) > 0
+        });
         self.remove_obsolete_indexes();
     }
 

@@ -122,6 +122,29 @@ fn a_compaction_follows_within_a_day_and_the_purge_is_listed_for_a_week() {
     assert_eq!(jobs.driver.registry.wake_at_ms(), None);
 }
 
+/// Regression test: the purge was forgotten first, and the data that it had hidden came back.
+#[test]
+fn a_purge_stays_listed_until_a_suspended_machine_has_erased_what_is_left() {
+    let send = "states.A.entry = { send = { machine = 'm', id = 'ctx.key', event = 'go' } }";
+    let mut jobs = Jobs::new(&format!("{send}\nstates.A.on.go = 'Done'"));
+    jobs.create("a", &json!({ "key": SECRET }));
+    jobs.wait(0);
+    assert_eq!(jobs.get("a").incidents.len(), 1);
+    jobs.driver.apply(&Command::Suspend { machine: "m".into() });
+    jobs.purge("a");
+    for _ in 0..10 {
+        jobs.wait(COMPACTION_DELAY_MS);
+    }
+    assert_eq!(jobs.driver.registry.purges(0, 10).unwrap().len(), 1);
+
+    jobs.driver.apply(&Command::Resume { machine: "m".into() });
+    for _ in 0..3 {
+        jobs.wait(COMPACTION_DELAY_MS);
+    }
+    assert!(!jobs.stores_secret());
+    assert_eq!(jobs.driver.registry.purges(0, 10).unwrap(), []);
+}
+
 #[test]
 fn a_purge_redacts_only_earlier_rejections() {
     let mut jobs = Jobs::new(&queue(""));

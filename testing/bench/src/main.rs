@@ -8,6 +8,7 @@ mod capacity;
 mod clients;
 mod failover;
 mod harness;
+mod isolation;
 mod queue;
 mod report;
 mod throughput;
@@ -17,8 +18,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 
-use crate::capacity::{orders, replies, scaling, timers, transcript};
+use crate::capacity::{deletion, orders, replies, scaling, timers, transcript};
 use crate::harness::{embedded, node, server};
+use crate::isolation::{neighbour, watchers};
 use crate::throughput::{children, compare, connector, floor, live, reads};
 
 /// Faster than the system allocator here, because most allocations are freed by another thread.
@@ -91,6 +93,12 @@ enum Benchmark {
     Sagas(queue::sagas::SagasArgs),
     /// The time of one tenant's jobs, with and without another tenant's queue for a limit
     Tenants(queue::tenants::TenantsArgs),
+    /// The latency of one principal and the memory of a node, while another principal attacks it
+    Neighbour(neighbour::NeighbourArgs),
+    /// The CPU time of a write, with and without many watchers of another machine
+    Watchers(watchers::WatchersArgs),
+    /// How far the store shrinks by itself after most instances are deleted
+    Deletion(deletion::DeletionArgs),
     /// The write gap after the leader gets SIGKILL, compared with etcd (needs `etcd`)
     Failover(failover::FailoverArgs),
     /// The baseline of this host: replication with fsync, but without consensus
@@ -188,6 +196,15 @@ fn main() -> Result<()> {
         }
         Benchmark::Tenants(args) => {
             in_temp_dir(&args.cluster.dir, |dir| queue::tenants::measure(&args, dir))
+        }
+        Benchmark::Neighbour(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| neighbour::measure(&args, dir))
+        }
+        Benchmark::Watchers(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| watchers::measure(&args, dir))
+        }
+        Benchmark::Deletion(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| deletion::measure(&args, dir))
         }
         Benchmark::Failover(args) => in_temp_dir(&args.dir, |dir| failover::measure(&args, dir)),
         Benchmark::Node(args) => node::run(args),

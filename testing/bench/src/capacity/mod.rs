@@ -1,5 +1,6 @@
 //! The limits of one cluster: memory use and pauses with a large state, and scaling.
 
+pub(crate) mod deletion;
 pub(crate) mod orders;
 pub(crate) mod replies;
 pub(crate) mod scaling;

@@ -92,7 +92,9 @@ async fn expire(cluster: &Cluster, args: &TimersArgs) -> Result<()> {
     for (latencies, when) in latencies.iter_mut().zip(["before", "meanwhile"]) {
         latencies.sort_unstable();
         let [p50, p99] = [500, 990].map(|at| f64::from(percentile(latencies, at)) / 1e3);
-        println!("{} proposals {when}: p50 {p50:.2} ms, p99 {p99:.2} ms", latencies.len());
+        let len = latencies.len();
+        let mean = latencies.iter().copied().map(f64::from).sum::<f64>() / len as f64 / 1e3;
+        println!("{len} proposals {when}: mean {mean:.2} ms, p50 {p50:.2} ms, p99 {p99:.2} ms");
     }
     Ok(())
 }

@@ -12,14 +12,14 @@ use quorate_tls::issue::{CertificateAuthority, valid_for};
 pub(crate) const TRACED_ONE_IN: usize = 100;
 pub(crate) const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-/// Issues certificates into the directories `node-1` to `node-3` and `client`.
+/// Issues certificates into the directories `node-1` to `node-3`, `client` and `neighbour`.
 pub(crate) fn certificates(dir: &Path) -> Result<()> {
     let ca = CertificateAuthority::create(dir, "bench")?;
     let hosts = [quorate_e2e::process_host().to_string()];
     let nodes = (1..=3).map(|id| (Holder::Node(id), format!("node-{id}")));
-    for (holder, directory) in
-        nodes.chain([(Holder::Client("bench".to_owned()), "client".to_owned())])
-    {
+    let clients =
+        ["client", "neighbour"].map(|name| (Holder::Client(name.to_owned()), name.to_owned()));
+    for (holder, directory) in nodes.chain(clients) {
         ca.issue(&holder, &hosts, valid_for(Duration::from_secs(86_400)), &dir.join(directory))?;
     }
     Ok(())

@@ -166,10 +166,10 @@ async fn fill(address: &str, workload: Workload, len: u64) -> Result<()> {
 }
 
 /// Runs a measurement with its data in an empty directory, and returns its figure.
-type Side<'a> = &'a dyn Fn(&Path) -> Result<f64>;
+pub(crate) type Side<'a> = &'a dyn Fn(&Path) -> Result<f64>;
 
 /// Runs two sides in turns, and prints their medians and the median ratio of the first to the second.
-fn compare(title: &str, rounds: u64, dir: &Path, sides: [Side<'_>; 2]) -> Result<()> {
+pub(crate) fn compare(title: &str, rounds: u64, dir: &Path, sides: [Side<'_>; 2]) -> Result<()> {
     let mut pairs = Vec::new();
     let mut order = [0, 1];
     for _ in 0..rounds {

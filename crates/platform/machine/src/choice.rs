@@ -19,6 +19,8 @@ pub enum Choice<'a> {
     Deliver(MessageName<'a>),
     /// The registry tries to tell a sending instance that its message was rejected.
     Return(MessageName<'a>),
+    /// The registry sends back a message that was deferred in an instance that is now deleted.
+    Bounce(MessageName<'a>),
     /// The registry expires the lease, or ends the delay, of the task with this number.
     Expire(u64),
     /// Before starting the task with this number, the registry checks that it was not cancelled.

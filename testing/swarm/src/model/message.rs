@@ -36,8 +36,8 @@ pub(super) struct Message {
     /// The sequence number of its last retry that had to queue. One revision can send messages that
     /// look alike, and retries change their order.
     requeued: Option<u64>,
-    /// Whether it was deferred in an instance that is deleted. The receiver's machine then hands it
-    /// back to the sender's, at a time that no step shows.
+    /// Whether it was deferred in an instance that is deleted, and the receiver's machine has yet
+    /// to hand it back to the sender's.
     pub(super) is_dropped: bool,
 }
 
@@ -89,6 +89,15 @@ impl Model {
         self.messages.insert(number, Message { rejection: Some(code), ..message });
     }
 
+    /// Hands a message that was deferred in a deleted instance to the machine of its sender.
+    pub(super) fn bounce(&mut self, chosen: &ChosenMessage) {
+        let mut dropped = self.messages.values_mut().filter(|it| it.is_dropped);
+        match dropped.find(|it| it.envelope == chosen.envelope) {
+            Some(message) => message.is_dropped = false,
+            None => self.require(false, "only the messages of deleted instances bounce", chosen),
+        }
+    }
+
     /// Whether a message or a report between these two instances waits.
     pub(super) fn is_held_up(&self, from: Address, to: Key) -> bool {
         self.messages
@@ -104,7 +113,9 @@ impl Model {
     pub(super) fn may_drop_messages(&self, old: &Chart, new: &Chart) -> bool {
         self.messages.iter().any(|(number, it)| {
             let Envelope { receiver, event, .. } = &it.envelope;
-            let is_under_way = !it.is_from_caller() && !self.is_incident(&Work::Message(*number));
+            let is_under_way = !it.is_from_caller()
+                && !it.is_dropped
+                && !self.is_incident(&Work::Message(*number));
             is_under_way && receiver.machine == old.machine && old.knows(event) && !new.knows(event)
         })
     }

@@ -130,6 +130,7 @@ impl Model {
                 self.fire_timers(key);
             }
             Step::CatchUp(key) => self.fire_timers(key),
+            Step::Bounce(ref chosen) => self.bounce(chosen),
             Step::Expire(number) => self.expire_task(number),
             Step::Consider(number) => drop(self.current_task(number)),
             Step::Run(number, RunChoice::Erase(index)) => self.erase_incident(number, index),

@@ -57,13 +57,6 @@ pub struct TransportConfig {
     pub initial_backoff_ms: u64,
     /// The largest delay between connection attempts.
     pub max_backoff_ms: u64,
-    /// After this time without data the operating system probes the connection, in milliseconds
-    /// (rounded up to seconds).
-    pub keepalive_idle_ms: u64,
-    /// The time between two TCP keepalive probes, in milliseconds (rounded up to seconds).
-    pub keepalive_interval_ms: u64,
-    /// The number of failed TCP keepalive probes that closes the connection.
-    pub keepalive_probes: u32,
     /// The newest wire version to offer, at most [`MAX_WIRE_VERSION`].
     pub max_wire_version: u16,
 }
@@ -96,9 +89,6 @@ impl Default for TransportConfig {
             unacknowledged_timeout_ms: 5_000,
             initial_backoff_ms: 50,
             max_backoff_ms: 1_000,
-            keepalive_idle_ms: 5_000,
-            keepalive_interval_ms: 2_000,
-            keepalive_probes: 3,
             max_wire_version: MAX_WIRE_VERSION,
         }
     }
@@ -128,9 +118,6 @@ impl TransportConfig {
             ("acknowledgement_interval_ms", self.acknowledgement_interval_ms > 0),
             ("unacknowledged_timeout_ms", self.unacknowledged_timeout_ms > 0),
             ("initial_backoff_ms", self.initial_backoff_ms > 0),
-            ("keepalive_idle_ms", self.keepalive_idle_ms > 0),
-            ("keepalive_interval_ms", self.keepalive_interval_ms > 0),
-            ("keepalive_probes", self.keepalive_probes > 0),
         ];
         for (setting, holds) in positive {
             require(holds, setting, "be at least 1")?;

@@ -2,9 +2,8 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::time::Duration;
 
-use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
+use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
@@ -78,22 +77,20 @@ pub(crate) async fn connect(
 ///
 /// - `TCP_NODELAY`: the link already batches its frames, so Nagle's algorithm would only add
 ///   latency.
-/// - Keepalive: the receiving side has no timeout of its own, so it needs probes to notice that
-///   the peer's host has disappeared.
+/// - `TCP_USER_TIMEOUT` (Linux only): the receiving side notices that the peer's host has
+///   disappeared. Keepalive would not, because TCP sends no probe while a report is unacknowledged.
+#[cfg_attr(
+    not(target_os = "linux"),
+    expect(unused_variables, reason = "only Linux has the option")
+)]
 pub(crate) fn prepare(stream: &TcpStream, config: &TransportConfig) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let socket = SockRef::from(stream);
-    let keepalive = TcpKeepalive::new()
-        .with_time(whole_seconds(config.keepalive_idle_ms))
-        .with_interval(whole_seconds(config.keepalive_interval_ms))
-        .with_retries(config.keepalive_probes);
-    socket.set_tcp_keepalive(&keepalive)
-}
-
-/// Rounds up to whole seconds, at least 1, because operating systems count keepalive times in
-/// seconds.
-fn whole_seconds(time_ms: u64) -> Duration {
-    Duration::from_secs(time_ms.div_ceil(1_000).max(1))
+    #[cfg(target_os = "linux")]
+    {
+        // The margin lets the sending side give up first, with the clearer error.
+        let timeout = std::time::Duration::from_millis(config.unacknowledged_timeout_ms) * 2;
+        socket2::SockRef::from(stream).set_tcp_user_timeout(Some(timeout))?;
+    }
+    stream.set_nodelay(true)
 }
 
 #[cfg(test)]

@@ -5408,8 +5408,8 @@ export interface components {
             timeout_ms: number;
             /**
              * Format: int64
-             * @description The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
-             *     its version and its input in a migration, until an operator retries its incident.
+             * @description The version that started the task's run, and to which its input belongs. A migration of the
+             *     instance changes neither.
              */
             version: number;
         };
@@ -7999,8 +7999,8 @@ export interface components {
             task: string;
             /**
              * Format: int64
-             * @description The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
-             *     its version and its input in a migration, until an operator retries its incident.
+             * @description The version that started the task's run, and to which its input belongs. A migration of the
+             *     instance changes neither.
              */
             version: number;
             /** @description The worker that holds the lease. */

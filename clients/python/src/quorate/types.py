@@ -5821,8 +5821,8 @@ class LeasedTask(TypedDict):
     """
     version: int
     """
-    The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
-    its version and its input in a migration, until an operator retries its incident.
+    The version that started the task's run, and to which its input belongs. A migration of the
+    instance changes neither.
     """
 
 
@@ -6926,8 +6926,8 @@ class Task(TypedDict):
     """
     version: int
     """
-    The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
-    its version and its input in a migration, until an operator retries its incident.
+    The version that started the task's run, and to which its input belongs. A migration of the
+    instance changes neither.
     """
     worker: NotRequired[str | None]
     """

@@ -16,8 +16,8 @@ pub struct Task {
     pub task: String,
     /// The id of the instance that invoked it.
     pub instance: String,
-    /// The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
-    /// its version and its input in a migration, until an operator retries its incident.
+    /// The version that started the task's run, and to which its input belongs. A migration of the
+    /// instance changes neither.
     pub version: u64,
     /// The path of the invoking state.
     pub state: String,

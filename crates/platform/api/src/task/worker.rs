@@ -75,8 +75,8 @@ pub struct LeasedTask<I = Map<String, Value>> {
     pub task: String,
     /// The id of the instance that invoked it.
     pub instance: String,
-    /// The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
-    /// its version and its input in a migration, until an operator retries its incident.
+    /// The version that started the task's run, and to which its input belongs. A migration of the
+    /// instance changes neither.
     pub version: u64,
     /// The value of the task's `key`, if it declares one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

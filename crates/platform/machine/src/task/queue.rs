@@ -209,7 +209,8 @@ impl Queue {
         }
     }
 
-    /// Whether the queue has no background work: nothing can expire, and no keys need rechecking.
+    /// Whether the queue has no background work: nothing can expire, and a change of its limits
+    /// has been applied to all task keys.
     pub(super) fn is_at_rest(&self) -> bool {
         TIMED_STATUSES.iter().all(|status| self.counts.get(*status) == 0)
             && self.recent_starts == 0

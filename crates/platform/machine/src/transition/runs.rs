@@ -159,7 +159,7 @@ pub(crate) fn abandon_child(apply: &mut Apply<'_>, machine: &str, id: &str) -> A
     Ok(())
 }
 
-/// Runs [`Job::RepairItem`] for a retry that has had to wait.
+/// Continues an operator's retry of a failed item, which had to wait, for example for the quota.
 pub(crate) fn continue_retry(apply: &mut Apply<'_>, key: ItemKey) {
     let parent = known_run(apply, key.run).parent().clone();
     (apply.on_step)(Choice::Instance(parent.name(), InstanceChoice::CatchUp));

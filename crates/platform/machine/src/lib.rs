@@ -45,10 +45,15 @@
 //! | `state` | the [`Registry`]: decodes, dispatches and rolls back commands; the [`View`] |
 //! | [`simulation`] | one machine in memory, with a simulated clock |
 //!
-//! The comments use the terms of `docs/reference/glossary.md`, and these:
+//! The comments use the terms of `docs/reference/glossary.md`. These are the most frequent, and those
+//! that only this crate has:
 //!
 //! | term | meaning |
 //! |---|---|
+//! | run | one execution of a state's `invoke`, from entering the state until its work has ended |
+//! | item | one task or child instance of a run. A `forEach` has many |
+//! | attempt | one execution of a task by a worker, under a lease |
+//! | suspect | a task whose worker has gone silent, so that it may have crashed that worker |
 //! | table | the ordered key-value store that holds all records. *Metadata* stays in memory |
 //! | entry | an entry of the Raft log. In a *wake entry*, the scheduler does background work |
 //! | cost, budget | deterministic units of work, which a meter counts; the most that may be spent |

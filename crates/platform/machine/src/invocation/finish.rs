@@ -208,8 +208,8 @@ fn record_late_outcome(apply: &mut Apply<'_>, run: &mut Run, parent: &mut Instan
 fn decide_outcome(apply: &Apply<'_>, run: &Run, parent: &Instance<'_>) -> Result<Decided, Reason> {
     let id = handlers_of(parent, run);
     let declared = parent.definition.invocation(id);
-    // Above the storage quota, loops are throttled when an item starts. This run began no item, so
-    // apply the throttle to its outcome instead.
+    // Above the storage quota, the start of each item is delayed, so that a looping instance cannot
+    // fill the disk. A run without items would escape that, so its outcome is delayed instead.
     if run.begun == 0 {
         apply.db.admit(Demand::Item { running: 0, slowed_ms: run.slowed_ms })?;
     }

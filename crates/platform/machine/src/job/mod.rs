@@ -30,7 +30,7 @@ pub(crate) enum Job {
     Return(Box<Message>, Reason),
     /// Starts or cancels the items of a run, delivers its outcome to the parent, or removes it.
     AdvanceRun(RunKey),
-    /// Reports the outcome of a child to its run.
+    /// Reports the outcome of a child to the parent's run that has started it.
     ReportChild(Box<ChildReport>),
     CancelChild(ItemKey),
     /// Repairs a failed item. An operator starts this job, which may then have to wait.

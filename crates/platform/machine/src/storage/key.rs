@@ -52,6 +52,7 @@ pub(crate) mod kind {
 
     /// The first of the 16 key kinds that are reserved for tasks.
     pub(crate) const TASKS: u8 = 48;
+
     // invocation
     pub(crate) const RUN: u8 = 64;
     pub(crate) const ITEM: u8 = 65;

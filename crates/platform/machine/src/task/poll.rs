@@ -1,4 +1,4 @@
-//! Starts attempts.
+//! Leases ready tasks to the workers that poll for them, which starts an attempt of each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -328,7 +328,7 @@ impl Tasks {
         queue
     }
 
-    /// Iterates over the machines that have a suspect which is ready to start.
+    /// Iterates over the machines with a ready task that is suspected of having crashed a worker.
     pub(super) fn machines_with_suspects(&self) -> impl Iterator<Item = &Arc<str>> {
         let queues = self.queues.values().filter(|it| it.eligible_keys[Lane::Suspects] > 0);
         queues.map(|queue| &queue.machine)

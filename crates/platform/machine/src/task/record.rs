@@ -70,7 +70,8 @@ pub(super) enum Phase {
     Cancelling(LeaseTerms),
 }
 
-/// The terms of a lease. Its expiry and timeout are on the [lease clock](super::clock).
+/// The terms of a lease. Its expiry and timeout are on the [lease clock](super::clock), which keeps
+/// following real time when a test clock is in use.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LeaseTerms {
     pub(super) worker: Arc<str>,

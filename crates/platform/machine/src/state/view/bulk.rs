@@ -27,8 +27,8 @@ impl View {
     }
 
     /// Runs one step of the bulk job that `command` would start, on a copy of the state. `earlier`
-    /// is the result of the previous step, and `now_ms` is the current Unix time for machines. The
-    /// reply is a [`Reply::Job`] or a rejection.
+    /// is the result of the previous step, and `now_ms` is the current Unix time, or that of the
+    /// test clock if one is in use. The reply is a [`Reply::Job`] or a rejection.
     ///
     /// ```
     /// use quorate_machine::{Command, MigrateCommand, Registry, Reply};

@@ -141,7 +141,7 @@ impl View {
         self.db.statistics.series(&self.db.catalog)
     }
 
-    /// Returns the instances per state, starting with the machine that was defined first. States
+    /// Counts the instances per state, starting with the machine that was defined first. States
     /// beyond [`MAX_SERIES_PER_MACHINE`](crate::MAX_SERIES_PER_MACHINE) and
     /// [`MAX_SERIES`](crate::MAX_SERIES) are summed up.
     ///

@@ -1,5 +1,7 @@
 //! Everything that can change a replica.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_raft::entry::Entry;
 use quorate_raft::level::Level;
@@ -99,6 +101,8 @@ pub enum Input {
         level: Level,
         /// When the state machine wants to be woken, in milliseconds since the Unix epoch.
         wake_at_ms: Option<u64>,
+        /// How long the wake entries of the batch took to apply.
+        wake_time: Duration,
     },
     /// Entries were read back from the log.
     Fetched {

@@ -227,11 +227,12 @@ impl Replica {
                 checksums,
                 level,
                 wake_at_ms,
+                wake_time,
             } => {
                 assert!(level.includes(self.level), "the feature level never decreases");
                 self.level = level;
                 self.complete_level_requests();
-                self.timer.on_applied(through, wake_at_ms);
+                self.update_timer(through, wake_at_ms, wake_time);
                 self.on_applied(through, forwarded, &unknown_sessions);
                 if !checksums.is_empty() {
                     self.on_checksums(self.raft.node(), checksums);

@@ -168,7 +168,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// Every node calls this at the same log entry, and the rules of [`apply`](Self::apply) hold.
     /// If `wake_at_ms` is still in the past afterwards, another call follows shortly, so a large
-    /// backlog can be processed in parts.
+    /// backlog can be processed in parts. While commands arrive, the leader waits twice as long as
+    /// a call took, at most 250 ms, before the next one.
     ///
     /// A timer never fires early on the log's clock, which follows the wall clocks of a quorum and
     /// jumps forward if they do. It fires late if the cluster has no leader when it is due.

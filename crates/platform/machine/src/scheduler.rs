@@ -4,8 +4,9 @@
 //! entry's budget. So a backlog in one machine delays the others by a few entries at most. Within a
 //! machine's turn, each kind of due work receives an equal share, and runs at least one step.
 //!
-//! Background work yields to callers: while they send commands, it receives its budget only once in
-//! [`BUDGET_PERIOD_MS`], in smaller pieces. A command therefore seldom waits, and never for long.
+//! While callers send commands, a wake entry receives only a part of the budget, so that a command
+//! never waits for long. The part grows with the work of the commands, so that they cannot starve
+//! background work. The leader leaves the gaps between wake entries (ADR 26).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,10 +26,8 @@ use crate::worker::catch_up_queues;
 
 /// The maximum number of machines served in one wake entry, so that each has a useful budget.
 const MAX_TURNS: usize = 32;
-/// The default budget takes up to about a third of this time.
-const BUDGET_PERIOD_MS: u64 = 80;
-/// The smallest piece is an eighth of the budget, which matches the usual pace of wake entries.
-const MIN_PIECE_MS: u64 = 10;
+/// Beside callers, a wake entry receives at least one part in this many of the budget.
+const BUDGET_PARTS: usize = 8;
 /// Background work yields for this long after a command.
 const YIELD_MS: u64 = 1_000;
 /// While a machine has other jobs, deeply nested creations may use one part in this many of its
@@ -41,8 +40,8 @@ pub(crate) struct Scheduler {
     /// The machine that was served last. The next wake entry starts with the machine after it.
     last_turn: Arc<str>,
     pub(crate) bulk_jobs: BulkJobs,
-    /// The log time of the last wake entry.
-    last_wake_ms: u64,
+    /// The work of accepted commands since the last wake entry, in the units of a [`Meter`].
+    command_units: usize,
     /// The log time of the last command.
     pub(crate) last_command_ms: Option<u64>,
 }
@@ -83,15 +82,19 @@ impl Scheduler {
             .min()
     }
 
+    /// Records a command at the log time `now_ms`, whose work was `units`.
+    pub(crate) fn note_command(&mut self, now_ms: u64, units: usize) {
+        self.last_command_ms = Some(now_ms);
+        self.command_units = self.command_units.saturating_add(units);
+    }
+
     /// Begins a wake entry at the log time `now_ms`, and returns its part of the budget `full`.
     pub(crate) fn take_budget(&mut self, now_ms: u64, full: usize) -> usize {
-        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_wake_ms, now_ms));
+        let command_units = std::mem::take(&mut self.command_units);
         if self.last_command_ms.is_none_or(|at_ms| now_ms.abs_diff(at_ms) >= YIELD_MS) {
             return full;
         }
-        let share_ms = elapsed_ms.clamp(MIN_PIECE_MS, BUDGET_PERIOD_MS);
-        let budget = (full as u64).saturating_mul(share_ms).div_ceil(BUDGET_PERIOD_MS);
-        usize::try_from(budget).unwrap_or(full)
+        command_units.clamp(full.div_ceil(BUDGET_PARTS), full)
     }
 
     /// Runs the due work of machines round-robin, until the budget of `apply` is spent.

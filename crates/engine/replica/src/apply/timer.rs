@@ -2,13 +2,25 @@
 //! a wake entry, and each node calls `wake` as it applies that entry. A timer therefore fires
 //! exactly once and at the same index everywhere.
 //!
+//! Timers yield to callers: if commands have arrived since a wake entry, the leader pauses for a
+//! multiple of the time that the entry took. The time is measured, so the share of the callers does
+//! not depend on the speed of the host.
+//!
 //! [`StateMachine::wake_at_ms`]: crate::state_machine::StateMachine::wake_at_ms
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::types::Index;
 
 use crate::replica::Replica;
 use crate::request::CommandKind;
+
+/// The pause after a wake entry is this many times its duration, which leaves timers a third of the
+/// applier's time.
+const PAUSE_FACTOR: u128 = 2;
+/// The longest pause. A wake entry that a stalled disk has held up must not delay later timers.
+const MAX_PAUSE_US: u64 = 250_000;
 
 /// The timer of the state machine, as the leader sees it.
 #[derive(Clone, Debug, Default)]
@@ -20,14 +32,12 @@ pub(crate) struct Timer {
     pub(crate) wake: Option<(u64, Option<Index>)>,
     /// The earliest tick for retrying a rejected wake proposal.
     not_before: u64,
+    /// The index of this node's last wake entry, and the monotonic time at which the pause after it
+    /// ends.
+    pause: (Index, u64),
 }
 
 impl Timer {
-    pub(crate) fn on_applied(&mut self, through: Index, wake_at_ms: Option<u64>) {
-        self.wake_at_ms = wake_at_ms;
-        self.wake.take_if(|(_, index)| index.is_some_and(|index| index <= through));
-    }
-
     pub(crate) fn on_accepted(&mut self, number: u64, index: Index) {
         if self.wake == Some((number, None)) {
             self.wake = Some((number, Some(index)));
@@ -43,6 +53,24 @@ impl Timer {
 }
 
 impl Replica {
+    /// Records the timer after an applied batch, whose wake entries took `wake_time`.
+    pub(crate) fn update_timer(
+        &mut self,
+        through: Index,
+        wake_at_ms: Option<u64>,
+        wake_time: Duration,
+    ) {
+        self.timer.wake_at_ms = wake_at_ms;
+        if let Some((_, Some(index))) = self.timer.wake
+            && index <= through
+        {
+            let pause_us = wake_time.as_micros() * PAUSE_FACTOR;
+            let pause_us = u64::try_from(pause_us).unwrap_or(u64::MAX).min(MAX_PAUSE_US);
+            self.timer.pause = (index, self.now.monotonic_us + pause_us);
+            self.timer.wake = None;
+        }
+    }
+
     /// On the leader, proposes a wake entry if the timer is due. Runs once per tick, which limits a
     /// timer that is always due.
     pub(crate) fn wake_machine(&mut self) {
@@ -60,7 +88,11 @@ impl Replica {
             return None;
         }
         let left_ms = wake_at_ms.saturating_sub(self.raft.next_entry_ms()?);
-        let left_ticks = left_ms.saturating_mul(1_000).div_ceil(self.config.tick_us);
+        let (last_wake, pause_end_us) = self.timer.pause;
+        let has_callers = self.raft.last().index > last_wake;
+        let pause_us =
+            if has_callers { pause_end_us.saturating_sub(self.now.monotonic_us) } else { 0 };
+        let left_ticks = left_ms.saturating_mul(1_000).max(pause_us).div_ceil(self.config.tick_us);
         Some(self.tick.saturating_add(left_ticks).max(self.timer.not_before))
     }
 

@@ -2,6 +2,7 @@
 //! supplied, and what happens to waiting callers when one is installed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, Membership, Payload};
@@ -255,6 +256,7 @@ fn a_fetch_runs_to_completion_and_replaces_the_log() {
         checksums: vec![],
         level: Level::FIRST,
         wake_at_ms: None,
+        wake_time: Duration::ZERO,
     }]);
     assert_eq!(driver.replica.status().applied_through, Index(50));
     driver.turn(vec![offer(OTHER, 2, EntryId::new(2, 90))]);
@@ -441,6 +443,7 @@ fn all_peers_are_asked_to_keep_the_log_until_the_node_has_caught_up() {
         checksums: vec![],
         level: Level::FIRST,
         wake_at_ms: None,
+        wake_time: Duration::ZERO,
     }]);
     append(&mut driver, 60, 70);
     driver.turn(vec![raft(PEER, 1, heartbeat(60, 2))]);

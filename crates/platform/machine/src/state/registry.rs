@@ -345,17 +345,20 @@ impl StateMachine for Registry {
         let is_fully_metered = is_fully_metered(&command);
         let is_resume = matches!(command, Command::Resume { .. });
         let is_clock = matches!(command, Command::Clock(_));
-        // The steps of the test clock are background work themselves.
-        self.view.scheduler.last_command_ms = (!is_clock).then_some(log_entry.timestamp_ms);
         let reply = self.dispatch(entry, command, &meter);
         self.count_rejection(&reply);
         self.with_apply(entry, &meter, |apply| {
             compensate_newly_due(apply);
             publish_notices(apply);
         });
-        // Let waiting work retry, except after a clock command, because due retries would keep the
-        // test clock from advancing.
-        if !is_clock {
+        // A clock command is background work itself. It does not let waiting work retry, because
+        // due retries would keep the test clock from advancing.
+        if is_clock {
+            self.view.scheduler.last_command_ms = None;
+        } else {
+            // A rejected command causes no background work.
+            let units = if reply.rejection().is_none() { meter.spent() } else { 0 };
+            self.view.scheduler.note_command(log_entry.timestamp_ms, units);
             self.view.db.blocked.note_change();
         }
         for observer in &self.observers.state {

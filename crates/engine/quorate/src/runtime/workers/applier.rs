@@ -240,8 +240,8 @@ impl<S: StateMachine> ApplierWorker<S> {
     }
 
     fn apply(&mut self, batch: ApplyBatch, mut callers: Callers) -> Result<(), NodeError> {
-        let until = Instant::now() + MAX_SLICE;
-        let applied = self.applier.apply_while(batch, || Instant::now() < until);
+        let started = Instant::now();
+        let applied = self.applier.apply_for(batch, MAX_SLICE, || started.elapsed());
         self.unmark_diverged()?;
         if let Some(error) = applied.too_new {
             return Err(NodeError::binary_too_old(error));

@@ -74,6 +74,8 @@ pub struct Applier<S: StateMachine> {
     is_entry_full: bool,
     /// Whether `reply` is that of a single command, and [transient](StateMachine::is_transient).
     is_reply_transient: bool,
+    /// Whether the current entry is a wake entry.
+    is_wake_entry: bool,
     /// Entries that an operator wants skipped.
     skipped: Vec<SkippedEntry>,
     /// Set once a state machine on disk is opened.
@@ -152,6 +154,7 @@ impl<S: StateMachine> Applier<S> {
             reply: Vec::new(),
             is_entry_full: false,
             is_reply_transient: false,
+            is_wake_entry: false,
             skipped: Vec::new(),
             storage: None,
         }
@@ -172,25 +175,38 @@ impl<S: StateMachine> Applier<S> {
     /// panics. If a command does not decode, the payload is an
     /// [`UndecodableCommand`](crate::apply::UndecodableCommand). The node must then stop.
     pub fn apply(&mut self, batch: ApplyBatch) -> ApplyResult {
-        self.apply_while(batch, || true)
+        self.apply_for(batch, Duration::MAX, Duration::default)
     }
 
-    /// Like [`apply`](Self::apply), but also stops early once `has_time` returns false.
+    /// Like [`apply`](Self::apply), but also stops early once `elapsed` reaches `limit`, and reports
+    /// how long the wake entries took. `elapsed` returns the time since this call.
     ///
     /// # Panics
     ///
     /// As [`apply`](Self::apply).
-    pub fn apply_while(&mut self, batch: ApplyBatch, has_time: impl Fn() -> bool) -> ApplyResult {
+    pub fn apply_for(
+        &mut self,
+        batch: ApplyBatch,
+        limit: Duration,
+        elapsed: impl Fn() -> Duration,
+    ) -> ApplyResult {
         let mut waiting = batch.waiters.into_iter().peekable();
         let mut responses = Vec::with_capacity(waiting.len());
         let mut forwarded = Vec::new();
         let mut unknown_sessions = Vec::new();
         let mut entries = batch.entries.into_iter();
         let before = self.applied;
-        while self.too_new().is_none() && (self.applied == before || !self.is_held() && has_time())
+        let mut spent = Duration::ZERO;
+        let mut wake_time = Duration::ZERO;
+        while self.too_new().is_none()
+            && (self.applied == before || !self.is_held() && spent < limit)
         {
             let Some(entry) = &entries.next() else { break };
             let applied = self.apply_entry(entry);
+            let started = std::mem::replace(&mut spent, elapsed());
+            if std::mem::take(&mut self.is_wake_entry) {
+                wake_time += spent - started;
+            }
             let Some(waiter) = waiting.next_if(|waiter| waiter.index == entry.id.index) else {
                 continue;
             };
@@ -227,8 +243,15 @@ impl<S: StateMachine> Applier<S> {
         let checksums = std::mem::take(&mut self.checksums);
         let level = self.level;
         let wake_at_ms = self.machine.wake_at_ms();
-        let report =
-            Input::Applied { through, forwarded, unknown_sessions, checksums, level, wake_at_ms };
+        let report = Input::Applied {
+            through,
+            forwarded,
+            unknown_sessions,
+            checksums,
+            level,
+            wake_at_ms,
+            wake_time,
+        };
         ApplyResult { responses, report, too_new, rest }
     }
 
@@ -547,6 +570,7 @@ impl<S: StateMachine> Applier<S> {
     ///
     /// The next wake time serves as the entry's reply, so that the state hash covers timers too.
     fn wake(&mut self) {
+        self.is_wake_entry = true;
         let is_due = self.machine.wake_at_ms().is_some_and(|at| at <= self.timestamp_ms);
         if is_due {
             let context = self.context(None, None);
@@ -771,6 +795,7 @@ impl<S: StateMachine> Applier<S> {
             checksums,
             level: self.level,
             wake_at_ms,
+            wake_time: Duration::ZERO,
         }
     }
 }

@@ -140,6 +140,7 @@ fn commands_are_applied_in_order_and_everything_else_is_skipped() {
         checksums: _,
         level: _,
         wake_at_ms: None,
+        wake_time: _,
     } = applied.report
     else {
         panic!("the report is what was applied");

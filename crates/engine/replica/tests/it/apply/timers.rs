@@ -1,6 +1,8 @@
 //! Durable timers: the leader proposes a wake entry when the timer of the state machine is due, and
 //! each node wakes its state machine when it applies the entry.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::level::Level;
@@ -53,6 +55,43 @@ fn the_leader_wakes_the_state_machine_once_and_not_early() {
     assert_eq!((woken(&driver), driver.replica.status().timer_late_ms), (1, 0));
     assert_eq!(driver.applier.state().woken[0].entry.index, last);
     assert!(driver.applier.state().woken[0].timestamp_ms >= due_ms);
+}
+
+/// Returns the milliseconds between a wake entry that takes `took_ms` and the next one.
+fn pause_ms(took_ms: u64, has_caller: bool) -> u64 {
+    let mut driver = SingleNode::leader(|_| {});
+    driver.turn(vec![propose(1, None, TIMER, false)]);
+    driver.apply();
+    driver.tick(1);
+    let batch = driver.batches.remove(0);
+    let took = || Duration::from_millis(took_ms);
+    let mut report = driver.applier.apply_for(batch, Duration::MAX, took).report;
+    assert_eq!(woken(&driver), 1);
+    // The state machine has more work that is due.
+    let Input::Applied { wake_at_ms, .. } = &mut report else { panic!("a report") };
+    *wake_at_ms = Some(0);
+    driver.turn(vec![report]);
+    if has_caller {
+        driver.turn(vec![propose(2, None, 1, false)]);
+    }
+
+    let last = driver.replica.raft().last();
+    let mut ticks = 0;
+    while driver.replica.raft().last() == last {
+        driver.tick(1);
+        ticks += 1;
+    }
+    ticks
+}
+
+#[test]
+fn the_leader_pauses_after_a_wake_entry_while_commands_arrive() {
+    for (took_ms, expected_ms) in [(0, 1), (5, 10), (40, 80), (10_000, 250)] {
+        // The turns of the caller take a part of the pause.
+        let pause_ms = pause_ms(took_ms, true);
+        assert!(pause_ms.abs_diff(expected_ms) <= 2, "{pause_ms} ms after {took_ms} ms");
+    }
+    assert_eq!(pause_ms(40, false), 1);
 }
 
 #[test]

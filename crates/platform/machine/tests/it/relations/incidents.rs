@@ -525,7 +525,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "23399ad3821d95213baf860b0afaddb6bac23f746cbb73967b54fcb053de8ae9",
+        "bf86e4adcc13c323ec8a528eb4f57e16e12f13a6482b2e27420947f4631d7847",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

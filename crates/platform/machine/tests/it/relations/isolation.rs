@@ -54,7 +54,7 @@ fn background_work_takes_smaller_pieces_while_callers_write() {
     let offer = "states.A.after.1m = 'Expired'\nstates.Expired.type = 'final'";
     let limits = Limits { background_budget: 8_000, ..Limits::default() };
     let mut machines = Machines::with_limits(&[("offer", offer)], limits);
-    for id in 0..300 {
+    for id in 0..600 {
         machines.create(&format!("offer/{id}"), json!({}));
     }
     let expired =
@@ -68,6 +68,13 @@ fn background_work_takes_smaller_pieces_while_callers_write() {
     machines.driver.wake();
     let beside_a_caller = expired(&machines) - alone;
     assert!(beside_a_caller > 0 && 3 * beside_a_caller < alone, "{beside_a_caller} of {alone}");
+
+    // Busy callers cannot starve the timers.
+    for id in 600..900 {
+        machines.driver.apply(&creation(&format!("offer/{id}")));
+    }
+    machines.driver.wake();
+    assert_eq!(expired(&machines), 2 * alone + beside_a_caller);
 }
 
 #[test]

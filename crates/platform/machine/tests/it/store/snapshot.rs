@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "8cd7b895399b40eac56da5ffe3670568a62672056777dc01abac095c0007a8ba",
+        "aa69cd4d3f96df4a7652b17a296f7ae03ed2ccd717aba3f75237bf27ae6d95c8",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -273,7 +273,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "0029cf48273fffbe46db38128cf30de57f2053215644c43f5142b62e3f93a96d",
+        "4f95c59ca3292705122a04b4dee78bd4558d57ac7724056b6801a5442401be8a",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -21,7 +21,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::capacity::{deletion, orders, replies, scaling, timers, transcript};
 use crate::harness::{embedded, node, server};
 use crate::isolation::{neighbour, watchers};
-use crate::throughput::{children, compare, connector, floor, live, reads};
+use crate::throughput::{children, compare, connector, engine, floor, live, reads};
 
 /// Faster than the system allocator here, because most allocations are freed by another thread.
 #[global_allocator]
@@ -60,6 +60,8 @@ const EXAMPLES: &str = "Examples:
 enum Benchmark {
     /// Throughput and latency of the library, with proposals made in the leader's process
     Embedded(Load),
+    /// The library compared with openraft, or with another build
+    Engine(engine::EngineArgs),
     /// Throughput and latency of three servers over HTTP
     ///
     /// CPU time includes the load generator.
@@ -161,6 +163,7 @@ impl Load {
 fn main() -> Result<()> {
     match Cli::parse().benchmark {
         Benchmark::Embedded(load) => measure(&load, "embedded", embedded::measure),
+        Benchmark::Engine(args) => in_temp_dir(&args.dir, |dir| engine::measure(&args, dir)),
         Benchmark::Server(load) => measure(&load, "server", server::measure),
         Benchmark::Floor(load) => measure(&load, "floor", |load, window, dir| {
             floor::run(window, load.bytes, load.seconds, dir)

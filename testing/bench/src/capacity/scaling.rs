@@ -170,7 +170,8 @@ mod tests {
 
     #[test]
     fn cores_help_until_one_thread_is_the_bottleneck() {
-        let thread = |id, name: &str, cpu_us| Thread { id, name: name.to_owned(), cpu_us };
+        let thread =
+            |id, name: &str, cpu_us| Thread { id, name: name.to_owned(), cpu_us, wake_ups: 0 };
         let before = [thread(1, "applier", 500)];
         let after =
             [thread(1, "applier", 1500), thread(2, "tokio", 1500), thread(3, "tokio", 1500)];

@@ -16,7 +16,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 
-use self::program::{Program, Side};
+use self::program::{Program, Round, Side};
 use self::results::Comparison;
 use self::rows::{ROWS, Row};
 use self::servers::Servers;
@@ -101,7 +101,7 @@ fn compare(args: &ClientsArgs, row: Row, servers: &Servers) -> Result<Vec<Compar
             let side = sides[index];
             let before = servers.count_changes(side)?;
             wait_until_quiet()?;
-            let round = programs[index].run(args.seconds)?;
+            let (round, wake_ups) = servers.count_wake_ups(|| programs[index].run(args.seconds))?;
             let changes = servers.count_changes(side)? - before;
             ensure!(
                 changes == round.calls * row.operation.changes_per_call(),
@@ -109,7 +109,7 @@ fn compare(args: &ClientsArgs, row: Row, servers: &Servers) -> Result<Vec<Compar
                 round.calls,
                 side.library(row)
             );
-            rounds[index].push(round);
+            rounds[index].push(Round { wake_ups, ..round });
         }
         // So a host that grows slower or faster favors nobody.
         order.reverse();

@@ -45,6 +45,9 @@ pub(super) struct Round {
     pub(super) cpu_seconds: f64,
     /// A latency includes the time in a queue, or waiting for a connection of the pool.
     pub(super) p99_seconds: f64,
+    /// How often the threads of Quorate's servers woke up. The benchmark counts this itself.
+    #[serde(skip)]
+    pub(super) wake_ups: u64,
 }
 
 impl Round {

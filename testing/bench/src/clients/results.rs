@@ -6,8 +6,8 @@ use super::program::Round;
 use super::rows::Row;
 
 pub(super) const HEADER: &str = "\
-| | Against | Calls/s | Ratio (range) | Client's CPU time for each, µs | p99, ms |
-|---|---|---|---|---|---|";
+| | Against | Calls/s | Ratio (range) | Client's CPU time for each, µs | p99, ms | Wake-ups of Quorate's servers for each |
+|---|---|---|---|---|---|---|";
 
 /// The rounds of Quorate and of another library. It is displayed as a line of the table.
 pub(super) struct Comparison {
@@ -34,9 +34,10 @@ impl Display for Comparison {
         let Spread { min, median, max } = self.ratio();
         let cpu_us = self.medians(|round| round.cpu_seconds * 1e6 / round.calls as f64);
         let p99_ms = self.medians(|round| round.p99_seconds * 1e3);
+        let [wake_ups, _] = self.medians(|round| round.wake_ups as f64 / round.calls as f64);
         write!(
             f,
-            "| {} | {} | {} | {median:.2} ({min:.2} to {max:.2}) | {} | {} |",
+            "| {} | {} | {} | {median:.2} ({min:.2} to {max:.2}) | {} | {} | {wake_ups:.1} |",
             self.row.label(),
             self.other,
             self.medians(Round::rate).map(with_commas).join(" / "),
@@ -127,7 +128,13 @@ mod tests {
 
     #[test]
     fn the_ratio_compares_neighboring_rounds_and_not_the_medians() {
-        let round = |calls| Round { calls, seconds: 1.0, cpu_seconds: 0.6, p99_seconds: 0.002 };
+        let round = |calls| Round {
+            calls,
+            seconds: 1.0,
+            cpu_seconds: 0.6,
+            p99_seconds: 0.002,
+            wake_ups: 5_000,
+        };
         let comparison = Comparison {
             row: ROWS[0],
             other: "asyncpg",
@@ -137,7 +144,7 @@ mod tests {
         assert_eq!(
             comparison.to_string(),
             "| Writes, 64 callers, Python | asyncpg | 2,000 / 500 | 5.00 (2.00 to 6.00) \
-             | 300 / 1,200 | 2.0 / 2.0 |"
+             | 300 / 1,200 | 2.0 / 2.0 | 2.5 |"
         );
     }
 }

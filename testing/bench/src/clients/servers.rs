@@ -1,5 +1,6 @@
 //! Quorate and PostgreSQL, with the same data.
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
@@ -13,6 +14,7 @@ use super::program::Side;
 use super::rows::{Operation, Setup};
 use crate::harness::cluster::{self, Cluster};
 use crate::harness::http::{self, Connection};
+use crate::harness::process::threads;
 use crate::harness::{batches, postgres, runtime};
 use crate::queue::sagas::SAGA;
 
@@ -121,6 +123,22 @@ impl Servers {
         }
         let addresses = self.quorate.servers.iter().map(|server| server.address.as_str());
         addresses.collect::<Vec<_>>().join(",")
+    }
+
+    /// Runs `work`, and counts how often the threads of Quorate's servers wake up meanwhile. A thread
+    /// that ends meanwhile is not counted.
+    pub(super) fn count_wake_ups<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<(T, u64)> {
+        let by_thread = || {
+            let mut wake_ups = HashMap::new();
+            for server in &self.quorate.servers {
+                wake_ups.extend(threads(server.pid)?.iter().map(|it| (it.id, it.wake_ups)));
+            }
+            anyhow::Ok(wake_ups)
+        };
+        let before = by_thread()?;
+        let result = work()?;
+        let added = |(id, after): (u32, u64)| after - before.get(&id).unwrap_or(&0);
+        Ok((result, by_thread()?.into_iter().map(added).sum()))
     }
 
     /// Counts the transitions of orders, the finished steps of sagas, or the tokens that a side has

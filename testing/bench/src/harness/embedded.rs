@@ -47,9 +47,18 @@ impl EmbeddedCluster {
     /// Starts three nodes with their data in `dir`, and warms the leader up. Each node gets the
     /// extra `arguments`.
     pub(crate) fn start(dir: &Path, arguments: &[&str]) -> Result<EmbeddedCluster> {
+        EmbeddedCluster::start_program(&std::env::current_exe()?, dir, arguments)
+    }
+
+    /// Like [`start`](Self::start), but runs the `node` command of another program.
+    pub(crate) fn start_program(
+        program: &Path,
+        dir: &Path,
+        arguments: &[&str],
+    ) -> Result<EmbeddedCluster> {
         let peers = free_addresses(3)?.join(",");
         let start = |id: u64| {
-            let mut command = Command::new(std::env::current_exe()?);
+            let mut command = Command::new(program);
             command.args(["node", "--id", &id.to_string(), "--peers", &peers]).args(arguments);
             Process::start(command.arg("--dir").arg(dir.join(format!("n{id}"))))
         };

@@ -83,11 +83,13 @@ pub(crate) fn tree_cpu_us(root: u32) -> Result<u64> {
     Ok(total_us)
 }
 
-/// A thread of a process, and the CPU time that it has used.
+/// A thread of a process, and the resources that it has used.
 pub(crate) struct Thread {
     pub(crate) id: u32,
     pub(crate) name: String,
     pub(crate) cpu_us: u64,
+    /// The voluntary context switches. Unlike times, they can be compared on a busy host.
+    pub(crate) wake_ups: u64,
 }
 
 /// Returns the threads that a process has now.
@@ -97,7 +99,10 @@ pub(crate) fn threads(pid: u32) -> Result<Vec<Thread>> {
         let file = |name| std::fs::read_to_string(entry.path().join(name)).ok();
         let cpu_ns: u64 = file("schedstat")?.split(' ').next()?.parse().ok()?;
         let id = entry.file_name().to_str()?.parse().ok()?;
-        Some(Thread { id, name: file("comm")?.trim().to_owned(), cpu_us: cpu_ns / 1000 })
+        let status = file("status")?;
+        let wake_ups = status.lines().find_map(|it| it.strip_prefix("voluntary_ctxt_switches:"));
+        let wake_ups = wake_ups?.trim().parse().ok()?;
+        Some(Thread { id, name: file("comm")?.trim().to_owned(), cpu_us: cpu_ns / 1000, wake_ups })
     };
     Ok(std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(read).collect())
 }

@@ -3,6 +3,7 @@
 pub(crate) mod children;
 pub(crate) mod compare;
 pub(crate) mod connector;
+pub(crate) mod engine;
 pub(crate) mod floor;
 pub(crate) mod live;
 pub(crate) mod reads;

@@ -1,6 +1,7 @@
 //! Bulk jobs (ADR 50). The registry chooses how far each step gets, and the model says what it does.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_api::bulk::{BulkCounts, BulkStatus};
 use quorate_machine::{BulkAction, BulkCommand, Command, RejectionCode, Reply, Trigger};
@@ -10,7 +11,7 @@ use super::scheduler::{Chore, ONLY_ACCEPTED_WORK};
 use super::text::{self, MigrationGroup};
 use super::{Instance, Model, Outcome, Selected, Source};
 use crate::definitions::IDS;
-use crate::definitions::chart::is_within;
+use crate::definitions::chart::{Chart, is_within};
 use crate::definitions::data::Guard;
 use crate::model::Key;
 use crate::model::observe::{JobPosition, Step};
@@ -83,7 +84,7 @@ impl Model {
         }
         let mut numbers = BTreeSet::new();
         if let Command::Bulk(bulk) = command {
-            self.check_names(bulk)?;
+            self.check_names(bulk, reply)?;
         } else if let Command::Migrate(migrate) = command {
             if migrate.version.is_some_and(|it| it != version) {
                 return Err(RejectionCode::Conflict);
@@ -202,16 +203,27 @@ impl Model {
         }
     }
 
-    /// The state and the event must be those of some version.
-    fn check_names(&self, bulk: &BulkCommand) -> Result<(), RejectionCode> {
+    /// The state and the event must be those of some version that is not retired. The registry
+    /// chooses when it retires a version, so the model accepts either reply if only an old and
+    /// unused version has the name.
+    fn check_names(&self, bulk: &BulkCommand, reply: &Reply) -> Result<(), RejectionCode> {
         let versions = self.versions(&bulk.machine);
-        if bulk.state.as_ref().is_some_and(|state| !versions.iter().any(|it| it.has_state(state))) {
-            return Err(RejectionCode::NoTransition);
+        let may_be_retired = |chart: &Arc<Chart>| {
+            let newer = versions.iter().filter(|it| it.version > chart.version).count();
+            let is_used = self.instances.values().any(|it| Arc::ptr_eq(&it.chart, chart));
+            chart.version > 1 && newer >= self.limits.kept_versions && !is_used
+        };
+        let check = |code, has: &dyn Fn(&Chart) -> bool| {
+            let is_rejected = reply.rejection().is_some_and(|it| it.reason.code() == code);
+            let is_known =
+                versions.iter().any(|it| has(it) && !(is_rejected && may_be_retired(it)));
+            is_known.then_some(()).ok_or(code)
+        };
+        if let Some(state) = &bulk.state {
+            check(RejectionCode::NoTransition, &|chart| chart.has_state(state))?;
         }
-        if let BulkAction::Propose { trigger: Trigger::Event(event), .. } = &bulk.action
-            && !versions.iter().any(|chart| chart.knows(event))
-        {
-            return Err(RejectionCode::UnknownEvent);
+        if let BulkAction::Propose { trigger: Trigger::Event(event), .. } = &bulk.action {
+            check(RejectionCode::UnknownEvent, &|chart| chart.knows(event))?;
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use clap::Parser;
-use openraft::{BasicNode, Config};
+use openraft::{BasicNode, Config, SnapshotPolicy};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -69,6 +69,10 @@ async fn main() -> Result<()> {
         heartbeat_interval: 100,
         election_timeout_min: 1_000,
         election_timeout_max: 2_000,
+        // The defaults would split a full window into several messages, and compact the log many
+        // times a second.
+        max_payload_entries: 4_096,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(100_000),
         ..Config::default()
     };
     let log = Log::open(&dir, Duration::from_micros(sync_wait_us))?;

@@ -50,8 +50,8 @@ pub struct Config {
     /// How long a follower waits without hearing from the leader before it starts an election. Each
     /// wait is randomized between this value and twice this value.
     ///
-    /// Defaults to 1 s, and must be at least three heartbeats. A lower value replaces a hung leader
-    /// sooner, but lets shorter disk or network stalls cause needless elections.
+    /// Defaults to 500 ms, and must be at least three heartbeats. A lower value replaces a hung
+    /// leader sooner, but lets shorter disk or network stalls cause needless elections.
     pub election_timeout: Duration,
     /// The interval between the leader's heartbeats.
     ///
@@ -97,12 +97,18 @@ pub struct Config {
     /// Defaults to 64 MiB, and must be at least `max_command_bytes`. This memory is part of
     /// `max_pending_bytes`.
     pub max_inbox_bytes: usize,
-    /// The maximum number of events that the event loop handles in one turn. They share one disk
-    /// write.
+    /// The maximum number of events that the event loop handles in one turn, besides all proposals
+    /// that are waiting. They share one disk write.
     ///
     /// Defaults to 256. Longer turns make larger batches; shorter ones let the disk and the peers
     /// start on one batch while the loop prepares the next.
     pub max_turn_len: usize,
+    /// Whether concurrent proposals without options may share a log entry, which costs far less than
+    /// one entry each. [`Context::offset`](crate::Context::offset) tells their commands apart.
+    ///
+    /// Defaults to true. An entry takes as many commands as `apply` has lately handled in 2 ms, and at
+    /// most 128. Turn it off if the state machine needs a different index for each command.
+    pub pack_proposals: bool,
     /// The maximum size of an encoded command, in bytes. Larger commands fail with `TooLarge`.
     ///
     /// Defaults to 1 MiB; the maximum is 8 MiB. A large command delays every command behind it.
@@ -248,7 +254,7 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             tick: Duration::from_millis(10),
-            election_timeout: Duration::from_millis(1_000),
+            election_timeout: Duration::from_millis(500),
             heartbeat: Duration::from_millis(100),
             priority: MAX_PRIORITY,
             proposal_timeout: Duration::from_secs(10),
@@ -258,6 +264,7 @@ impl Default for Config {
             max_inbox_len: 16 * 1024,
             max_inbox_bytes: 64 << 20,
             max_turn_len: 256,
+            pack_proposals: true,
             max_command_bytes: 1 << 20,
             max_pending_bytes: 64 << 20,
             max_uncommitted_bytes: 64 << 20,

@@ -69,6 +69,16 @@ pub enum CommandKind {
     /// Asks for the state machine's feature level at this entry. The body is empty, and the reply is
     /// a little-endian `u64`.
     QueryLevel,
+    /// A group that a node has made of the commands of unrelated callers. It keeps far longer replies,
+    /// because those callers cannot know of each other.
+    Pack,
+}
+
+impl CommandKind {
+    /// Whether the body holds several commands.
+    pub fn is_group(self) -> bool {
+        matches!(self, CommandKind::Group | CommandKind::Pack)
+    }
 }
 
 /// What all nodes do with the checkpoint of a [`CommandKind::Maintenance`] entry (ADR 83).

@@ -281,8 +281,12 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Context {
-    /// The entry's term and index. The commands of a group (`Node::submit_group`) share an entry.
+    /// The entry's term and index. Concurrent proposals may share an entry, and the commands of a
+    /// group (`Node::submit_group`) always do.
     pub entry: EntryId,
+    /// The position of the command in its entry, from 0. The pair `(entry.index, offset)` is greater
+    /// for each command than for the one before, so it can serve as an id or a fencing token.
+    pub offset: u32,
     /// When the leader appended the entry, in milliseconds since the Unix epoch. It never decreases
     /// within a cluster. Only in a new cluster that was restored with
     /// `RestoreOptions::reset_time` can it be lower than a time in the restored state.
@@ -308,7 +312,16 @@ impl Context {
     pub fn new(entry: EntryId, timestamp_ms: u64) -> Context {
         let level = MIN_FEATURE_LEVEL;
         let principal = PrincipalId::default();
-        Context { entry, timestamp_ms, actor: None, principal, request_id: None, level, epoch: 0 }
+        Context {
+            entry,
+            offset: 0,
+            timestamp_ms,
+            actor: None,
+            principal,
+            request_id: None,
+            level,
+            epoch: 0,
+        }
     }
 
     /// Sets the actor.

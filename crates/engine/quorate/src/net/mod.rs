@@ -17,7 +17,6 @@ use quorate_transport::{
     PeerError, SharedBootstrap, TransportConfig,
 };
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -25,7 +24,7 @@ use self::identity::{IdentityStore, incarnation_for};
 use self::peers::{Connect, Peers};
 use crate::builder::NodeOptions;
 use crate::error::ConfigError;
-use crate::runtime::event::Event;
+use crate::runtime::event::{Event, Inbox};
 
 /// What handshakes need to know about this node.
 pub(crate) struct LocalNode {
@@ -52,7 +51,7 @@ impl Network {
         options: &NodeOptions,
         listener: Listener,
         local: &LocalNode,
-        inbox: &mpsc::Sender<Event>,
+        inbox: &Inbox,
         links: &Handle,
     ) -> Result<Network, ConfigError> {
         let incarnation = local.incarnation;
@@ -70,7 +69,7 @@ impl Network {
         }
         let connect: Box<Connect> = {
             let endpoint = Arc::clone(&endpoint);
-            let inbox = inbox.clone();
+            let inbox = inbox.queue.clone();
             let tasks = tasks.clone();
             let links = links.clone();
             Box::new(move |peer, is_member, class, address, stop| {
@@ -89,7 +88,9 @@ impl Network {
             })
         };
         let _runtime = links.enter();
-        let inbound = listener.serve(endpoint, inbox.clone(), decode, &tasks, stop.clone());
+        let dispatcher = inbox.dispatcher.clone();
+        let receive = move |inbound| decode(inbound).map(|event| dispatcher.dispatch(event));
+        let inbound = listener.serve(endpoint, inbox.queue.clone(), receive, &tasks, stop.clone());
         let peers =
             Arc::new(Peers::new(connect, stop.clone(), Arc::clone(local.identities.members())));
         Ok(Network { peers, inbound, tasks, stop })
@@ -160,7 +161,7 @@ fn link_event(class: ConnectionClass, event: &LinkEvent, mac_key: u128) -> Event
     }
 }
 
-/// Decodes frames on the connection's task, to keep that work off the event loop.
+/// Decodes frames on the connection's task, outside the lock of the event loop.
 fn decode(inbound: Inbound) -> Result<Event, String> {
     let decoded = inbound.frames.into_iter().map(|frame| wire::decode(frame.kind, frame.body));
     let messages = decoded.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;

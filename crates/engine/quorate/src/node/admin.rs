@@ -278,8 +278,8 @@ impl<S> Node<S> {
         let (reply, response) = oneshot::channel();
         self.inner.inbox.try_send(Event::Admin { request, reply }).map_err(
             |error| match error {
-                TrySendError::Full(_) => ClusterError::Overloaded,
-                TrySendError::Closed(_) => ClusterError::Stopped { sent: false },
+                TrySendError::Full(()) => ClusterError::Overloaded,
+                TrySendError::Closed(()) => ClusterError::Stopped { sent: false },
             },
         )?;
         response.await.unwrap_or(Err(ClusterError::Stopped { sent: true }))

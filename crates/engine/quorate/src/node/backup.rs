@@ -132,7 +132,7 @@ impl<S: StateMachine> Node<S> {
         Ok(Backup {
             source,
             next_chunk: Some(0),
-            inbox: self.inner.inbox.clone(),
+            inbox: self.inner.inbox.queue.clone(),
             published: self.inner.published.clone(),
             was_disk_full: self.inspect(|status| status.disk_full),
             _permit: permit,
@@ -175,7 +175,7 @@ impl<S: StateMachine> Node<S> {
         self.read(|_| ()).await?;
         let (reply, exported) = oneshot::channel();
         let request = Event::ExportWanted(Recipient::Backup(permit, reply));
-        self.inner.inbox.send(request).await.map_err(|_| ReadError::Stopped)?;
+        self.inner.inbox.queue.send(request).await.map_err(|_| ReadError::Stopped)?;
         exported.await.map_err(|_| ReadError::Stopped)?
     }
 
@@ -194,7 +194,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn unreadable(&self, error: io::Error) -> BackupError {
-        replace_snapshot(&self.inner.inbox);
+        replace_snapshot(&self.inner.inbox.queue);
         BackupError::Unreadable(error)
     }
 
@@ -216,7 +216,7 @@ impl<S: StateMachine> Node<S> {
             |now: &Published| now.replica.snapshots_failed + now.replica.checkpoints_failed;
         let failures_before = failures(&published.borrow());
         let request = Event::Input(Input::SnapshotWanted { through });
-        self.inner.inbox.send(request).await.map_err(|_| ReadError::Stopped)?;
+        self.inner.inbox.queue.send(request).await.map_err(|_| ReadError::Stopped)?;
         let finished = published
             .wait_for(|now| now.snapshot_through >= through || failures(now) > failures_before);
         if finished.await.map_err(|_| ReadError::Stopped)?.snapshot_through < through {

@@ -29,7 +29,7 @@ pub(crate) async fn answer_inquiries(
 ) {
     while let Some((inquiry, mut reply)) = inquiries.recv().await {
         let Some(inner) = node.upgrade() else { return };
-        let node = Node::<()> { inner, machine: PhantomData };
+        let node = Node::<()> { inner, reads_inline: false, machine: PhantomData };
         // The listener limits the open handshakes, and each task ends with its handshake.
         tokio::spawn(async move {
             tokio::select! {

@@ -38,9 +38,9 @@ pub use self::read::Stale;
 use crate::builder::{InitPolicy, NodeBuilder};
 use crate::config::Config;
 use crate::error::{MetadataTooLarge, NodeError, StatusError};
-use crate::runtime::event::Event;
+use crate::runtime::event::{Event, Inbox};
 use crate::runtime::executor::Executor;
-use crate::runtime::inbox_budget::InboxBudget;
+use crate::runtime::proposals::ProposalQueue;
 use crate::status::{MAX_METADATA_BYTES, Member, MemberStatus, NodeStatus, Published};
 use crate::telemetry::metrics::{Counters, Metrics};
 use crate::telemetry::traces::{ProposalTrace, TraceReceiver};
@@ -75,14 +75,15 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// ```
 pub struct Node<S> {
     pub(crate) inner: Arc<Inner>,
+    reads_inline: bool,
     machine: PhantomData<fn(S)>,
 }
 
 /// The state that all handles to a node share.
 pub(crate) struct Inner {
     pub(crate) executor: Executor,
-    pub(crate) inbox: mpsc::Sender<Event>,
-    pub(crate) inbox_budget: Arc<InboxBudget>,
+    pub(crate) inbox: Inbox,
+    pub(crate) proposal_queue: Arc<ProposalQueue>,
     pub(crate) read_permits: Arc<Semaphore>,
     pub(crate) wait_permits: Semaphore,
     /// Those of `read_at_least`, which long waits for a condition must not use up.
@@ -123,7 +124,7 @@ impl<S: StateMachine> Node<S> {
 /// # Status and metrics
 impl<S> Node<S> {
     pub(crate) fn new(inner: Inner) -> Node<S> {
-        Node { inner: Arc::new(inner), machine: PhantomData }
+        Node { inner: Arc::new(inner), reads_inline: false, machine: PhantomData }
     }
 
     /// Returns the id of this node.
@@ -272,7 +273,7 @@ impl<S> Node<S> {
             let mut interval = STATUS_RETRY_INTERVAL;
             loop {
                 let (sender, mut responses) = mpsc::channel(own.peers.len() + 1);
-                if self.inner.inbox.send(Event::ClusterStatus(sender)).await.is_err() {
+                if self.inner.inbox.queue.send(Event::ClusterStatus(sender)).await.is_err() {
                     own.peers.iter().for_each(|peer| record(peer.node, Err(StatusError::Stopped)));
                     return;
                 }
@@ -461,7 +462,7 @@ impl<S> Node<S> {
 
 impl<S> Clone for Node<S> {
     fn clone(&self) -> Node<S> {
-        Node { inner: Arc::clone(&self.inner), machine: PhantomData }
+        Node { inner: Arc::clone(&self.inner), ..*self }
     }
 }
 

@@ -13,11 +13,10 @@ use quorate_replica::error::{CommandError, ProposeError, ReplyError};
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
 use quorate_replica::state_machine::{Codec, DecodeError, StateMachine};
 use quorate_replica::trace::Step;
-use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
 
 use super::Node;
-use crate::runtime::event::{Event, ProposeRequest};
+use crate::runtime::event::ProposeRequest;
 
 /// Large enough for most commands, so that the encoding buffer rarely grows.
 const INITIAL_COMMAND_CAPACITY: usize = 320;
@@ -172,7 +171,8 @@ pub struct Proposed<R> {
     /// The log index of the proposal. Pass it to [`Node::read_at_least`] on any node to see its
     /// effect.
     ///
-    /// A retry has an entry of its own, so this can be higher than the index that `apply` saw.
+    /// Concurrent proposals can [share an entry](crate::Config::pack_proposals). A retry has another
+    /// entry, so this can be higher than the index that `apply` saw.
     pub index: Index,
     /// The steps that the proposal went through, if [`Proposal::explain`] was set.
     pub steps: Option<Vec<Step>>,
@@ -329,7 +329,12 @@ impl<S: StateMachine> Node<S> {
         };
         let (reply, response) = oneshot::channel();
         let timeout_ticks = timeout.map(|timeout| self.inner.config.ticks(timeout));
-        self.enqueue(ProposeRequest { command, explain, timeout_ticks, reply })?;
+        self.inner.proposal_queue.submit(ProposeRequest {
+            command,
+            explain,
+            timeout_ticks,
+            reply,
+        })?;
         Ok(Pending { response, reply: PhantomData })
     }
 
@@ -407,26 +412,13 @@ impl<S: StateMachine> Node<S> {
         command: CommandEnvelope,
     ) -> Result<R, ProposeError> {
         let (reply, response) = oneshot::channel();
-        self.enqueue(ProposeRequest { command, explain: false, timeout_ticks: None, reply })?;
+        self.inner.proposal_queue.submit(ProposeRequest {
+            command,
+            explain: false,
+            timeout_ticks: None,
+            reply,
+        })?;
         Ok(Pending::<R> { response, reply: PhantomData }.await?.reply)
-    }
-
-    fn enqueue(&self, request: ProposeRequest) -> Result<(), ProposeError> {
-        let overloaded = || {
-            self.inner.counters.overloaded.inc();
-            ProposeError::Overloaded
-        };
-        let bytes = request.command.body.len();
-        if !self.inner.inbox_budget.try_reserve(bytes) {
-            return Err(overloaded());
-        }
-        self.inner.inbox.try_send(Event::Propose(request)).map_err(|error| {
-            self.inner.inbox_budget.release(bytes);
-            match error {
-                TrySendError::Full(_) => overloaded(),
-                TrySendError::Closed(_) => ProposeError::Stopped { sent: false },
-            }
-        })
     }
 }
 

@@ -147,7 +147,8 @@ impl<S: StateMachine> Node<S> {
         f: impl FnOnce(&S) -> T + Send + 'static,
     ) -> Result<Stale<T>, ReadError> {
         let read = move |applier: &mut Applier<S>, position| (f(applier.state()), position);
-        let (request, result) = ReadRequest::new(read, self.read_permit()?);
+        let (mut request, result) = ReadRequest::new(read, self.read_permit()?);
+        request.is_inline = self.reads_inline;
         let (sender, last_contact) = oneshot::channel();
         self.enqueue_read(Event::ReadStale(request, sender))?;
         let last_contact = last_contact.await.map_err(|_| ReadError::Stopped)?;
@@ -228,6 +229,15 @@ impl<S: StateMachine> Node<S> {
         self.read_applier(move |applier, _| applier.has_reply(&request_id)).await
     }
 
+    /// Returns a handle whose reads skip the thread that applies commands while that is idle. Their
+    /// closures then run within a turn of the event loop, so they must neither block nor take more
+    /// than microseconds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_inline_reads(&self) -> Node<S> {
+        Node { reads_inline: true, ..self.clone() }
+    }
+
     pub(super) async fn read_with_position<T: Send + 'static>(
         &self,
         f: impl FnOnce(&S, AppliedPosition) -> T + Send + 'static,
@@ -239,7 +249,8 @@ impl<S: StateMachine> Node<S> {
         &self,
         f: impl FnOnce(&mut Applier<S>, AppliedPosition) -> T + Send + 'static,
     ) -> Result<T, ReadError> {
-        let (request, result) = ReadRequest::new(f, self.read_permit()?);
+        let (mut request, result) = ReadRequest::new(f, self.read_permit()?);
+        request.is_inline = self.reads_inline;
         self.enqueue_read(Event::Read(request))?;
         let value = read_result(result).await?;
         self.inner.recovered.cancel();
@@ -252,8 +263,8 @@ impl<S: StateMachine> Node<S> {
 
     pub(super) fn enqueue_read(&self, event: Event) -> Result<(), ReadError> {
         self.inner.inbox.try_send(event).map_err(|error| match error {
-            TrySendError::Full(_) => self.read_overloaded(),
-            TrySendError::Closed(_) => ReadError::Stopped,
+            TrySendError::Full(()) => self.read_overloaded(),
+            TrySendError::Closed(()) => ReadError::Stopped,
         })
     }
 

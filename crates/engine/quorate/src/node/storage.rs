@@ -87,7 +87,7 @@ impl<S: StateMachine> Node<S> {
         let stopped = || io::Error::other(NodeError::Stopped);
         let (reply, plan) = oneshot::channel();
         let request = LogRequest { from, max_bytes, reply };
-        self.inner.inbox.send(Event::ReadLog(request)).await.map_err(|_| stopped())?;
+        self.inner.inbox.queue.send(Event::ReadLog(request)).await.map_err(|_| stopped())?;
         let plan = match plan.await.map_err(|_| stopped())? {
             LogPlan::NotYet => return Ok(Some(Vec::new())),
             LogPlan::Gone => return Ok(None),
@@ -109,6 +109,6 @@ impl<S: StateMachine> Node<S> {
     #[doc(hidden)]
     pub async fn retain_log(&self, after: Option<Index>) {
         // A node that has stopped removes nothing.
-        let _ = self.inner.inbox.send(Event::Input(Input::RetainLog(after))).await;
+        let _ = self.inner.inbox.queue.send(Event::Input(Input::RetainLog(after))).await;
     }
 }

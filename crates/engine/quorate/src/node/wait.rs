@@ -165,7 +165,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the task that makes the node's first linearizable read. It holds no `Node`, because
     /// that would keep the node running after the application has dropped it.
     pub(crate) fn recover(&self) -> impl Future<Output = ()> + use<S> {
-        let inbox = self.inner.inbox.clone();
+        let inbox = self.inner.inbox.queue.clone();
         let permits = Arc::clone(&self.inner.read_permits);
         let mut published = self.inner.published.clone();
         let recovered = self.inner.recovered.clone();

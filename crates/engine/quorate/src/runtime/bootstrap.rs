@@ -13,6 +13,7 @@ use quorate_wal::{NodeRecord, Owner};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::event::Event;
+use super::shared_loop::SharedLoop;
 use super::start::Assembled;
 use super::storage::{Storage, open_log};
 use super::supervisor::Supervisor;
@@ -83,7 +84,7 @@ impl<S: StateMachine> Assembled<S> {
                         Ok(()) => self.applier.restored(),
                         Err(error) => restore_failed(last, error, self.state)?,
                     };
-                    let _ = self.workers.inbox.send(Event::Input(input)).await;
+                    let _ = self.workers.inbox.queue.send(Event::Input(input)).await;
                 }
             }
             Err(NodeError::Stopped)
@@ -116,9 +117,10 @@ impl<S: StateMachine> Assembled<S> {
                 joined = join() => joined.map_err(suggest_restart),
             }
         };
+        let event_loop = SharedLoop::new(&mut self.event_loop);
         tokio::select! {
             record = admitted => record.map_err(NodeError::bootstrap),
-            result = self.event_loop.run() => result.and(Err(NodeError::Stopped)),
+            result = event_loop.run() => result.and(Err(NodeError::Stopped)),
             result = stale_reads => result,
         }
     }

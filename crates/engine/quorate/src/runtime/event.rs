@@ -15,8 +15,10 @@ use quorate_replica::state_machine::{StateMachine, StorageFailure};
 use quorate_replica::wire::PeerMessage;
 use quorate_transport::InboxPermit;
 use quorate_wal::{ReadPlan, RealDisk, SnapshotFile};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
+use super::shared_loop::Dispatcher;
 use super::waiters::Waiter;
 use crate::error::StatusError;
 use crate::runtime::workers::database::Recipient;
@@ -69,17 +71,34 @@ pub(crate) enum Event {
     Ignored,
 }
 
-impl Event {
-    /// Returns the number of bytes that this event holds of the inbox budget.
-    pub(crate) fn command_bytes(&self) -> usize {
-        if let Event::Propose(request) = self { request.command.body.len() } else { 0 }
-    }
+/// The way to the event loop.
+#[derive(Clone)]
+pub(crate) struct Inbox {
+    pub(crate) queue: mpsc::Sender<Event>,
+    pub(crate) dispatcher: Dispatcher,
 }
 
-/// Sends a worker's result to the event loop, blocking while the inbox is full. The result is
-/// dropped if the loop has exited.
-pub(crate) fn report(inbox: &mpsc::Sender<Event>, input: Input) {
-    let _ = inbox.blocking_send(Event::Input(input));
+impl Inbox {
+    /// Delivers an event of a worker, and blocks while the queue is full. The event is dropped if the
+    /// loop has exited.
+    pub(crate) fn blocking_send(&self, event: Event) {
+        if let Some(event) = self.dispatcher.dispatch(event) {
+            let _ = self.queue.blocking_send(event);
+        }
+    }
+
+    /// Delivers the result of a worker's job, like [`blocking_send`](Self::blocking_send).
+    pub(crate) fn report(&self, input: Input) {
+        self.blocking_send(Event::Input(input));
+    }
+
+    /// Delivers an event without waiting.
+    pub(crate) fn try_send(&self, event: Event) -> Result<(), TrySendError<()>> {
+        if let Some(event) = self.dispatcher.dispatch(event) {
+            self.queue.try_reserve()?.send(event);
+        }
+        Ok(())
+    }
 }
 
 /// Delivers each member's status to a caller of `Node::cluster_status`.
@@ -109,7 +128,11 @@ pub(crate) enum LogPlan {
 }
 
 /// A read closure and the channel for its result, with the type of the state machine erased.
-pub(crate) struct ReadRequest(Box<ReadFn>);
+pub(crate) struct ReadRequest {
+    job: Box<ReadFn>,
+    /// Whether the closure is so quick that it may run within a turn of the event loop.
+    pub(crate) is_inline: bool,
+}
 
 type ReadFn = dyn FnOnce(Result<(&mut dyn Any, AppliedPosition), ReadError>) + Send;
 
@@ -144,15 +167,15 @@ impl ReadRequest {
             });
             let _ = sender.send(result);
         };
-        (ReadRequest(Box::new(job)), receiver)
+        (ReadRequest { job: Box::new(job), is_inline: false }, receiver)
     }
 
     pub(crate) fn run(self, applier: &mut dyn Any, position: AppliedPosition) {
-        (self.0)(Ok((applier, position)));
+        (self.job)(Ok((applier, position)));
     }
 
     pub(crate) fn fail(self, error: ReadError) {
-        (self.0)(Err(error));
+        (self.job)(Err(error));
     }
 }
 

@@ -1,12 +1,11 @@
-//! The event loop, which owns the replica. In each turn it waits for events, passes them to the
-//! replica, and executes the effects that result.
+//! The event loop, which owns the replica. In each turn it passes events to the replica, and
+//! executes the effects that result.
 //!
 //! The loop never blocks on another thread's queue. It therefore always drains its own inbox, and
 //! full queues cannot deadlock.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_raft::entry::Membership;
@@ -15,7 +14,7 @@ use quorate_raft::ready::RaftEvent;
 use quorate_raft::status::Status;
 use quorate_raft::types::{Index, NodeId, Term};
 use quorate_replica::admin::AdminResult;
-use quorate_replica::effect::{Effect, ProposalResponse};
+use quorate_replica::effect::Effect;
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::replica::Replica;
@@ -32,12 +31,12 @@ use super::appeal::{self, Appeal};
 use super::clock::Clock;
 use super::comparison::Comparison;
 use super::event::{Event, LogPlan, ProposeRequest, ReadRequest, StatusSender};
-use super::inbox_budget::InboxBudget;
 use super::logging::{ReplayLog, log_event};
 use super::maintenance;
+use super::proposals::{Callers, ProposalQueue};
 use super::tickets::Tickets;
 use super::workers::Jobs;
-use super::workers::applier::ApplierJob;
+use super::workers::applier::{ApplierJob, Readable};
 use super::workers::log::LogJob;
 use super::workers::snapshot::ChunkJob;
 use crate::config::Config;
@@ -66,20 +65,25 @@ pub(super) struct EventLoop {
     pub(super) config: Config,
     pub(super) clock: Clock,
     pub(super) inbox: mpsc::Receiver<Event>,
-    pub(super) inbox_budget: Arc<InboxBudget>,
+    pub(super) proposal_queue: Arc<ProposalQueue>,
+    pub(super) queued_proposals: mpsc::Receiver<ProposeRequest>,
+    /// The proposals of the current turn.
+    pub(super) new_proposals: Vec<ProposeRequest>,
     pub(super) peers: Arc<Peers>,
     /// The connections that peers have opened.
     pub(super) inbound: ListenerHandle,
     pub(super) identities: Arc<IdentityStore>,
     pub(super) bootstrap: Arc<SharedBootstrap>,
     pub(super) jobs: Jobs,
+    /// Set once the workers run.
+    pub(super) applier: Option<Weak<Mutex<dyn Readable>>>,
     pub(super) maintenance: Arc<maintenance::Shared>,
     pub(super) addresses: AddressBook,
     pub(super) tls: Option<Tls>,
     pub(super) publisher: watch::Sender<Arc<Published>>,
     pub(super) counters: Arc<Counters>,
     pub(super) stop: CancellationToken,
-    pub(super) proposals: Tickets<oneshot::Sender<ProposalResponse>>,
+    pub(super) proposals: Tickets<Callers>,
     pub(super) reads: Tickets<ReadRequest>,
     pub(super) status_requests: Tickets<StatusSender>,
     pub(super) admin_requests: Tickets<oneshot::Sender<AdminResult>>,
@@ -103,43 +107,50 @@ pub(super) struct EventLoop {
 }
 
 impl EventLoop {
-    /// Runs until the node is stopped or fails. Cancel safe, because a turn contains no await
-    /// point.
-    pub(super) async fn run(&mut self) -> Result<(), NodeError> {
-        let mut events = Vec::with_capacity(self.config.max_turn_len);
-        let mut stopped = pin!(self.stop.clone().cancelled_owned());
-        let mut timer = pin!(tokio::time::sleep_until(self.next_deadline().into()));
-        loop {
-            tokio::select! {
-                biased;
-                () = &mut stopped => return Ok(()),
-                count = self.inbox.recv_many(&mut events, self.config.max_turn_len) => {
-                    assert!(count > 0, "the workers and links keep the inbox open");
-                }
-                () = &mut timer => {}
-            }
-            let command_bytes = events.iter().map(Event::command_bytes).sum();
-            self.replica.begin_turn(self.clock.now());
-            for event in events.drain(..) {
-                self.handle(event)?;
-            }
-            self.tick();
-            let mut effects = self.replica.drain();
-            let state_changed = self.announce_changes(&mut effects)?;
-            for effect in effects {
-                self.execute(effect)?;
-            }
-            self.inbox_budget.end_turn(command_bytes, self.replica.pending_bytes());
-            let now = Instant::now();
-            if state_changed || now.duration_since(self.published_at) >= MIN_PUBLISH_INTERVAL {
-                self.maintain_links(now);
-                self.request_verifications();
-                self.advance_appeal(now)?;
-                self.replay_log.update(&self.replica, now);
-                self.publish(now);
-            }
-            timer.as_mut().reset(self.next_deadline().into());
+    /// Handles `events` and the timers that are due.
+    pub(super) fn turn(
+        &mut self,
+        events: impl IntoIterator<Item = Event>,
+    ) -> Result<(), NodeError> {
+        self.replica.begin_turn(self.clock.now());
+        for event in events {
+            self.handle(event)?;
         }
+        let ticks = self.ticks;
+        self.tick();
+        // A slow disk must not keep the proposals from their timeouts.
+        if !self.defers_proposals() || self.ticks > ticks {
+            let queued = std::iter::from_fn(|| self.queued_proposals.try_recv().ok());
+            self.new_proposals.extend(queued.take(self.config.max_inbox_len));
+        }
+        let mut proposals = std::mem::take(&mut self.new_proposals);
+        let command_bytes = proposals.iter().map(|request| request.command.body.len()).sum();
+        self.propose(proposals.drain(..));
+        self.new_proposals = proposals;
+        let mut effects = self.replica.drain();
+        let state_changed = self.announce_changes(&mut effects)?;
+        for effect in effects {
+            self.execute(effect)?;
+        }
+        self.proposal_queue.budget.end_turn(command_bytes, self.replica.pending_bytes());
+        let now = Instant::now();
+        if state_changed || now.duration_since(self.published_at) >= MIN_PUBLISH_INTERVAL {
+            self.maintain_links(now);
+            self.request_verifications();
+            self.advance_appeal(now)?;
+            self.replay_log.update(&self.replica, now);
+            self.publish(now);
+        }
+        Ok(())
+    }
+
+    /// Whether `event` should get a turn of its own. A request that is not alone should rather wait in
+    /// a queue, so that it shares its messages and its write with the next ones.
+    pub(super) fn is_idle_for(&self, event: &Event) -> bool {
+        let is_concurrent = matches!(event, Event::Read(_)) && self.reads.len() > 0
+            || matches!(event, Event::Propose(_))
+                && (self.proposals.len() > 0 || !self.queued_proposals.is_empty());
+        self.inbox.is_empty() && !is_concurrent
     }
 
     /// Removes and executes the Raft events among `effects`, and publishes the status if there are
@@ -159,7 +170,7 @@ impl EventLoop {
         Ok(state_changed)
     }
 
-    fn next_deadline(&self) -> Instant {
+    pub(super) fn next_deadline(&self) -> Instant {
         let replica_timer = self.clock.at_tick(self.ticks + self.replica.next_deadline_ticks());
         replica_timer.min(self.published_at + MAX_PUBLISH_INTERVAL)
     }
@@ -186,17 +197,14 @@ impl EventLoop {
 
     fn handle(&mut self, event: Event) -> Result<(), NodeError> {
         match event {
-            Event::Propose(ProposeRequest { command, explain, timeout_ticks, reply }) => {
-                let ticket = self.proposals.insert(reply);
-                self.replica.step(Input::Propose { ticket, command, explain, timeout_ticks });
-            }
+            Event::Propose(request) => self.new_proposals.push(request),
             Event::Read(read) => {
                 let ticket = self.reads.insert(read);
                 self.replica.step(Input::Read { ticket });
             }
             Event::ReadStale(read, last_contact) => {
                 let _ = last_contact.send(self.last_contact());
-                self.queue_read(read, ApplierJob::ReadStale)?;
+                self.serve_read(read, Index(0), 0, ApplierJob::ReadStale)?;
             }
             Event::WaitFor(waiter, permit) => {
                 self.jobs.applier(ApplierJob::WaitFor(waiter, permit))?
@@ -246,7 +254,7 @@ impl EventLoop {
         if self.replica.raft().status().snapshot_lost {
             return;
         }
-        let ticket = self.proposals.insert(oneshot::channel().0);
+        let ticket = self.proposals.insert(Callers::One(oneshot::channel().0));
         let command = Maintenance::Repair.command();
         self.replica.step(Input::Propose { ticket, command, explain: false, timeout_ticks: None });
     }
@@ -360,12 +368,12 @@ impl EventLoop {
             Effect::Apply(batch) => {
                 let local = batch.waiters.iter().filter(|waiter| !waiter.forwarded);
                 let callers =
-                    local.map(|waiter| (waiter.ticket, self.take_caller(waiter.ticket))).collect();
+                    local.map(|waiter| (waiter.ticket, self.take_callers(waiter.ticket))).collect();
                 self.jobs.applier(ApplierJob::Apply { batch, callers })?;
             }
-            Effect::Read { ticket, time_ms, .. } => {
+            Effect::Read { ticket, index, time_ms } => {
                 let read = self.take_read(ticket);
-                self.queue_read(read, |read| ApplierJob::Read { read, time_ms })?;
+                self.serve_read(read, index, time_ms, |read| ApplierJob::Read { read, time_ms })?;
             }
             Effect::Compact { through, keep } => {
                 self.jobs.log(LogJob::Compact { through, keep })?
@@ -395,10 +403,11 @@ impl EventLoop {
             }
             Effect::DiscardSnapshot => self.jobs.chunks(ChunkJob::Discard)?,
             Effect::Respond { ticket, response } => {
+                let callers = self.take_callers(ticket);
                 if let Err(ProposeError::Overloaded) = response.outcome {
-                    self.counters.overloaded.inc();
+                    self.counters.overloaded.inc_by(callers.len() as u64);
                 }
-                let _ = self.take_caller(ticket).send(response);
+                self.proposal_queue.respond(callers, response);
             }
             Effect::RejectRead { ticket, error } => self.take_read(ticket).fail(error),
             Effect::RespondAdmin { ticket, result } => {
@@ -450,12 +459,23 @@ impl EventLoop {
         }
     }
 
-    /// Queues a read behind the batches that the applier already has.
-    fn queue_read(
+    /// Runs an inline read if the applier is idle and has reached `index`. Otherwise queues the read
+    /// behind the batches that the applier already has.
+    fn serve_read(
         &self,
         read: ReadRequest,
+        index: Index,
+        time_ms: u64,
         job: impl FnOnce(ReadRequest) -> ApplierJob,
     ) -> Result<(), NodeError> {
+        let applier = self.applier.as_ref().filter(|_| read.is_inline).and_then(Weak::upgrade);
+        if let Some(applier) = applier
+            && let Ok(mut applier) = applier.try_lock()
+            && applier.has_reached(index)
+        {
+            applier.read(read, time_ms);
+            return Ok(());
+        }
         match self.jobs.applier.try_reserve() {
             Ok(permit) => permit.send(job(read)),
             Err(TrySendError::Full(())) => read.fail(ReadError::Overloaded),
@@ -473,7 +493,7 @@ impl EventLoop {
         Some(self.config.duration_of(ticks.saturating_add(self.skipped_ticks)))
     }
 
-    fn take_caller(&mut self, ticket: Ticket) -> oneshot::Sender<ProposalResponse> {
+    fn take_callers(&mut self, ticket: Ticket) -> Callers {
         self.proposals.take(ticket).expect("a proposal gets one response")
     }
 

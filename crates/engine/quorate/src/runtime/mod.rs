@@ -2,7 +2,8 @@
 //!
 //! [`start`] lets a node [`identify`] itself, assembles it and hands it to the [`supervisor`]. The
 //! [`event_loop`] owns the replica: it feeds it the [`event`]s from its inbox and passes blocking work
-//! to the [`workers`]. An initial member with an empty data directory goes through [`bootstrap`] first.
+//! to the [`workers`]. [`shared_loop`] decides on which thread it does so. An initial member with an empty
+//! data directory goes through [`bootstrap`] first.
 
 mod appeal;
 mod bootstrap;
@@ -12,9 +13,11 @@ pub(crate) mod event;
 mod event_loop;
 pub(crate) mod executor;
 mod identify;
-pub(crate) mod inbox_budget;
+mod inbox_budget;
 mod logging;
 mod maintenance;
+pub(crate) mod proposals;
+mod shared_loop;
 pub(crate) mod start;
 pub(crate) mod state_dir;
 mod storage;

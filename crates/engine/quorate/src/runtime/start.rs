@@ -27,12 +27,13 @@ use tokio_util::sync::CancellationToken;
 use super::appeal::Appeal;
 use super::clock::Clock;
 use super::comparison::Comparison;
-use super::event::Event;
+use super::event::{Event, Inbox};
 use super::event_loop::EventLoop;
 use super::executor::Executor;
 use super::identify::{Identified, identify};
-use super::inbox_budget::InboxBudget;
 use super::logging::ReplayLog;
+use super::proposals::ProposalQueue;
+use super::shared_loop::Dispatcher;
 use super::state_dir::StateDir;
 use super::storage::{self, Opened, Storage};
 use super::supervisor::{Shutdown, Supervisor};
@@ -93,7 +94,8 @@ impl<S: StateMachine> Assembled<S> {
             // The only voter of a new cluster need not wait for an election timeout.
             let _ = workers.inbox.try_send(Event::Input(Input::Campaign));
         }
-        Supervisor::start(event_loop, workers.into_workers(*log, applier), shutdown)
+        let dispatcher = workers.inbox.dispatcher.clone();
+        Supervisor::start(event_loop, workers.into_workers(*log, applier), &dispatcher, shutdown)
     }
 }
 
@@ -241,7 +243,8 @@ fn assemble<S: StateMachine>(
     let Identified { id, address, configured, initial, is_listed, seeds } = identified;
     let init_policy = options.init_policy(is_listed);
     let bootstrap = Arc::new(SharedBootstrap::new(bootstrap));
-    let (inbox, events) = mpsc::channel(config.max_inbox_len);
+    let (queue, events) = mpsc::channel(config.max_inbox_len);
+    let inbox = Inbox { queue, dispatcher: Dispatcher::default() };
     let (inquiries, received_inquiries) = mpsc::channel(1);
     let listener = {
         let _runtime = links.enter();
@@ -307,10 +310,13 @@ fn assemble<S: StateMachine>(
         snapshot_through: Index(0),
     }));
     let (exit_sender, exit) = watch::channel(None);
+    let counters = Arc::new(Counters::default());
+    let (proposal_queue, queued_proposals) =
+        ProposalQueue::new(&config, inbox.dispatcher.clone(), Arc::clone(&counters));
     let inner = Inner {
         executor: Executor(links.clone()),
         inbox: inbox.clone(),
-        inbox_budget: Arc::new(InboxBudget::new(config.max_inbox_bytes, config.max_pending_bytes)),
+        proposal_queue: Arc::clone(&proposal_queue),
         read_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_READS)),
         wait_permits: Semaphore::new(MAX_WAITERS),
         index_wait_permits: Semaphore::new(MAX_WAITERS),
@@ -320,7 +326,7 @@ fn assemble<S: StateMachine>(
         metadata,
         exit,
         stop: CancellationToken::new(),
-        counters: Arc::new(Counters::default()),
+        counters,
         bootstrap: Arc::clone(&bootstrap),
         init_policy,
         incarnation,
@@ -343,6 +349,7 @@ fn assemble<S: StateMachine>(
         snapshot_options,
         peers: Arc::clone(&peers),
         inbox,
+        proposal_queue: Arc::clone(&proposal_queue),
         clock: clock.clone(),
         counters: Arc::clone(&inner.counters),
         queues,
@@ -356,12 +363,15 @@ fn assemble<S: StateMachine>(
         config,
         clock,
         inbox: events,
-        inbox_budget: Arc::clone(&inner.inbox_budget),
+        proposal_queue,
+        queued_proposals,
+        new_proposals: Vec::new(),
         peers,
         inbound,
         identities,
         bootstrap,
         jobs,
+        applier: None,
         maintenance: Arc::clone(&workers.maintenance),
         addresses,
         tls: options.tls,
@@ -417,7 +427,7 @@ fn assemble<S: StateMachine>(
         configured_ids,
         Arc::clone(bootstrap),
         published.clone(),
-        inbox.clone(),
+        inbox.queue.clone(),
     ));
     Ok((assembled, node))
 }

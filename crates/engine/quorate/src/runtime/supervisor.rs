@@ -3,6 +3,7 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex};
 
 use quorate_raft::types::NodeId;
 use quorate_replica::apply::Divergence;
@@ -16,8 +17,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::event_loop::EventLoop;
+use super::shared_loop::{Dispatcher, SharedLoop};
 use super::state_dir::StateDir;
 use super::workers::Workers;
+use super::workers::applier::ApplierWorker;
 use crate::error::{NodeError, StartError};
 
 /// Everything that is needed to shut a node down, whether or not its workers were started.
@@ -69,6 +72,7 @@ impl Supervisor {
     pub(super) fn start<S: StateMachine>(
         mut event_loop: EventLoop,
         workers: Workers<S>,
+        dispatcher: &Dispatcher,
         shutdown: Shutdown,
     ) -> Result<Supervisor, StartError> {
         let Workers {
@@ -76,6 +80,7 @@ impl Supervisor {
             reader,
             preallocator,
             applier,
+            applier_jobs,
             snapshots,
             chunks,
             space,
@@ -85,11 +90,13 @@ impl Supervisor {
             scrub,
             exports,
         } = workers;
+        let applier = Arc::new(Mutex::new(applier));
+        event_loop.applier = Some(Arc::<Mutex<ApplierWorker<S>>>::downgrade(&applier));
         let mut supervisor = Supervisor { components: JoinSet::new(), shutdown };
         supervisor.spawn("log", move || log.run())?;
         supervisor.spawn("log reader", move || reader.run())?;
         supervisor.spawn("prealloc", move || preallocator.run())?;
-        supervisor.spawn("applier", move || applier.run())?;
+        supervisor.spawn("applier", move || ApplierWorker::run(&applier, applier_jobs))?;
         supervisor.spawn("snapshots", move || snapshots.run())?;
         supervisor.spawn("chunks", move || chunks.run())?;
         supervisor.spawn("disk space", move || space.run())?;
@@ -108,6 +115,8 @@ impl Supervisor {
         if let Some(exports) = exports {
             supervisor.spawn("exports", move || exports.run())?;
         }
+        let event_loop = Arc::new(SharedLoop::new(event_loop));
+        dispatcher.attach(&event_loop);
         supervisor.components.spawn(async move { event_loop.run().await });
         Ok(supervisor)
     }
@@ -119,7 +128,7 @@ impl Supervisor {
             // The event loop drops the job queues when it stops, so each worker finishes its
             // remaining jobs and exits.
             self.shutdown.stop.cancel();
-            // Only the event loop can panic here, because workers catch their own panics.
+            // The workers and the turns of the event loop catch their own panics.
             let result = joined.unwrap_or_else(|error| match error.try_into_panic() {
                 Ok(panic) => Err(panicked("event loop", panic)),
                 Err(_) => Err(NodeError::Exited { component: "event loop" }),
@@ -171,7 +180,7 @@ fn root_cause(errors: Vec<NodeError>) -> NodeError {
     errors.into_iter().min_by_key(rank).unwrap_or(NodeError::Stopped)
 }
 
-fn panicked(component: &'static str, panic: Box<dyn Any + Send>) -> NodeError {
+pub(super) fn panicked(component: &'static str, panic: Box<dyn Any + Send>) -> NodeError {
     let panic = match panic.downcast::<UndecodableCommand>() {
         Ok(command) => return NodeError::Undecodable(*command),
         Err(panic) => panic,

@@ -49,7 +49,6 @@ impl<T> Tickets<T> {
         }
     }
 
-    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.len
     }

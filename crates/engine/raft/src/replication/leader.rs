@@ -60,6 +60,11 @@ impl Raft {
         self.log.uncommitted_bytes()
     }
 
+    /// Whether this node leads, and has entries that are not durable here yet.
+    pub fn is_writing_as_leader(&self) -> bool {
+        matches!(self.role, RoleState::Leader(_)) && self.log.persisted() < self.log.last.index
+    }
+
     /// The largest number of entry bytes in flight (sent but not acknowledged) to any one peer. It
     /// exceeds `max_inflight_bytes` by at most one message. 0 if this node is not the leader.
     pub fn inflight_bytes(&self) -> usize {

@@ -32,8 +32,8 @@ pub struct UndecodableCommand {
 
 /// Leaves the applier with an [`UndecodableCommand`] as the panic payload. Unwinding ends the thread
 /// that owns the state, so no read, snapshot or checkpoint can see a part of the entry.
-pub(super) fn stop_at(entry: EntryId, command: &Bytes, source: DecodeError) -> ! {
-    let name = SkippedEntry::new(entry, command).to_string();
+pub(super) fn stop_at(skip: &SkippedEntry, source: DecodeError) -> ! {
+    let (entry, name) = (skip.entry(), skip.to_string());
     resume_unwind(Box::new(UndecodableCommand { entry, name, source }))
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn check_envelope<C: Codec>(bytes: &Bytes) -> Result<(), DecodeError>
     let envelope = CommandEnvelope::decode(bytes)?;
     match envelope.kind {
         CommandKind::User => decode_command::<C>(&envelope.body).map(drop),
-        CommandKind::Group => group::decode_commands(&envelope.body)?
+        CommandKind::Group | CommandKind::Pack => group::decode_commands(&envelope.body)?
             .iter()
             .try_for_each(|(_, body)| decode_command::<C>(body).map(drop)),
         CommandKind::OpenSession

@@ -19,9 +19,10 @@ pub struct SkippedEntry {
 }
 
 impl SkippedEntry {
-    /// Names the encoded `command` in the entry `id`.
-    pub fn new(id: EntryId, command: &Bytes) -> SkippedEntry {
-        SkippedEntry { id, checksum: mix_bytes(CHECKSUM_SEED, command), work: None }
+    /// Names the encoded `command` at `offset` in the entry `id`.
+    pub fn new(id: EntryId, offset: u32, command: &Bytes) -> SkippedEntry {
+        let checksum = mix_bytes(CHECKSUM_SEED + u64::from(offset), command);
+        SkippedEntry { id, checksum, work: None }
     }
 
     /// All wake entries have the same body, so this checksum covers the entry's index and time.
@@ -41,8 +42,8 @@ impl SkippedEntry {
         self.work.as_deref()
     }
 
-    pub(crate) fn is(&self, id: EntryId, command: &Bytes) -> bool {
-        self.id == id && *self == SkippedEntry::new(id, command)
+    pub(crate) fn is(&self, id: EntryId, offset: u32, command: &Bytes) -> bool {
+        self.id == id && *self == SkippedEntry::new(id, offset, command)
     }
 
     /// The work to suspend, if this names the given entry.

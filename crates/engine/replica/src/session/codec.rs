@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 
 use crate::request::PrincipalId;
 use crate::session::keys::{ChunkId, Header};
@@ -25,7 +26,7 @@ pub(crate) fn write(tables: &Sessions, with_keys: bool, out: &mut dyn Write) -> 
         write_number(out, session.last_use)?;
         write_number(out, session.last_use_ms)?;
         write_number(out, session.floor)?;
-        write_number(out, session.replies.size() as u64)?;
+        write_number(out, session.replies.len() as u64)?;
         for (sequence, record) in session.replies.iter() {
             write_number(out, *sequence)?;
             write_record(out, record)?;
@@ -94,7 +95,7 @@ pub(crate) fn read(
         let mut session = Session::new(principal, last_use, read_number(source)?);
         let len = read_len(source, limits.max_session_replies_len)?;
         for _ in 0..len {
-            session.replies.insert_mut(read_number(source)?, read_record(source)?);
+            Arc::make_mut(&mut session.replies).insert(read_number(source)?, read_record(source)?);
         }
         let bare_len = read_len(source, limits.max_session_replies_len - len)?;
         for _ in 0..bare_len {

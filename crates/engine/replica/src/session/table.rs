@@ -11,12 +11,12 @@
 //! A principal that overflows a table evicts its own entries; see `fair_share`.
 //!
 //! No command is applied while the tables are cloned for a snapshot, so their large parts are
-//! persistent collections. Those are ordered, which makes the snapshot the same on every node.
+//! persistent or copied on write. They are ordered, which makes the snapshot the same on every node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rpds::{QueueSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
+use rpds::{QueueSync, RedBlackTreeSetSync};
 
 use crate::error::ProposeError;
 use crate::request::{PrincipalId, RequestId};
@@ -130,7 +130,9 @@ pub(crate) struct Session {
     /// acknowledged them, or they were evicted.
     pub(crate) floor: u64,
     /// The replies by sequence. Invariant: all are above `floor`.
-    pub(crate) replies: RedBlackTreeMapSync<u64, ReplyRecord>,
+    ///
+    /// Copying the map once after each snapshot costs far less than a persistent map.
+    pub(crate) replies: Arc<BTreeMap<u64, ReplyRecord>>,
     /// The sequences whose replies have been evicted. Invariant: all are above `floor`.
     pub(crate) bare: RedBlackTreeSetSync<u64>,
     /// The total size of this session's stored replies, in bytes.
@@ -166,6 +168,7 @@ impl Sessions {
         if self.closed_ids.contains(&id) {
             return false;
         }
+        self.evict_idle_requests(uptime_ms);
         self.uses += 1;
         let session = self
             .sessions
@@ -185,6 +188,19 @@ impl Sessions {
             "the number of sessions is bounded"
         );
         true
+    }
+
+    /// Evicts the requests of one idle session. A client never acknowledges its last replies, so they
+    /// would otherwise pile up as sessions come and go.
+    fn evict_idle_requests(&mut self, uptime_ms: u64) {
+        let is_idle = |session: &&mut Session| {
+            session.len() > 0 && session.last_use_ms + MAX_IDLE_REPLY_MS < uptime_ms
+        };
+        if let Some(session) = self.sessions.values_mut().find(is_idle) {
+            while session.len() > 0 {
+                session.evict(Excess::Requests, &mut self.totals);
+            }
+        }
     }
 
     fn close_one(&mut self, uptime_ms: u64) {
@@ -334,13 +350,12 @@ impl Sessions {
                 session.bytes += len;
                 self.totals.bytes += len;
                 self.totals.requests += 1;
-                let before = session.replies.size();
-                session.replies.insert_mut(*sequence, record);
-                assert!(session.replies.size() > before, "a request of a session is applied once");
+                let replaced = Arc::make_mut(&mut session.replies).insert(*sequence, record);
+                assert!(replaced.is_none(), "a request of a session is applied once");
                 while session.len() > self.limits.max_session_replies_len {
                     session.evict(Excess::Requests, &mut self.totals);
                 }
-                while session.bytes > self.limits.max_session_bytes && session.replies.size() > 1 {
+                while session.bytes > self.limits.max_session_bytes && session.replies.len() > 1 {
                     session.evict(Excess::Bytes, &mut self.totals);
                 }
                 let max_bytes = self.limits.max_sessions_bytes;
@@ -364,7 +379,7 @@ impl Sessions {
         let evictable = |id: u128, session: &Session| match excess {
             Excess::Requests => session.len().saturating_sub(usize::from(id == current)),
             Excess::Bytes => {
-                let spared = session.replies.last().filter(|_| id == current);
+                let spared = session.replies.last_key_value().filter(|_| id == current);
                 session.bytes - spared.map_or(0, |(_, record)| record.len())
             }
         };
@@ -417,7 +432,7 @@ impl Sessions {
                 let new = ReplyRecord { cached: CachedReply::Reply(reply.into()), ..old.clone() };
                 session.bytes = session.bytes - old.len() + new.len();
                 self.totals.bytes = self.totals.bytes - old.len() + new.len();
-                session.replies.insert_mut(*sequence, new);
+                Arc::make_mut(&mut session.replies).insert(*sequence, new);
             }
         }
         self.keys.redact(redact);
@@ -449,18 +464,18 @@ impl Session {
         (last_use, last_use_ms): (u64, u64),
         floor: u64,
     ) -> Session {
-        let replies = RedBlackTreeMapSync::new_sync();
+        let replies = Arc::default();
         let bare = RedBlackTreeSetSync::new_sync();
         Session { principal, last_use, last_use_ms, floor, replies, bare, bytes: 0 }
     }
 
     /// The number of requests above the floor that have been applied.
     pub(crate) fn len(&self) -> usize {
-        self.replies.size() + self.bare.size()
+        self.replies.len() + self.bare.size()
     }
 
     fn lowest(&self) -> Option<u64> {
-        let with_reply = self.replies.first().map(|(sequence, _)| sequence);
+        let with_reply = self.replies.first_key_value().map(|(sequence, _)| sequence);
         with_reply.into_iter().chain(self.bare.first()).min().copied()
     }
 
@@ -483,10 +498,10 @@ impl Session {
 
     /// Returns the sequence of the reply.
     fn remove_lowest_reply(&mut self, totals: &mut Totals) -> u64 {
-        let (&sequence, record) = self.replies.first().expect("there is a reply to evict");
+        let lowest = Arc::make_mut(&mut self.replies).pop_first();
+        let (sequence, record) = lowest.expect("there is a reply to evict");
         self.bytes -= record.len();
         totals.bytes -= record.len();
-        self.replies.remove_mut(&sequence);
         sequence
     }
 }
@@ -521,13 +536,16 @@ impl ReplyRecord {
     }
 }
 
-/// The estimated cost of a record beyond its reply. In a session, that is a tree node and its entry
-/// of 40 bytes each, and the reference counts of the reply.
+/// The estimated cost of a record beyond its reply. In a session, that is its entry of 32
+/// bytes in a half-empty tree node, and the reference counts of the reply.
 pub(crate) const RECORD_OVERHEAD_BYTES: usize = 96;
 /// The assumed maximum delay between a client sending a request and the leader appending it, in
 /// milliseconds. It allows for slow networks, paused nodes and the search for a leader. A client
 /// that does not set `age_ms` can safely retry a request with a key for this long.
 pub const KEY_DELAY_MS: u64 = 30_000;
+/// A session keeps its replies for at least this long after its last use, in milliseconds, unless a
+/// limit is reached.
+const MAX_IDLE_REPLY_MS: u64 = 600_000;
 /// When all sessions together exceed their limit, the largest session loses `1 / SHRINK_SHARE`
 /// of its size at a time.
 const SHRINK_SHARE: usize = 16;

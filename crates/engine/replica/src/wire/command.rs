@@ -182,7 +182,7 @@ fn put_head(out: &mut BytesMut, tag: u8, len: usize) {
 
 /// The version of the envelope format that this binary writes and reads.
 const VERSION: u8 = 1;
-const KINDS: [CommandKind; 7] = [
+const KINDS: [CommandKind; 8] = [
     CommandKind::User,
     CommandKind::OpenSession,
     CommandKind::RaiseLevel,
@@ -190,6 +190,7 @@ const KINDS: [CommandKind; 7] = [
     CommandKind::Group,
     CommandKind::Maintenance,
     CommandKind::QueryLevel,
+    CommandKind::Pack,
 ];
 const TAG_BODY: u8 = 0;
 const TAG_SESSION: u8 = 1;

@@ -22,6 +22,8 @@ pub const MAX_GROUP_LEN: usize = 128;
 pub const MAX_GROUP_REPLY_BYTES: usize = 256 << 10;
 /// Without that promise, the commands beyond this size are applied, but their replies are left out.
 pub const MAX_KEPT_REPLY_BYTES: usize = 1 << 20;
+/// The same limit for a [`Pack`](CommandKind::Pack).
+pub const MAX_PACK_REPLY_BYTES: usize = 512 << 20;
 
 /// Encodes one command of a group. The body of the group is the concatenation of its commands.
 ///
@@ -43,6 +45,16 @@ pub fn encode_command(
     Ok(out.0.freeze())
 }
 
+/// Encodes the body of a group whose commands have no request ids.
+pub fn encode_pack<'a>(commands: impl Iterator<Item = &'a [u8]> + Clone) -> Bytes {
+    let bytes = commands.clone().map(|command| MAX_OVERHEAD_BYTES + command.len()).sum();
+    let mut out = Writer(BytesMut::with_capacity(bytes));
+    for command in commands {
+        out.put(&false).put(&command.len()).rest(command);
+    }
+    out.0.freeze()
+}
+
 /// Decodes the body of a group. The commands share its memory.
 pub(crate) fn decode_commands(
     body: &Bytes,
@@ -52,8 +64,9 @@ pub(crate) fn decode_commands(
 
 /// The number of commands in an entry: those of its group, or else one.
 pub(crate) fn count_commands(entry: &Entry) -> usize {
+    const KINDS: [u8; 2] = [CommandKind::Group as u8, CommandKind::Pack as u8];
     let group = match &entry.payload {
-        Payload::Command(bytes) if bytes.get(1) == Some(&(CommandKind::Group as u8)) => bytes,
+        Payload::Command(bytes) if bytes.get(1).is_some_and(|kind| KINDS.contains(kind)) => bytes,
         Payload::Command(_) | Payload::Noop { .. } | Payload::Membership(_) => return 1,
     };
     let commands = CommandEnvelope::decode(group).and_then(|group| decode_commands(&group.body));
@@ -131,4 +144,4 @@ impl Wire for RequestId {
 }
 
 /// The most bytes that a group adds to one command: two tags, two lengths and the longest key.
-const MAX_OVERHEAD_BYTES: usize = 2 + 2 * 8 + MAX_KEY_BYTES;
+pub const MAX_OVERHEAD_BYTES: usize = 2 + 2 * 8 + MAX_KEY_BYTES;

@@ -66,6 +66,7 @@ impl CommandEnvelope {
             CommandKind::OpenSession
             | CommandKind::User
             | CommandKind::Group
+            | CommandKind::Pack
             | CommandKind::QueryLevel
             | CommandKind::Maintenance => Ok(()),
         }

@@ -135,7 +135,7 @@ impl Script {
             ),
         };
         if matches!(ask, Bad(..)) {
-            self.applier.skip(vec![SkippedEntry::new(entry.id, &Bytes::from_static(b"bad"))]);
+            self.applier.skip(vec![SkippedEntry::new(entry.id, 0, &Bytes::from_static(b"bad"))]);
         }
         let waiting =
             vec![Waiter { index, ticket: Ticket(7), forwarded: false, resent: false, trace: None }];
@@ -661,4 +661,21 @@ fn the_length_of_replies_does_not_decide_what_is_applied() {
     assert!((300..2_700).contains(&short.len()), "{}", short.len());
     assert_eq!(short, applied_steps(300));
     assert_eq!(short, applied_steps(5_000));
+}
+
+#[test]
+fn a_new_session_evicts_the_replies_of_one_that_has_been_idle_for_ten_minutes() {
+    let mut script = Script::new(SessionLimits::default());
+    script.ask(0, &Open(1)).unwrap();
+    let reply = script.ask(0, &Add(1, 2, 0, 5));
+    script.ask(600_000, &Open(2)).unwrap();
+    assert_eq!(script.ask(600_000, &Add(1, 2, 0, 5)), reply);
+    script.ask(1_200_001, &Open(3)).unwrap();
+    // Only a floor is left, so a number that was never used has expired too.
+    for sequence in [1, 2] {
+        let retry = script.ask(1_200_001, &Add(1, sequence, 0, 5));
+        assert_eq!(retry, Err(ProposeError::RequestIdExpired));
+    }
+    assert!(script.ask(1_200_001, &Add(1, 3, 0, 1)).is_ok());
+    assert_eq!(script.applier.state().sum, 6);
 }

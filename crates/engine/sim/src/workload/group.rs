@@ -39,12 +39,8 @@ pub(crate) fn wrap(write: &CommandEnvelope, number: u64) -> CommandEnvelope {
     let command = encode_command(write.request_id.as_ref(), &write.body).expect("keys are short");
     let copies = if write.body.len() <= MAX_REPEATED_BYTES { 2 } else { 1 };
     let body = [marker(2 * number), command.repeat(copies).into(), marker(2 * number + 1)].concat();
-    CommandEnvelope {
-        kind: CommandKind::Group,
-        request_id: None,
-        body: body.into(),
-        ..write.clone()
-    }
+    let kind = if number.is_multiple_of(2) { CommandKind::Group } else { CommandKind::Pack };
+    CommandEnvelope { kind, request_id: None, body: body.into(), ..write.clone() }
 }
 
 /// Returns the outcome of the write, given the outcome of its group.

@@ -29,6 +29,7 @@ pub struct Ledger {
     /// command that set the timer.
     timers: BTreeSet<(u64, u64)>,
     last: EntryId,
+    last_offset: u32,
     /// Whether the last command has used up the budget of its entry.
     is_entry_full: bool,
     fingerprint: u64,
@@ -164,6 +165,7 @@ impl Ledger {
             extension,
             timers: BTreeSet::new(),
             last: EntryId::ZERO,
+            last_offset: 0,
             is_entry_full: false,
             fingerprint: HASH_START,
             fingerprints: Vec::new(),
@@ -262,7 +264,8 @@ impl StateMachine for Ledger {
     fn apply(&mut self, context: &Context, command: Append) -> Appended {
         assert!(context.level >= Ledger::required_level(&command), "no command is applied early");
         assert!(
-            context.entry.index > self.last.index || context.entry == self.last,
+            context.entry.index > self.last.index
+                || context.entry == self.last && context.offset > self.last_offset,
             "commands are applied in the order of the log"
         );
         assert!(
@@ -270,6 +273,7 @@ impl StateMachine for Ledger {
             "no command is applied in a full entry"
         );
         self.last = context.entry;
+        self.last_offset = context.offset;
         let words = [
             context.entry.term.0,
             context.entry.index.0,

@@ -6,22 +6,22 @@
 //! - `acknowledgements`: detects a connection that no longer delivers.
 //! - `backoff`: the delay between connection attempts.
 //! - `crash_detector`: infers from refused connections that the peer's process has died.
+//! - `writer`: the sending half of a connection.
 
 pub(crate) mod acknowledgements;
 mod backoff;
 mod crash_detector;
+mod writer;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
 use quorate_raft::bootstrap::ProbeReply;
 use quorate_raft::types::{ClusterId, NodeId, StartId};
 use quorate_tls::{PeerCertificate, Stream};
-use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Mutex as AsyncMutex, Notify, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -37,6 +37,7 @@ use crate::handshake::message::{
 use crate::link::acknowledgements::Acknowledgements;
 use crate::link::backoff::ReconnectBackoff;
 use crate::link::crash_detector::CrashDetector;
+use crate::link::writer::Writer;
 use crate::socket;
 use crate::task::{self, Task};
 
@@ -94,9 +95,9 @@ pub struct LinkStatus {
     /// The last connection reached the peer, but one side rejected the other's identity or
     /// certificate.
     pub rejected: bool,
-    /// Frames written to the socket since the start.
+    /// Frames passed to the socket since the start.
     pub frames_sent: u64,
-    /// Bytes written to the socket since the start, frame headers included.
+    /// Bytes passed to the socket since the start, frame headers included.
     pub bytes_sent: u64,
     /// Frames that were not queued, or were discarded from the queue.
     pub frames_dropped: u64,
@@ -152,6 +153,8 @@ impl Link {
             reconnect: Notify::new(),
             rejected: AtomicBool::new(false),
             acknowledgements: Acknowledgements::default(),
+            writer: Mutex::default(),
+            has_unwritten: Notify::new(),
         });
         // Seed the backoff with this node's random incarnation, so that nodes that lost the same
         // peer do not reconnect at the same moments.
@@ -165,14 +168,14 @@ impl Link {
             stop,
             backoff,
             writing: Vec::new(),
-            out: BytesMut::new(),
         };
         task::spawn(tasks, Task::Link { node, peer }, worker.run(inbox, wrap));
         Link { shared, queue }
     }
 
-    /// Queues a frame. After an error the frame is dropped. If the link loses its connection before
-    /// the frame is written, it is dropped too, and [`LinkEvent::Down`] reports the loss.
+    /// Sends or queues a frame, without blocking. After an error the frame is dropped. If the link
+    /// loses its connection before the frame is written, it is dropped too, and [`LinkEvent::Down`]
+    /// reports the loss.
     ///
     /// # Errors
     /// The link is down, its queue is full, or the frame is too large.
@@ -218,6 +221,9 @@ impl Link {
         if !shared.connected.load(Ordering::Acquire) {
             return Err(SendError::Down);
         }
+        if shared.write_directly(&frame) {
+            return Ok(());
+        }
         let bytes = frame.wire_len_bytes();
         let before = shared.queue_bytes.fetch_add(bytes, Ordering::Relaxed);
         if before + bytes > shared.max_queue_bytes {
@@ -255,6 +261,36 @@ struct LinkState {
     reconnect: Notify,
     rejected: AtomicBool,
     acknowledgements: Acknowledgements,
+    /// The current connection, which the task owns.
+    writer: Mutex<Weak<AsyncMutex<Writer>>>,
+    /// Tells the task to complete a direct write.
+    has_unwritten: Notify,
+}
+
+impl LinkState {
+    /// Writes a small frame on the caller's thread if no other is waiting, which saves waking the
+    /// task. Returns whether it has taken the frame.
+    fn write_directly(&self, frame: &Frame) -> bool {
+        let bytes = frame.wire_len_bytes();
+        if bytes > MAX_DIRECT_WRITE_BYTES || self.queue_bytes.load(Ordering::Relaxed) > 0 {
+            return false;
+        }
+        let current = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let writer = current.upgrade();
+        let writer = writer.as_ref().and_then(|writer| writer.try_lock().ok());
+        let Some(mut writer) = writer.filter(|writer| writer.is_idle()) else { return false };
+        self.acknowledgements.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.count_sent(1, bytes);
+        if !writer.try_write(frame) {
+            self.has_unwritten.notify_one();
+        }
+        true
+    }
+
+    fn count_sent(&self, frames: usize, bytes: usize) {
+        self.bytes_sent.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.frames_sent.fetch_add(frames as u64, Ordering::Relaxed);
+    }
 }
 
 /// The background task of one outgoing connection. It connects to the peer, sends the queued
@@ -267,8 +303,6 @@ struct Worker {
     backoff: ReconnectBackoff,
     /// The frames that have left the queue, and are being written.
     writing: Vec<Frame>,
-    /// Encoded frames for the next write.
-    out: BytesMut,
 }
 
 impl Worker {
@@ -361,13 +395,19 @@ impl Worker {
         let _ = inbox.send(wrap(up)).await;
         let ends = certificate_invalidated(self.endpoint.tls.clone(), certificate);
         let (read, write) = tokio::io::split(stream);
+        let writer = Arc::new(AsyncMutex::new(Writer::new(write)));
+        *self.shared.writer.lock().unwrap_or_else(PoisonError::into_inner) =
+            Arc::downgrade(&writer);
         let (shared, timeout_ms) =
             (Arc::clone(&self.shared), self.endpoint.config.unacknowledged_timeout_ms);
         let error = tokio::select! {
-            error = self.send_loop(write) => error,
+            error = self.send_loop(&writer) => error,
             error = shared.acknowledgements.watch(read, timeout_ms) => error,
             error = ends => error,
         };
+        // This waits for a direct write, whose bytes must not count for the next connection.
+        drop(std::mem::take(&mut *shared.writer.lock().unwrap_or_else(PoisonError::into_inner)));
+        drop(writer);
         shared.acknowledgements.reset();
         self.shared.connected.store(false, Ordering::Release);
         self.discard_queue();
@@ -485,38 +525,27 @@ impl Worker {
 
     /// Writes queued frames until the connection fails. Cancel-safe: the frames that were being written
     /// stay in `self.writing`.
-    async fn send_loop(&mut self, mut write: WriteHalf<Stream>) -> LinkError {
-        while self.waiting.recv_many(&mut self.writing, MAX_FRAMES_PER_WAKE_UP).await > 0 {
+    async fn send_loop(&mut self, writer: &AsyncMutex<Writer>) -> LinkError {
+        let batch_bytes = self.endpoint.config.max_write_batch_bytes;
+        loop {
+            tokio::select! {
+                count = self.waiting.recv_many(&mut self.writing, MAX_FRAMES_PER_WAKE_UP) => {
+                    if count == 0 {
+                        // The `Link` was dropped, so no more frames will be queued.
+                        return LinkError::Stopping;
+                    }
+                }
+                () = self.shared.has_unwritten.notified() => {}
+            }
             let bytes: usize = self.writing.iter().map(Frame::wire_len_bytes).sum();
             self.shared.acknowledgements.sent.fetch_add(bytes as u64, Ordering::Relaxed);
-            if let Err(source) = self.write_frames(&mut write).await {
+            if let Err(source) = writer.lock().await.write(&self.writing, batch_bytes).await {
                 return LinkError::Io { operation: "writing", source };
             }
             self.shared.queue_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            self.shared.bytes_sent.fetch_add(bytes as u64, Ordering::Relaxed);
-            self.shared.frames_sent.fetch_add(self.writing.len() as u64, Ordering::Relaxed);
+            self.shared.count_sent(self.writing.len(), bytes);
             self.writing.clear();
         }
-        // The `Link` was dropped, so no more frames will be queued.
-        LinkError::Stopping
-    }
-
-    /// Writes `self.writing` to the socket. Small frames are copied into one buffer, so that they
-    /// share a write. A large body is not copied.
-    async fn write_frames(&mut self, write: &mut WriteHalf<Stream>) -> std::io::Result<()> {
-        self.out.clear();
-        for frame in &self.writing {
-            frame.encode_header(&mut self.out);
-            if self.out.len() + frame.body.len() < self.endpoint.config.max_write_batch_bytes {
-                self.out.extend_from_slice(&frame.body);
-            } else {
-                write.write_all_buf(&mut Buf::chain(&self.out[..], &frame.body[..])).await?;
-                self.out.clear();
-            }
-        }
-        write.write_all(&self.out).await?;
-        // TLS may still buffer the last bytes.
-        write.flush().await
     }
 
     /// Drops the queued frames, because they belong to a lost connection.
@@ -556,6 +585,10 @@ impl Worker {
         *last = Some(reason);
     }
 }
+
+/// The checksum and the encryption of a larger frame are left to the task, so that they do not delay
+/// the sender.
+const MAX_DIRECT_WRITE_BYTES: usize = 64 << 10;
 
 /// The part of a delay between connection attempts that [`Link::reconnect_now`] does not cut.
 const MIN_RECONNECT_DELAY: Duration = Duration::from_millis(10);

@@ -109,14 +109,14 @@ impl Listener {
     }
 
     /// Accepts connections until `stop` is cancelled. Each connection has a task on `tasks`, in
-    /// which `decode` turns a batch of frames into one inbox message. If `decode` fails, the
-    /// connection is closed and the error is logged. While the inbox is full, no connection is
-    /// read, so that TCP slows the senders down.
+    /// which `decode` handles a batch of frames, or turns it into one inbox message. If `decode`
+    /// fails, the connection is closed and the error is logged. While the inbox is full, no
+    /// connection is read, so that TCP slows the senders down.
     pub fn serve<M: Send + 'static, E: Display + 'static>(
         self,
         endpoint: Arc<Endpoint>,
         inbox: mpsc::Sender<M>,
-        decode: impl Fn(Inbound) -> Result<M, E> + Send + Sync + 'static,
+        decode: impl Fn(Inbound) -> Result<Option<M>, E> + Send + Sync + 'static,
         tasks: &TaskTracker,
         stop: CancellationToken,
     ) -> ListenerHandle {
@@ -284,7 +284,7 @@ async fn accept<M, E, D>(socket: TcpListener, context: Arc<AcceptContext<M, D>>,
 where
     M: Send + 'static,
     E: Display + 'static,
-    D: Fn(Inbound) -> Result<M, E> + Send + Sync + 'static,
+    D: Fn(Inbound) -> Result<Option<M>, E> + Send + Sync + 'static,
 {
     let shared = context.shared.clone();
     // An aborted connection keeps its socket until its task runs. Without this bound, a burst of
@@ -321,7 +321,7 @@ impl<M, E, D> AcceptContext<M, D>
 where
     M: Send + 'static,
     E: Display + 'static,
-    D: Fn(Inbound) -> Result<M, E> + Send + Sync + 'static,
+    D: Fn(Inbound) -> Result<Option<M>, E> + Send + Sync + 'static,
 {
     /// The task of one connection.
     async fn connection(
@@ -472,7 +472,9 @@ where
                 );
                 let message = (self.decode)(Inbound { from: peer, frames, permit })
                     .map_err(|error| LinkError::Body(error.to_string()))?;
-                self.inbox.send(message).await.map_err(|_| LinkError::Stopping)?;
+                if let Some(message) = message {
+                    self.inbox.send(message).await.map_err(|_| LinkError::Stopping)?;
+                }
             }
             if end? {
                 return Ok(());

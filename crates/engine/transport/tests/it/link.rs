@@ -52,6 +52,26 @@ fn a_lookup_may_take_longer_than_the_connect_timeout() {
 }
 
 #[tokio::test]
+async fn the_task_completes_a_frame_of_which_the_socket_took_only_a_part() {
+    let mut one = Node::new(identity(1), config());
+    let mut two = Node::new(identity(2), config());
+    let link = one.link(2, two.listen().await.local_addr().to_string());
+    one.up().await;
+    // No task runs meanwhile, so the first frames are written directly, until the socket is full.
+    let mut sent = Vec::new();
+    while link.status().queue_len == 0 {
+        sent.push(frame(3, format!("{:9}", sent.len()).repeat(1_001)));
+        assert_eq!(link.try_send(sent[sent.len() - 1].clone()), Ok(()));
+    }
+    assert!(sent.len() > 1);
+    let mut got = Vec::new();
+    while got.len() < sent.len() {
+        got.extend(two.frames().await.1);
+    }
+    assert!(got == sent);
+}
+
+#[tokio::test]
 async fn frames_arrive_in_order_and_unaltered() {
     let mut one = Node::new(identity(1), config());
     let mut two = Node::new(identity(2), config());

@@ -126,7 +126,7 @@ impl Node {
             if inbound.frames.iter().any(|frame| frame.kind == 99) {
                 Err("kind 99".to_owned())
             } else {
-                Ok(Event::Inbound(inbound))
+                Ok(Some(Event::Inbound(inbound)))
             }
         };
         listener.serve(

@@ -139,6 +139,8 @@ impl ServerConfig {
         config.max_clock_leap = limits.max_clock_leap;
         config.election_timeout = timeouts.election;
         config.heartbeat = timeouts.heartbeat;
+        // The server forms its own groups, because some commands need an entry to themselves.
+        config.pack_proposals = false;
         config.proposal_timeout = timeouts.proposal;
         config.read_timeout = timeouts.read;
         config.max_clock_drift_percent = reads.max_clock_drift_percent;

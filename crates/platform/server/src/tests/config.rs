@@ -291,7 +291,8 @@ fn an_ambiguous_setting_is_refused_with_what_to_write_instead() {
 fn the_default_settings_give_the_default_node() {
     let server = ServerConfig::default().node_config();
     let mut library = quorate::Config::default();
-    // Only the checkpoints are tuned for declared machines.
+    // Only the checkpoints and the grouping are tuned for declared machines.
+    library.pack_proposals = false;
     library.min_snapshot_entries = 250_000;
     library.max_unsaved_bytes = 96 << 20;
     assert_eq!(format!("{server:?}"), format!("{library:?}"));

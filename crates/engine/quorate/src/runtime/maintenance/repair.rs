@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 use super::{PAGE_BYTES, PIN_DURATION, Shared, Sleeper};
 use crate::error::NodeError;
 use crate::net::peers::Peers;
-use crate::runtime::event::Event;
+use crate::runtime::event::{Event, Inbox};
 use crate::status::Verification;
 use crate::telemetry::metrics::Counters;
 
@@ -49,7 +49,7 @@ pub(crate) struct RepairWorker {
     pub(in crate::runtime) jobs: mpsc::Receiver<RepairJob>,
     pub(in crate::runtime) responses: mpsc::Receiver<ScanResponse>,
     pub(in crate::runtime) peers: Arc<Peers>,
-    pub(in crate::runtime) inbox: tokio::sync::mpsc::Sender<Event>,
+    pub(in crate::runtime) inbox: Inbox,
     pub(in crate::runtime) shared: Arc<Shared>,
     pub(in crate::runtime) counters: Arc<Counters>,
     pub(in crate::runtime) stop: CancellationToken,
@@ -77,13 +77,13 @@ impl RepairWorker {
             // Not compared with the previous round: the applier may have reported damage that was
             // found and repaired since then.
             if self.shared.is_damage_reported.load(Ordering::Relaxed) != is_damaged {
-                let _ = self.inbox.blocking_send(Event::DamageChanged);
+                self.inbox.blocking_send(Event::DamageChanged);
             }
             if !is_damaged {
                 backoff = MIN_BACKOFF;
                 next_attempt = Instant::now();
             } else if Instant::now() >= next_attempt {
-                let _ = self.inbox.blocking_send(Event::RepairWanted);
+                self.inbox.blocking_send(Event::RepairWanted);
                 next_attempt = Instant::now() + backoff;
                 backoff = (2 * backoff).min(MAX_BACKOFF);
             }

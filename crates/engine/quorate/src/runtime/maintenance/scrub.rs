@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::{Shared, Sleeper};
 use crate::error::NodeError;
-use crate::runtime::event::{Event, report};
+use crate::runtime::event::Inbox;
 use crate::runtime::workers::log::LogJob;
 use crate::runtime::workers::offer;
 use crate::telemetry::metrics::Counters;
@@ -32,7 +32,7 @@ pub(crate) struct ScrubWorker {
     pub(in crate::runtime) options: SnapshotOptions,
     /// Weak, so that the log thread exits with the event loop.
     pub(in crate::runtime) log: mpsc::WeakSender<LogJob>,
-    pub(in crate::runtime) inbox: mpsc::Sender<Event>,
+    pub(in crate::runtime) inbox: Inbox,
     /// At least 1.
     pub(in crate::runtime) bytes_per_second: u64,
     pub(in crate::runtime) shared: Arc<Shared>,
@@ -96,7 +96,7 @@ impl ScrubWorker {
             Err(error) => {
                 tracing::error!(%error, "the checkpoint file is damaged and will be replaced: check the disk");
                 self.counters.log_scrub_errors.inc();
-                report(&self.inbox, Input::LogDamaged { through: Index(0) });
+                self.inbox.report(Input::LogDamaged { through: Index(0) });
             }
         }
         ControlFlow::Continue(())

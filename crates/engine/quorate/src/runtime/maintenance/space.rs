@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_replica::input::Input;
-use tokio::sync::mpsc;
 
 use super::{Shared, Sleeper};
 use crate::error::NodeError;
-use crate::runtime::event::{Event, report};
+use crate::runtime::event::Inbox;
 use crate::runtime::state_dir::STATE_DIR;
 
 /// A fast disk can take tens of megabytes in this time, which the reserve must exceed.
@@ -25,7 +24,7 @@ pub(crate) struct SpaceWorker {
     pub(in crate::runtime) data_dir: PathBuf,
     pub(in crate::runtime) reserved_bytes: Option<u64>,
     pub(in crate::runtime) shared: Arc<Shared>,
-    pub(in crate::runtime) inbox: mpsc::Sender<Event>,
+    pub(in crate::runtime) inbox: Inbox,
     pub(in crate::runtime) sleeper: Sleeper,
 }
 
@@ -64,7 +63,7 @@ impl SpaceWorker {
                 drop(status);
                 if std::mem::replace(&mut was_low, is_low) != is_low {
                     log_change(is_low, space);
-                    report(&self.inbox, Input::SpaceLow(is_low));
+                    self.inbox.report(Input::SpaceLow(is_low));
                 }
             }
             if !self.sleeper.sleep(INTERVAL) {

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quorate_raft::types::{EntryId, Index, Term};
@@ -15,7 +15,7 @@ use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{
     DivergenceMark, LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorage,
 };
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::database::{ExportJob, Recipient};
@@ -23,8 +23,9 @@ use super::snapshot::{SnapshotJob, request_compaction};
 use super::{Cancellable, enqueue};
 use crate::error::{NodeError, classify_restore_error};
 use crate::runtime::clock::Clock;
-use crate::runtime::event::{AppliedPosition, Event, ReadRequest, report};
+use crate::runtime::event::{AppliedPosition, Inbox, ReadRequest};
 use crate::runtime::maintenance;
+use crate::runtime::proposals::{Callers, ProposalQueue};
 use crate::runtime::state_dir::{self, StateDir};
 use crate::runtime::storage::restore_error;
 use crate::runtime::waiters::{Waiter, Waiters};
@@ -38,11 +39,11 @@ pub(crate) const MAX_APPLIER_QUEUE_LEN: usize = 65_536;
 const MAX_SLICE: Duration = Duration::from_millis(10);
 
 /// The local callers that wait for a batch, in the order of their entries.
-type Callers = Vec<(Ticket, oneshot::Sender<ProposalResponse>)>;
+type Waiting = Vec<(Ticket, Callers)>;
 
 pub(crate) enum ApplierJob {
     /// Apply committed entries, and respond to the callers.
-    Apply { batch: ApplyBatch, callers: Callers },
+    Apply { batch: ApplyBatch, callers: Waiting },
     /// Run a linearizable read. `time_ms` is the leader's time.
     Read { read: ReadRequest, time_ms: u64 },
     /// Run a read of whatever has been applied.
@@ -67,8 +68,8 @@ pub(crate) enum ApplierJob {
 
 pub(crate) struct ApplierWorker<S: StateMachine> {
     pub(super) applier: Applier<S>,
-    pub(super) jobs: mpsc::Receiver<ApplierJob>,
-    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) inbox: Inbox,
+    pub(super) proposal_queue: Arc<ProposalQueue>,
     pub(super) clock: Clock,
     pub(super) disk: RealDisk,
     pub(super) options: SnapshotOptions,
@@ -92,30 +93,59 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
     pub(super) log_end: EntryId,
 }
 
+/// What the event loop needs for inline reads, with the type of the state machine erased.
+pub(crate) trait Readable: Send {
+    /// Whether a read that needs the entries up to `index` can run now.
+    fn has_reached(&self, index: Index) -> bool;
+
+    /// Runs a read. `time_ms` is the leader's time, or 0.
+    fn read(&mut self, read: ReadRequest, time_ms: u64);
+}
+
+impl<S: StateMachine> Readable for ApplierWorker<S> {
+    fn has_reached(&self, index: Index) -> bool {
+        !self.awaits_digest && self.applier.is_valid() && self.applier.applied().index >= index
+    }
+
+    fn read(&mut self, read: ReadRequest, time_ms: u64) {
+        serve_read(&mut self.applier, read, time_ms);
+    }
+}
+
 impl<S: StateMachine> ApplierWorker<S> {
-    /// Runs until the event loop has exited and the queue is empty.
-    pub(crate) fn run(mut self) -> Result<(), NodeError> {
-        self.report_damage();
-        self.resume_compaction();
-        while let Some(job) = self.jobs.blocking_recv() {
-            match job {
-                ApplierJob::ReadStale(_)
-                | ApplierJob::WaitFor(..)
-                | ApplierJob::ReportDamage
-                | ApplierJob::ExpectDigest { .. }
-                | ApplierJob::Export(_)
-                | ApplierJob::TakeCheckpoint { .. }
-                | ApplierJob::CheckpointFinished { .. } => self.execute(job)?,
-                ApplierJob::Apply { .. }
-                | ApplierJob::Read { .. }
-                | ApplierJob::TakeSnapshot { .. }
-                | ApplierJob::Restore { .. } => self.backlog.push_back(job),
-            }
-            while let Some(job) = self.next_in_backlog() {
-                self.execute(job)?;
-            }
-            self.report_damage();
+    /// Runs until the event loop has exited and the queue is empty. The lock is free between jobs. A
+    /// panic poisons it, so no inline read sees a half-applied command.
+    pub(crate) fn run(
+        worker: &Mutex<Self>,
+        mut jobs: mpsc::Receiver<ApplierJob>,
+    ) -> Result<(), NodeError> {
+        let lock = || worker.lock().map_err(|_| NodeError::Exited { component: "event loop" });
+        lock()?.report_damage();
+        lock()?.resume_compaction();
+        while let Some(job) = jobs.blocking_recv() {
+            lock()?.handle(job)?;
         }
+        Ok(())
+    }
+
+    fn handle(&mut self, job: ApplierJob) -> Result<(), NodeError> {
+        match job {
+            ApplierJob::ReadStale(_)
+            | ApplierJob::WaitFor(..)
+            | ApplierJob::ReportDamage
+            | ApplierJob::ExpectDigest { .. }
+            | ApplierJob::Export(_)
+            | ApplierJob::TakeCheckpoint { .. }
+            | ApplierJob::CheckpointFinished { .. } => self.execute(job)?,
+            ApplierJob::Apply { .. }
+            | ApplierJob::Read { .. }
+            | ApplierJob::TakeSnapshot { .. }
+            | ApplierJob::Restore { .. } => self.backlog.push_back(job),
+        }
+        while let Some(job) = self.next_in_backlog() {
+            self.execute(job)?;
+        }
+        self.report_damage();
         Ok(())
     }
 
@@ -133,7 +163,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                 self.remember_damage();
             }
             self.maintenance.is_damage_reported.store(is_damaged, Ordering::Relaxed);
-            report(&self.inbox, input);
+            self.inbox.report(input);
         }
     }
 
@@ -148,7 +178,8 @@ impl<S: StateMachine> ApplierWorker<S> {
             if let ApplierJob::Apply { batch, callers } = &mut job {
                 batch.waiters.retain(|waiter| waiter.forwarded);
                 for (_, caller) in callers.drain(..) {
-                    let _ = caller.send(ProposalResponse::failed(ProposeError::TimedOut));
+                    let response = ProposalResponse::failed(ProposeError::TimedOut);
+                    self.proposal_queue.respond(caller, response);
                 }
             }
             self.backlog.push_back(job);
@@ -204,7 +235,7 @@ impl<S: StateMachine> ApplierWorker<S> {
             ApplierJob::Restore { last } => self.restore(last)?,
         }
         if let Some(input) = self.applier.poll_checkpoint() {
-            report(&self.inbox, input);
+            self.inbox.report(input);
         }
         self.start_verification()
     }
@@ -239,7 +270,7 @@ impl<S: StateMachine> ApplierWorker<S> {
         Ok(())
     }
 
-    fn apply(&mut self, batch: ApplyBatch, mut callers: Callers) -> Result<(), NodeError> {
+    fn apply(&mut self, batch: ApplyBatch, mut callers: Waiting) -> Result<(), NodeError> {
         let started = Instant::now();
         let applied = self.applier.apply_for(batch, MAX_SLICE, || started.elapsed());
         self.unmark_diverged()?;
@@ -250,15 +281,19 @@ impl<S: StateMachine> ApplierWorker<S> {
             let callers = callers.split_off(applied.responses.len());
             self.backlog.push_front(ApplierJob::Apply { batch, callers });
         }
+        if !callers.is_empty() {
+            let commands = callers.iter().map(|(_, callers)| callers.len()).sum();
+            self.proposal_queue.on_applied(commands, started.elapsed());
+        }
         self.counters.set_key_delays(self.applier.key_delays());
         let now_us = self.clock.monotonic_us();
         assert_eq!(applied.responses.len(), callers.len(), "each local caller gets one response");
         for (response, (ticket, caller)) in applied.responses.into_iter().zip(callers) {
             assert_eq!(response.ticket, ticket, "responses are in the order of the entries");
-            let _ = caller.send(response.finish(now_us));
+            self.proposal_queue.respond(caller, response.finish(now_us));
         }
         self.counters.set_state_checksum(self.applier.applied(), self.applier.state_hash());
-        report(&self.inbox, applied.report);
+        self.inbox.report(applied.report);
         self.waiters.on_state_changed(&self.applier);
         Ok(())
     }
@@ -296,7 +331,7 @@ impl<S: StateMachine> ApplierWorker<S> {
             Err(_) if self.stop.is_cancelled() => return Err(NodeError::Stopped),
             Err(error) => restore_failed(last, error, self.state)?,
         };
-        report(&self.inbox, input);
+        self.inbox.report(input);
         self.waiters.on_state_changed(&self.applier);
         Ok(())
     }

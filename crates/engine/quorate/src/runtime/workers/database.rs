@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::applier::ApplierWorker;
 use super::enqueue;
 use crate::error::{BackupError, NodeError};
-use crate::runtime::event::{Event, report};
+use crate::runtime::event::{Event, Inbox};
 use crate::runtime::maintenance::Shared;
 use crate::runtime::maintenance::space::Space;
 use crate::status::Verification;
@@ -43,9 +43,9 @@ pub(crate) enum Recipient {
 }
 
 impl Recipient {
-    fn fail(self, inbox: &mpsc::Sender<Event>, error: BackupError) {
+    fn fail(self, inbox: &Inbox, error: BackupError) {
         match self {
-            Recipient::Peers => report(inbox, Input::SnapshotFailed),
+            Recipient::Peers => inbox.report(Input::SnapshotFailed),
             Recipient::Backup(permit, reply) => {
                 // The caller may try again at once.
                 drop(permit);
@@ -99,7 +99,7 @@ impl<S: StateMachine> ApplierWorker<S> {
             Ok(name) => name,
             Err(error @ LogError::Full { .. }) => {
                 tracing::debug!(%last, %error, "no disk space for a checkpoint");
-                report(&self.inbox, Input::CheckpointFull);
+                self.inbox.report(Input::CheckpointFull);
                 self.fail_exports();
                 if must_verify {
                     let error = Some(error.to_string());
@@ -114,7 +114,7 @@ impl<S: StateMachine> ApplierWorker<S> {
         self.counters.checkpoint.observe(start.elapsed());
         tracing::debug!(%last, duration = ?start.elapsed(), "committed the database");
         self.maintenance.set_checkpoint(last);
-        report(&self.inbox, Input::CheckpointTaken { name });
+        self.inbox.report(Input::CheckpointTaken { name });
         self.resume_compaction();
         if !self.maintenance.is_damage_reported.load(Ordering::Relaxed) {
             self.state_dir.on_checkpoint();
@@ -137,7 +137,7 @@ pub(crate) struct ExportWorker {
     pub(super) disk: RealDisk,
     pub(super) options: SnapshotOptions,
     pub(super) jobs: mpsc::Receiver<ExportJob>,
-    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) inbox: Inbox,
     pub(super) data_dir: PathBuf,
     pub(super) shared: Arc<Shared>,
     pub(super) stop: CancellationToken,
@@ -152,7 +152,7 @@ impl ExportWorker {
             match (self.write(meta, write, &recipient), recipient) {
                 (Ok(file), Recipient::Peers) => {
                     tracing::info!(%last, bytes = file.name().bytes, "wrote a snapshot for a peer");
-                    let _ = self.inbox.blocking_send(Event::Exported(Box::new(file)));
+                    self.inbox.blocking_send(Event::Exported(Box::new(file)));
                 }
                 (Ok(file), Recipient::Backup(permit, reply)) => {
                     drop(reply.send(Ok((file, permit))))
@@ -168,7 +168,7 @@ impl ExportWorker {
                     recipient.fail(&self.inbox, error);
                 }
             }
-            let _ = self.inbox.blocking_send(Event::DamageChanged);
+            self.inbox.blocking_send(Event::DamageChanged);
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use super::enqueue;
 use crate::error::NodeError;
 use crate::net::peers::{Peers, SendFailure};
-use crate::runtime::event::{Event, LogPlan, LogRequest, report};
+use crate::runtime::event::{Inbox, LogPlan, LogRequest};
 use crate::telemetry::metrics::Counters;
 
 const MAX_WRITES_PER_SYNC: usize = 1_024;
@@ -80,7 +80,7 @@ pub(crate) struct LogWorker {
     /// Receives that segment, or `None` if the disk is full.
     pub(super) preallocated: mpsc::Receiver<Option<PreallocatedSegment<File>>>,
     pub(super) peers: Arc<Peers>,
-    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) inbox: Inbox,
     pub(super) counters: Arc<Counters>,
     /// Set from a write that found the disk full until the Raft core has heard of it. The core
     /// resends the writes that it issued in between, so they are dropped.
@@ -129,7 +129,7 @@ impl LogWorker {
                             from <= self.log.base().index,
                             "only compacted entries can be missing"
                         );
-                        report(&self.inbox, Input::Fetched { purpose, entries: Vec::new() });
+                        self.inbox.report(Input::Fetched { purpose, entries: Vec::new() });
                     }
                 }
             }
@@ -160,7 +160,7 @@ impl LogWorker {
                     }
                     result => drop(result.map_err(NodeError::storage)?),
                 }
-                report(&self.inbox, Input::Compacted { base: self.log.base() });
+                self.inbox.report(Input::Compacted { base: self.log.base() });
             }
         }
         Ok(())
@@ -177,7 +177,7 @@ impl LogWorker {
         };
         tracing::error!(%error, "a log segment is damaged or missing, and a checkpoint will replace it: check the disk");
         self.counters.log_scrub_errors.inc();
-        report(&self.inbox, Input::LogDamaged { through });
+        self.inbox.report(Input::LogDamaged { through });
         Ok(())
     }
 
@@ -221,15 +221,15 @@ impl LogWorker {
         }
         dropped.sort_unstable();
         dropped.dedup();
-        report(&self.inbox, Input::Persisted(durable.number()));
+        self.inbox.report(Input::Persisted(durable.number()));
         for peer in dropped {
-            report(&self.inbox, Input::Dropped { peer });
+            self.inbox.report(Input::Dropped { peer });
         }
         assert!(full.is_some() == first_rejected.is_some(), "only a full disk rejects writes");
         if let (Some(error), Some(from)) = (full, first_rejected) {
             tracing::debug!(%error, "no disk space for a write");
             self.disk_full = true;
-            report(&self.inbox, Input::DiskFull { from });
+            self.inbox.report(Input::DiskFull { from });
         }
         Ok(())
     }
@@ -249,7 +249,7 @@ impl LogWorker {
 pub(crate) struct ReaderWorker {
     pub(super) disk: RealDisk,
     pub(super) jobs: mpsc::Receiver<ReadJob>,
-    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) inbox: Inbox,
 }
 
 impl ReaderWorker {
@@ -260,7 +260,7 @@ impl ReaderWorker {
                 Err(LogError::Compacted { .. }) => Vec::new(),
                 result => result.map_err(NodeError::storage)?,
             };
-            report(&self.inbox, Input::Fetched { purpose, entries });
+            self.inbox.report(Input::Fetched { purpose, entries });
         }
         Ok(())
     }

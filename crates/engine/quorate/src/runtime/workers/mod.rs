@@ -22,12 +22,13 @@ use self::database::{ExportWorker, MAX_EXPORT_QUEUE_LEN, Recipient};
 use self::log::{LogJob, LogWorker, Preallocator, ReaderWorker};
 use self::snapshot::{CheckpointWorker, ChunkJob, ChunkWorker, SnapshotWorker};
 use super::clock::Clock;
-use super::event::{Event, LogRequest};
+use super::event::{Inbox, LogRequest};
 use super::maintenance::compaction::CompactionWorker;
 use super::maintenance::repair::{RepairWorker, ScanResponse};
 use super::maintenance::scrub::ScrubWorker;
 use super::maintenance::space::SpaceWorker;
 use super::maintenance::{Shared, Sleeper};
+use super::proposals::ProposalQueue;
 use super::state_dir::StateDir;
 use super::waiters::Waiters;
 use crate::config::Config;
@@ -161,7 +162,8 @@ pub(super) struct WorkerContext {
     pub(super) stop: CancellationToken,
     pub(super) snapshot_options: SnapshotOptions,
     pub(super) peers: Arc<Peers>,
-    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) inbox: Inbox,
+    pub(super) proposal_queue: Arc<ProposalQueue>,
     pub(super) clock: Clock,
     pub(super) counters: Arc<Counters>,
     pub(super) queues: Queues,
@@ -177,6 +179,7 @@ pub(super) struct Workers<S: StateMachine> {
     pub(super) reader: ReaderWorker,
     pub(super) preallocator: Preallocator,
     pub(super) applier: ApplierWorker<S>,
+    pub(super) applier_jobs: mpsc::Receiver<ApplierJob>,
     pub(super) snapshots: SnapshotWorker,
     pub(super) chunks: ChunkWorker,
     pub(super) space: SpaceWorker,
@@ -202,6 +205,7 @@ impl WorkerContext {
             snapshot_options: options,
             peers,
             inbox,
+            proposal_queue,
             clock,
             counters,
             queues,
@@ -246,10 +250,11 @@ impl WorkerContext {
             },
             reader: ReaderWorker { disk: disk.clone(), jobs: reader_queue, inbox: inbox.clone() },
             preallocator: Preallocator { disk: disk.clone(), jobs: preallocate_queue, segments },
+            applier_jobs: queues.applier,
             applier: ApplierWorker {
                 applier,
-                jobs: queues.applier,
                 inbox: inbox.clone(),
+                proposal_queue,
                 clock,
                 disk: disk.clone(),
                 options,

@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::error::NodeError;
 use crate::net::peers::Peers;
-use crate::runtime::event::{Event, report};
+use crate::runtime::event::{Event, Inbox};
 use crate::runtime::maintenance::Shared;
 use crate::runtime::maintenance::repair::RepairJob;
 use crate::runtime::maintenance::space::Space;
@@ -63,7 +63,7 @@ pub(crate) struct SnapshotWorker {
     pub(super) options: SnapshotOptions,
     pub(super) jobs: mpsc::Receiver<SnapshotJob>,
     pub(super) shared: Arc<Shared>,
-    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) inbox: Inbox,
 }
 
 enum WriteError {
@@ -89,7 +89,7 @@ impl SnapshotWorker {
         while let Some(job) = self.jobs.blocking_recv() {
             let SnapshotJob::Write { meta, write } = job else {
                 self.verify();
-                let _ = self.inbox.blocking_send(Event::DamageChanged);
+                self.inbox.blocking_send(Event::DamageChanged);
                 continue;
             };
             let last = meta.last;
@@ -104,7 +104,7 @@ impl SnapshotWorker {
                 }
                 Err(WriteError::Fatal(error)) => return Err(NodeError::storage(error)),
             };
-            report(&self.inbox, input);
+            self.inbox.report(input);
         }
         Ok(())
     }
@@ -161,7 +161,7 @@ pub(crate) struct CheckpointWorker {
     /// Wakes the compaction thread.
     pub(super) saved: std::sync::mpsc::SyncSender<()>,
     pub(super) jobs: mpsc::Receiver<PendingCheckpoint>,
-    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) inbox: Inbox,
     pub(super) counters: Arc<Counters>,
 }
 
@@ -180,14 +180,14 @@ impl CheckpointWorker {
                         self.begin_maintenance(maintenance, last.index);
                     }
                     self.shared.set_checkpoint(last);
-                    report(&self.inbox, Input::CheckpointTaken { name });
+                    self.inbox.report(Input::CheckpointTaken { name });
                     request_compaction(Some(&self.storage), &self.inbox, compaction);
                     let _ = self.saved.try_send(());
                     self.state_dir.on_checkpoint();
                 }
                 Err(error @ LogError::Full { .. }) => {
                     tracing::debug!(%last, %error, "no disk space for a checkpoint");
-                    report(&self.inbox, Input::CheckpointFull);
+                    self.inbox.report(Input::CheckpointFull);
                 }
                 Err(error) => return Err(NodeError::storage(error)),
             }
@@ -226,14 +226,14 @@ impl CheckpointWorker {
 /// storage must have saved that entry. With a database, only the log is compacted.
 pub(super) fn request_compaction(
     storage: Option<&Arc<dyn Storage>>,
-    inbox: &mpsc::Sender<Event>,
+    inbox: &Inbox,
     through: Index,
 ) {
     if through > Index(0) {
         if let Some(storage) = storage {
             storage.compact(through);
         }
-        report(inbox, Input::CompactionWanted { through });
+        inbox.report(Input::CompactionWanted { through });
     }
 }
 
@@ -255,7 +255,7 @@ pub(crate) struct ChunkWorker {
     pub(super) disk: RealDisk,
     pub(super) options: SnapshotOptions,
     pub(super) jobs: mpsc::Receiver<ChunkJob>,
-    pub(super) inbox: mpsc::Sender<Event>,
+    pub(super) inbox: Inbox,
     pub(super) incoming: Option<IncomingSnapshot<RealDisk>>,
     /// Whether `incoming` is known to fit on the disk.
     pub(super) has_space: bool,
@@ -297,7 +297,7 @@ impl ChunkWorker {
                     continue;
                 }
             };
-            report(&self.inbox, input);
+            self.inbox.report(input);
         }
         Ok(())
     }
@@ -315,7 +315,7 @@ impl ChunkWorker {
                 tracing::warn!(%error, "cannot offer a snapshot to a peer");
                 if let LogError::Corrupt { .. } = error {
                     // A new checkpoint replaces the damaged file.
-                    report(&self.inbox, Input::CheckpointWanted);
+                    self.inbox.report(Input::CheckpointWanted);
                 }
                 Input::SnapshotFailed
             }

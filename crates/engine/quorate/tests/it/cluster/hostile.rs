@@ -181,7 +181,7 @@ async fn false_address_cannot_block_a_future_node_id() {
     let listener = listener.serve(
         Arc::clone(&impostor.endpoint),
         inbox,
-        |_| Ok::<_, std::convert::Infallible>(()),
+        |_| Ok::<_, std::convert::Infallible>(Some(())),
         &impostor.tasks,
         impostor.stop.clone(),
     );

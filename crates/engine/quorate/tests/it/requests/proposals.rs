@@ -1,10 +1,13 @@
 //! Proposals and reads on a healthy cluster and across the loss of its leader.
 
+use std::collections::BTreeSet;
+
 use quorate::trace::StepKind;
-use quorate::{Proposal, ProposeError, ReadError, RequestId};
+use quorate::{Node, Proposal, ProposeError, ReadError, RequestId};
 
 use crate::support::{
-    BOUND, all_connected, bounded, leader, n, new_cluster, start, start_all, stop, wait, words,
+    BOUND, Words, all_connected, bounded, leader, n, new_cluster, start, start_all, stop, wait,
+    words,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -15,9 +18,9 @@ async fn every_node_accepts_proposals_and_reads_linearizably() {
         let reply =
             bounded(node.propose(format!("from {count}"))).await.expect("a quorum is running");
         assert_eq!(reply, count);
-        for reader in &nodes {
+        for reader in nodes.iter().flat_map(|node| [node.clone(), node.with_inline_reads()]) {
             assert_eq!(
-                words(reader).await.len() as u64,
+                words(&reader).await.len() as u64,
                 count,
                 "a read sees every proposal acknowledged before it"
             );
@@ -215,4 +218,41 @@ async fn stale_read_needs_no_quorum_and_reports_its_age() {
     assert_eq!((seen.value, seen.last_contact), (3, None));
     stop(&alone).await;
     assert_eq!(bounded(alone.read_stale(|words| words.list.len())).await, Err(ReadError::Stopped));
+}
+
+/// Proposes 100 words concurrently, and checks that each is applied once and gets its own reply.
+/// Returns the number of their entries.
+async fn count_entries_of_burst(node: &Node<Words>) -> usize {
+    let before = words(node).await.len();
+    let word = |number| if number % 10 == 5 { "full".to_owned() } else { format!("{number}") };
+    let submit = |number| node.submit(Proposal::new(word(number))).expect("the node accepts it");
+    let mut proposed = Vec::new();
+    for pending in Vec::from_iter((0..100).map(submit)) {
+        proposed.push(bounded(pending).await.expect("the node runs"));
+    }
+    let words = words(node).await;
+    assert_eq!(words.len(), before + 100);
+    for (number, proposed) in proposed.iter().enumerate() {
+        let len = usize::try_from(proposed.reply).expect("it is small");
+        assert_eq!(words[len - 1], word(number));
+    }
+    BTreeSet::from_iter(proposed.iter().map(|proposed| proposed.index)).len()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_proposals_share_entries_and_survive_a_full_one() {
+    let mut cluster = new_cluster(1);
+    let node = start(&mut cluster, n(1)).await;
+    // Whether commands share an entry depends on timing.
+    bounded(async { while count_entries_of_burst(&node).await > 50 {} }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_packing_each_proposal_has_its_own_entry() {
+    let mut cluster = new_cluster(1);
+    cluster.config_mut().pack_proposals = false;
+    let node = start(&mut cluster, n(1)).await;
+    for _ in 0..3 {
+        assert_eq!(count_entries_of_burst(&node).await, 100);
+    }
 }

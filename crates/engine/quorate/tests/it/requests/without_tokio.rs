@@ -70,6 +70,7 @@ fn call_with_good_input(node: &Node<Words>, is_running: bool) {
     check!(node.read(|_| ()));
     check!(node.read_with_time(|_, _| ()));
     check!(node.read_stale(|_| ()));
+    check!(node.with_inline_reads().read(|_| ()));
     check!(node.peek(|_| ()));
     check!(node.read_at_least(Index(0), |_| ()));
     check!(node.wait_for(|_| Some(())));

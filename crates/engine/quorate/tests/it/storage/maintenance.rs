@@ -16,7 +16,8 @@ use quorate_store::{LsmStore, Slice, Table};
 use sha2::{Digest, Sha256};
 
 use crate::support::{
-    applied_index, bounded, elect_quickly, n, shutdown, start_all, start_recovered, until, wait,
+    applied_index, bounded, elect_quickly, n, shutdown, start_all, start_recovered, unpacked,
+    until, wait,
 };
 
 /// The command `key=value` sets a key, and `key` deletes it. The reply is the index of the entry.
@@ -29,12 +30,12 @@ impl Kv {
 }
 
 impl StateMachine for Kv {
-    type Command = String;
+    type Command = Vec<u8>;
     type Reply = u64;
 
-    fn apply(&mut self, context: &Context, command: String) -> u64 {
-        match command.split_once('=') {
-            Some((key, value)) => self.0.put(key.into(), value.into()),
+    fn apply(&mut self, context: &Context, command: Vec<u8>) -> u64 {
+        match command.iter().position(|byte| *byte == b'=') {
+            Some(at) => self.0.put(command[..at].into(), command[at + 1..].into()),
             None => self.0.delete(command.into()),
         }
         context.entry.index.0
@@ -66,19 +67,20 @@ fn new_cluster(size: u64) -> TestCluster<Kv> {
 }
 
 /// A value that cannot be compressed, so that it can be found in the files.
-fn value(number: u32) -> String {
-    (0..8).map(|part| hex::encode(Sha256::digest(format!("{number} {part}")))).collect()
+fn value(number: u32) -> Vec<u8> {
+    (0..16).flat_map(|part| Sha256::digest(format!("{number} {part}"))).collect()
 }
 
 async fn put(node: &Node<Kv>, numbers: std::ops::Range<u32>) {
-    let submit = |number| node.submit(Proposal::new(format!("{number:04}={}", value(number))));
+    let command = |number| [format!("{number:04}=").into_bytes(), value(number)].concat();
+    let submit = |number| node.submit(unpacked(command(number)));
     for pending in numbers.map(submit).collect::<Vec<_>>() {
         bounded(pending.expect("the node accepts it")).await.expect("a quorum is running");
     }
 }
 
 async fn put_once(node: &Node<Kv>) -> u64 {
-    let proposal = Proposal::new("once=1".to_owned()).with_request_id(RequestId::Key("key".into()));
+    let proposal = Proposal::new(b"once=1".to_vec()).with_request_id(RequestId::Key("key".into()));
     bounded(node.submit(proposal).expect("it is valid")).await.expect("a quorum is running").reply
 }
 
@@ -124,8 +126,7 @@ fn find(path: &Path, number: u32) -> Vec<(PathBuf, usize)> {
     // The node may have just removed the file.
     let bytes = fs::read(path).unwrap_or_default();
     let value = value(number);
-    let text: String = bytes.iter().map(|byte| char::from(byte & 0x7f)).collect();
-    let at = (0..16).find_map(|part| text.find(&value[part * 32..][..32]));
+    let at = bytes.windows(32).position(|window| window == &value[..32]);
     at.map(|at| (path.to_owned(), at)).into_iter().collect()
 }
 
@@ -266,7 +267,7 @@ async fn compaction_removes_deleted_data_from_every_file_of_every_node() {
     verify(&nodes).await;
     let files_with = |node: &Node<Kv>, number| find(&cluster.data_dir(node.id()), number).len();
     assert!(nodes.iter().all(|node| files_with(node, 7) >= 2), "the log and the store have it");
-    bounded(nodes[0].propose("0007".to_owned())).await.expect("a quorum is running");
+    bounded(nodes[0].propose(b"0007".to_vec())).await.expect("a quorum is running");
     compact(&nodes).await;
     for node in &nodes {
         assert_eq!(find(&cluster.data_dir(node.id()), 7), []);
@@ -286,7 +287,7 @@ async fn an_export_and_the_log_after_it_restore_to_any_entry() {
     put(&node, 20..400).await;
     let end = applied_index(&node).await;
     let mut expected = entries(&node).await;
-    bounded(node.propose("0001".to_owned())).await.expect("the node runs");
+    bounded(node.propose(b"0001".to_vec())).await.expect("the node runs");
     // These checkpoints would let the log go.
     for _ in 0..2 {
         verify(std::slice::from_ref(&node)).await;

@@ -20,7 +20,8 @@ use quorate::{
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::support::{
-    applied_index, bounded, copy, elect_quickly, failure, n, shutdown, start_recovered, until, wait,
+    applied_index, bounded, copy, elect_quickly, failure, n, shutdown, start_recovered, unpacked,
+    until, wait,
 };
 
 /// What each command adds to the unsaved changes.
@@ -303,8 +304,7 @@ async fn start_all(cluster: &TestCluster<Count>) -> Vec<(Node<Count>, Arc<Probe>
 }
 
 async fn propose(node: &Node<Count>, count: u64) {
-    let pending: Vec<_> =
-        (0..count).map(|_| node.submit(Proposal::new("x".repeat(1000)))).collect();
+    let pending: Vec<_> = (0..count).map(|_| node.submit(unpacked("x".repeat(1000)))).collect();
     for pending in pending {
         bounded(pending.expect("the node accepts it")).await.expect("a quorum is running");
     }
@@ -397,7 +397,7 @@ async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
     let cluster = new_cluster(1);
     let (node, probe) = start_all(&cluster).await.remove(0);
     let gate = probe.checkpoint_gate.lock().await;
-    let submit = |_| node.submit(Proposal::new("x".to_owned())).expect("the node accepts it");
+    let submit = |_| node.submit(unpacked("x".to_owned())).expect("the node accepts it");
     propose(&node, 2 * MAX_UNSAVED_BYTES / CHANGE_BYTES).await;
     let applied = applied_index(&node).await;
     let waiting: Vec<_> = (0..5).map(submit).collect();

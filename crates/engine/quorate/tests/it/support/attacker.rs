@@ -149,9 +149,14 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
 
 /// A command of any kind, with or without a request id.
 fn command(entropy: &mut Entropy, number: u64) -> Bytes {
-    let kinds =
-        [CommandKind::User, CommandKind::OpenSession, CommandKind::RaiseLevel, CommandKind::Group];
-    let kind = kinds[usize::try_from(entropy.below(4)).expect("it is small")];
+    let kinds = [
+        CommandKind::User,
+        CommandKind::OpenSession,
+        CommandKind::RaiseLevel,
+        CommandKind::Group,
+        CommandKind::Pack,
+    ];
+    let kind = kinds[usize::try_from(entropy.below(5)).expect("it is small")];
     let key = RequestId::Key(Bytes::copy_from_slice(&entropy.next().to_le_bytes()));
     let len = usize::try_from(entropy.below(9)).expect("it is small");
     let body = Bytes::copy_from_slice(&number.to_le_bytes()[..len]);

@@ -28,6 +28,7 @@ pub(crate) type Cluster = TestCluster<Words>;
 /// - `panic` panics in `apply`.
 /// - `invalid` fails the check.
 /// - `new` needs feature level 2.
+/// - `full` fills its entry.
 /// - `alarm TIME_MS` sets a timer, which adds the word `rang`.
 #[derive(Default)]
 pub(crate) struct Words {
@@ -88,6 +89,10 @@ impl StateMachine for Words {
             return self.list.len() as u64 + u64::from(more);
         }
         self.list.len() as u64 + u64::from(self.release == Release::OtherReplies)
+    }
+
+    fn is_entry_full(&self) -> bool {
+        self.list.last().is_some_and(|word| word == "full")
     }
 
     fn digest(&self) -> Option<Digest> {
@@ -214,13 +219,17 @@ pub(crate) async fn words(node: &Node<Words>) -> Vec<String> {
     bounded(node.read(|words| words.list.clone())).await.expect("a quorum is running")
 }
 
-/// Proposes `count` words, numbered from `from`, with up to 50 in flight.
+/// A proposal that gets a log entry of its own, because it has an option.
+pub(crate) fn unpacked<C>(command: C) -> quorate::Proposal<C> {
+    quorate::Proposal::new(command).with_actor("test")
+}
+
+/// Proposes `count` words, numbered from `from`, with up to 50 in flight. Each takes an entry.
 pub(crate) async fn propose(node: &Node<Words>, from: usize, count: usize) {
     for first in (from..from + count).step_by(50) {
         let words = (first..(first + 50).min(from + count))
             .map(|n| format!("word {n} {}", "x".repeat(200)));
-        let in_flight: Vec<_> =
-            words.map(|word| node.submit(quorate::Proposal::new(word))).collect();
+        let in_flight: Vec<_> = words.map(|word| node.submit(unpacked(word))).collect();
         for pending in in_flight {
             bounded(pending.expect("the node accepts it")).await.expect("a quorum is running");
         }

@@ -43,6 +43,8 @@ pub struct Applier<S: StateMachine> {
     machine: S,
     sessions: Sessions,
     applied: EntryId,
+    /// The position of the current command in its entry.
+    offset: u32,
     /// The timestamp of the last applied entry.
     timestamp_ms: u64,
     /// The cluster uptime in the last applied entry.
@@ -138,6 +140,7 @@ impl<S: StateMachine> Applier<S> {
             machine,
             sessions: Sessions::new(limits),
             applied: EntryId::ZERO,
+            offset: 0,
             timestamp_ms: 0,
             uptime_ms: 0,
             key_rate: KeyRate::default(),
@@ -307,6 +310,7 @@ impl<S: StateMachine> Applier<S> {
         assert!(entry.timestamp_ms >= self.timestamp_ms, "timestamps never decrease");
         assert!(entry.uptime_ms >= self.uptime_ms, "the uptimestamps never decrease");
         self.applied = entry.id;
+        self.offset = 0;
         self.timestamp_ms = entry.timestamp_ms;
         self.key_rate.pay(Duration::from_millis(entry.uptime_ms - self.uptime_ms));
         self.uptime_ms = entry.uptime_ms;
@@ -355,10 +359,11 @@ impl<S: StateMachine> Applier<S> {
         bytes: &Bytes,
         decode: impl FnOnce(&Bytes) -> Result<T, DecodeError>,
     ) -> Option<T> {
-        if self.skipped.iter().any(|skipped| skipped.is(self.applied, bytes)) {
+        if self.skipped.iter().any(|skipped| skipped.is(self.applied, self.offset, bytes)) {
             return None;
         }
-        Some(decode(bytes).unwrap_or_else(|error| stop_at(self.applied, bytes, error)))
+        let name = || SkippedEntry::new(self.applied, self.offset, bytes);
+        Some(decode(bytes).unwrap_or_else(|error| stop_at(&name(), error)))
     }
 
     fn apply_envelope(&mut self, envelope: CommandEnvelope) -> Result<(), ProposeError> {
@@ -374,7 +379,7 @@ impl<S: StateMachine> Applier<S> {
             ..
         } = envelope;
         match kind {
-            CommandKind::User | CommandKind::Group => {}
+            CommandKind::User | CommandKind::Group | CommandKind::Pack => {}
             // Repeating it does no harm, so its reply is not cached.
             CommandKind::Maintenance => return self.maintain(&body),
             CommandKind::OpenSession => return self.open_session(request_id.as_ref(), principal),
@@ -389,10 +394,10 @@ impl<S: StateMachine> Applier<S> {
             }
         }
         let apply = |applier: &mut Self, request_id| {
-            if kind == CommandKind::Group {
+            if kind.is_group() {
                 let shared =
                     CommandEnvelope { principal, actor, age_ms, term, ..Default::default() };
-                applier.apply_group(&body, &shared)
+                applier.apply_group(kind, &body, &shared)
             } else if applier.apply_once(&body, principal, actor, request_id) {
                 CachedReply::Reply(applier.reply.as_slice().into())
             } else {
@@ -410,7 +415,7 @@ impl<S: StateMachine> Applier<S> {
         // The hash detects a request id that is reused for a different command. A node never reuses
         // the ids it generates, so those need no hash.
         let command_hash = if node_session { 0 } else { mix_bytes(COMMAND_HASH_SEED, &body) };
-        let command_hash = command_hash & !GROUP_BIT | u64::from(kind == CommandKind::Group);
+        let command_hash = command_hash & !GROUP_BIT | u64::from(kind.is_group());
         let cached = match self.sessions.look_up(
             &request,
             principal,
@@ -421,7 +426,7 @@ impl<S: StateMachine> Applier<S> {
             None => {
                 // The commands of a group without a caller's id are checked one by one, because
                 // their own ids may show that they are retries.
-                if kind != CommandKind::Group || !node_session {
+                if !kind.is_group() || !node_session {
                     self.check_term(term)?;
                 }
                 let cached = apply(self, (!node_session).then(|| request.clone()));
@@ -432,7 +437,7 @@ impl<S: StateMachine> Applier<S> {
                 }
                 // The commands of a group have changed the table. If they have evicted or taken the
                 // group's own id, a retry of the group is refused without a record.
-                if kind == CommandKind::Group
+                if kind.is_group()
                     && self.sessions.look_up(
                         &request,
                         principal,
@@ -480,12 +485,23 @@ impl<S: StateMachine> Applier<S> {
 
     /// Applies the commands of a group in order, until their entry is full (ADR 71). Each inherits
     /// the fields of `shared`.
-    fn apply_group(&mut self, body: &Bytes, shared: &CommandEnvelope) -> CachedReply {
+    fn apply_group(
+        &mut self,
+        kind: CommandKind,
+        body: &Bytes,
+        shared: &CommandEnvelope,
+    ) -> CachedReply {
         let Some(commands) = self.decode_unless_skipped(body, group::decode_commands) else {
             return CachedReply::Skipped;
         };
+        let max_bytes = if kind == CommandKind::Pack {
+            group::MAX_PACK_REPLY_BYTES
+        } else {
+            group::MAX_KEPT_REPLY_BYTES
+        };
         let mut results = Writer(BytesMut::with_capacity(body.len()));
-        for (request_id, body) in commands {
+        for (offset, (request_id, body)) in (0..).zip(commands) {
+            self.offset = offset;
             // Otherwise another release, with longer replies, would apply fewer commands.
             let is_reply_full = results.0.len() >= group::MAX_GROUP_REPLY_BYTES
                 && self.machine.digest() == Some(Digest::Replies);
@@ -505,7 +521,6 @@ impl<S: StateMachine> Applier<S> {
                 self.apply_envelope(CommandEnvelope { request_id, body, ..shared.clone() })
             };
             let result = result.and_then(|()| {
-                let max_bytes = group::MAX_KEPT_REPLY_BYTES;
                 if results.0.len() < max_bytes {
                     return Ok(&self.reply[..]);
                 }
@@ -632,7 +647,7 @@ impl<S: StateMachine> Applier<S> {
         let skip = match (self.machine.interrupted_work(), command) {
             // Skipping a command would only leave this work to the next entry.
             (Some(work), _) => SkippedEntry::suspension(id, self.timestamp_ms, work),
-            (None, Some(command)) => SkippedEntry::new(id, command),
+            (None, Some(command)) => SkippedEntry::new(id, self.offset, command),
             (None, None) => resume_unwind(Box::new(message)),
         };
         let message = format!("{message} or is told to skip {skip}");
@@ -642,7 +657,15 @@ impl<S: StateMachine> Applier<S> {
     fn context(&self, actor: Option<String>, request_id: Option<RequestId>) -> Context {
         let level = self.level.machine;
         let epoch = self.epoch;
-        Context { actor, request_id, level, epoch, ..Context::new(self.applied, self.timestamp_ms) }
+        let offset = self.offset;
+        Context {
+            offset,
+            actor,
+            request_id,
+            level,
+            epoch,
+            ..Context::new(self.applied, self.timestamp_ms)
+        }
     }
 
     /// Captures the state machine and the session table, for another thread to write while applying

@@ -1,10 +1,12 @@
 //! Groups: several commands in one entry, each with its own request id and result.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::types::{EntryId, Term};
-use quorate_replica::apply::Applier;
+use quorate_replica::apply::{Applier, UndecodableCommand};
 use quorate_replica::effect::{ApplyBatch, ProposeResult, Waiter};
 use quorate_replica::error::{CommandError, ProposeError, WasApplied};
 use quorate_replica::input::Ticket;
@@ -12,7 +14,7 @@ use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::session::SessionLimits;
 use quorate_replica::state_machine::{Codec, Context, Digest, Snapshot, StateMachine};
 use quorate_replica::wire::group::{
-    MAX_GROUP_LEN, MAX_GROUP_REPLY_BYTES, decode_results, encode_command,
+    MAX_GROUP_LEN, MAX_GROUP_REPLY_BYTES, decode_results, encode_command, encode_pack,
 };
 
 use super::applier::{BUSY, FULL_ENTRY_SUM, Tally, envelope};
@@ -229,4 +231,23 @@ fn after_its_term_only_a_retry_succeeds_and_a_refused_key_stays_unused() {
         CommandEnvelope { request_id: key("group"), node_session: false, ..group(0, &commands) };
     assert_eq!(apply(&mut applier, &late(keyed.clone())), Err(refusal));
     assert_eq!(sums(&mut applier, &keyed), [Ok(101), Ok(1), Ok(111)]);
+}
+
+#[test]
+fn equal_bad_commands_of_a_pack_are_named_and_skipped_one_by_one() {
+    let commands: [&[u8]; 4] = [&1_u64.to_le_bytes(), b"bad", b"bad", &2_u64.to_le_bytes()];
+    let body = encode_pack(commands.into_iter());
+    let pack = CommandEnvelope { kind: CommandKind::Pack, body, ..CommandEnvelope::default() };
+    let mut names = Vec::new();
+    for _ in 0..2 {
+        let mut applier = with_open_session();
+        applier.skip(names.clone());
+        let cause = catch_unwind(AssertUnwindSafe(|| sums(&mut applier, &pack))).unwrap_err();
+        names.push(cause.downcast::<UndecodableCommand>().unwrap().name.parse().unwrap());
+    }
+    let mut applier = with_open_session();
+    applier.skip(names);
+    let skipped = || Err(CommandError::Skipped.into());
+    assert_eq!(sums(&mut applier, &pack), [Ok(1), skipped(), skipped(), Ok(3)]);
+    assert_eq!(Vec::from_iter(applier.state().seen.iter().map(|it| it.offset)), [0, 3]);
 }

@@ -28,7 +28,6 @@ use quorate_replica::effect::{ApplyBatch, Effect, FetchPurpose};
 use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
-use quorate_replica::request::CommandKind;
 use quorate_replica::state_machine::Snapshot;
 use quorate_replica::state_machine::StateMachine;
 use quorate_replica::wire;
@@ -835,7 +834,7 @@ impl Process {
         let request = self.requests.remove(&ticket).expect("each ticket gets exactly one response");
         let kind = match (&request.kind, kind) {
             (RequestKind::Propose(sent), ResponseKind::Proposed(outcome))
-                if sent.kind == CommandKind::Group =>
+                if sent.kind.is_group() =>
             {
                 ResponseKind::Grouped(outcome)
             }

@@ -298,7 +298,7 @@ impl FileWriter {
         let name = folder.new_file();
         let file = folder.disk.create(&table_name(name.id));
         Ok(FileWriter {
-            encoder: Encoder::new(block_bytes),
+            encoder: Encoder::new(block_bytes)?,
             hasher: Xxh3Default::new(),
             file: file.map_err(|error| write_error(&name, &error))?,
             meta: FileMeta::default(),

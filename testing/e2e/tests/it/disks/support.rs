@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::SystemTime;
 
+use memchr::memmem;
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::feed::{EventFilter, Start};
 use quorate_client::{Client, ClientConfig, Endpoint};
@@ -13,6 +14,7 @@ use quorate_e2e::{Cluster, http, quorate};
 use rand::{Rng, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use serde_json::{Value, json};
+use zstd::zstd_safe;
 
 pub(crate) const DOCUMENTS: &str = "/v1/machines/doc/instances";
 
@@ -135,17 +137,24 @@ pub(crate) fn files_below(path: &Path) -> Vec<PathBuf> {
     entries.flatten().flat_map(|entry| files_below(&entry.path())).collect()
 }
 
-/// The files that hold some of `noise`, even compressed: in each LZ4 block, the first occurrence of
-/// a text that does not repeat is stored as it is.
+/// The files that hold some of `noise`, even compressed.
 pub(crate) fn files_with(path: &Path, noise: &str) -> Vec<PathBuf> {
     let pieces: Vec<&str> = (0..8).map(|piece| &noise[16 * piece..][..16]).collect();
     let mut files = files_below(path);
-    files.retain(|path| {
-        let bytes = fs::read(path).unwrap_or_default();
-        let text = String::from_utf8_lossy(&bytes);
-        pieces.iter().any(|piece| text.contains(piece))
-    });
+    files.retain(|path| find_stored(&fs::read(path).unwrap_or_default(), &pieces).is_some());
     files
+}
+
+/// Returns the offset in `file` of one of `texts`, or of the middle of a Zstandard frame that has one.
+/// LZ4 stores the first occurrence of a text that does not repeat as it is.
+pub(crate) fn find_stored(file: &[u8], texts: &[&str]) -> Option<usize> {
+    let find = |bytes: &[u8]| texts.iter().find_map(|text| memmem::find(bytes, text.as_bytes()));
+    let in_frame = |start: usize| {
+        let len = zstd_safe::find_frame_compressed_size(&file[start..]).ok()?;
+        find(&zstd::decode_all(&file[start..][..len]).ok()?).map(|_| start + len / 2)
+    };
+    let magic = zstd_safe::MAGICNUMBER.to_le_bytes();
+    find(file).or_else(|| memmem::find_iter(file, &magic).find_map(in_frame))
 }
 
 /// Reads the whole feed.

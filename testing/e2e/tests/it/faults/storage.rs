@@ -11,8 +11,8 @@ use quorate_e2e::fault::disk::TestDisk;
 use quorate_e2e::{Cluster, ClusterOptions, Server, TIMEOUT, http};
 
 use crate::disks::support::{
-    DOCUMENTS, body_of, create_documents, define_documents, feed, files_below, files_with, offline,
-    run, send, status, text, wait_for_backup, wait_until,
+    DOCUMENTS, body_of, create_documents, define_documents, feed, files_below, files_with,
+    find_stored, offline, run, send, status, text, wait_for_backup, wait_until,
 };
 use crate::workload::load::Load;
 use crate::workload::random::{Random, env_number};
@@ -217,10 +217,9 @@ fn flip_bit(cluster: &Cluster, node: usize, id: usize, is_event: bool) -> String
     let text = body_of(id);
     for path in files_with(&cluster.data_dir(node).join("state/tables"), &text) {
         let bytes = fs::read(&path).unwrap();
-        let find = |text: &[u8]| bytes.windows(text.len()).position(|window| window == text);
         // The large contexts of events have files of their own, without ids.
-        if find(b"document-").is_none() == is_event {
-            let at = text.as_bytes().chunks(16).find_map(find).unwrap();
+        if find_stored(&bytes, &["document-"]).is_none() == is_event {
+            let at = find_stored(&bytes, &[&text[..16], &text[16..32]]).unwrap();
             let file = File::options().write(true).open(&path).unwrap();
             file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
             return format!("tables/{}", path.file_name().unwrap().display());

@@ -3,13 +3,16 @@
 use std::io;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+use zstd::bulk::Compressor;
 
 use super::block::BlockBuilder;
-use super::{Handle, LZ4, MAGIC, UNCOMPRESSED, filter};
+use super::{Handle, MAGIC, UNCOMPRESSED, ZSTD, filter};
 
 const DATA_RESTART_INTERVAL: usize = 16;
 /// Indexes are searched far more often than they are written, so they have whole keys.
 const INDEX_RESTART_INTERVAL: usize = 1;
+/// The fastest level with entropy coding, which is what shrinks JSON and random ids.
+const ZSTD_LEVEL: i32 = 1;
 
 pub(in crate::lsm) struct Encoder {
     /// The size at which a data block, a filter or an index is finished.
@@ -22,8 +25,8 @@ pub(in crate::lsm) struct Encoder {
     output: Output,
 }
 
-#[derive(Default)]
 struct Output {
+    compressor: Compressor<'static>,
     /// The bytes that the caller has not taken yet.
     pending: Vec<u8>,
     /// The length of the file, including `pending`.
@@ -31,15 +34,16 @@ struct Output {
 }
 
 impl Encoder {
-    pub(in crate::lsm) fn new(block_bytes: usize) -> Encoder {
-        Encoder {
+    pub(in crate::lsm) fn new(block_bytes: usize) -> io::Result<Encoder> {
+        let compressor = Compressor::new(ZSTD_LEVEL)?;
+        Ok(Encoder {
             block_bytes,
             data: BlockBuilder::new(DATA_RESTART_INTERVAL),
             hashes: Vec::new(),
             index: BlockBuilder::new(INDEX_RESTART_INTERVAL),
             directory: BlockBuilder::new(INDEX_RESTART_INTERVAL),
-            output: Output::default(),
-        }
+            output: Output { compressor, pending: Vec::new(), len: 0 },
+        })
     }
 
     pub(in crate::lsm) fn last_key(&self) -> &[u8] {
@@ -102,15 +106,14 @@ impl Output {
     /// Compresses the block, unless that does not make it smaller.
     fn append_compressed(&mut self, contents: &[u8]) -> io::Result<Handle> {
         let start = self.pending.len();
-        self.pending.resize(start + lz4_flex::block::get_maximum_output_size(contents.len()), 0);
-        let len = lz4_flex::compress_into(contents, &mut self.pending[start..])
-            .map_err(io::Error::other)?;
+        self.pending.resize(start + zstd::zstd_safe::compress_bound(contents.len()), 0);
+        let len = self.compressor.compress_to_buffer(contents, &mut self.pending[start..])?;
         if len >= contents.len() {
             self.pending.truncate(start);
             return self.append(contents);
         }
         self.pending.truncate(start + len);
-        self.append_trailer(start, LZ4, contents.len())
+        self.append_trailer(start, ZSTD, contents.len())
     }
 
     /// Ends the block whose payload begins at `start` in `pending`.

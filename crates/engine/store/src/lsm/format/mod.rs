@@ -13,9 +13,11 @@ mod block;
 mod encoder;
 pub(super) mod filter;
 
+use std::cell::RefCell;
 use std::io;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+use zstd::bulk::Decompressor;
 
 pub(super) use self::block::BlockCursor;
 pub(super) use self::encoder::Encoder;
@@ -26,9 +28,14 @@ const MAGIC: [u8; 8] = *b"QRTABLE1";
 /// The footer has the offset of the directory, and [`MAGIC`].
 pub(super) const FOOTER_BYTES: usize = 16;
 const UNCOMPRESSED: u8 = 0;
-const LZ4: u8 = 1;
-/// A byte of an LZ4 block stands for at most this many.
-const MAX_LZ4_RATIO: usize = 255;
+const ZSTD: u8 = 1;
+/// A byte of a Zstandard frame stands for at most this many (RFC 8878, section 3.1.1.2).
+const MAX_ZSTD_RATIO: usize = 32 << 10;
+
+thread_local! {
+    /// Creating a decompressor takes longer than decompressing a block.
+    static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
+}
 
 /// Where a block is in its file, including its trailer.
 #[derive(Copy, Clone)]
@@ -97,9 +104,11 @@ pub(super) fn unpack(stored: &[u8], offset: u64) -> io::Result<Slice> {
     let len = u32::from_le_bytes(*len) as usize;
     match compression {
         UNCOMPRESSED if len == payload.len() => Ok(Slice::new(payload)),
-        LZ4 if len / MAX_LZ4_RATIO <= payload.len() => {
+        ZSTD if len / MAX_ZSTD_RATIO <= payload.len() => {
             let mut contents = Slice::builder(len);
-            if lz4_flex::decompress_into(payload, &mut contents).ok() != Some(len) {
+            let decompressed = DECOMPRESSOR
+                .with_borrow_mut(|zstd| zstd.decompress_to_buffer(payload, &mut contents[..]));
+            if decompressed.ok() != Some(len) {
                 return Err(invalid("compressed block"));
             }
             Ok(contents.freeze())

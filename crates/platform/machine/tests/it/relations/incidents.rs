@@ -525,7 +525,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "bf86e4adcc13c323ec8a528eb4f57e16e12f13a6482b2e27420947f4631d7847",
+        "ab5b42e113fed01c8e995f103ef457f5d4acde5543a2f3ded2c16cb87ee0883f",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

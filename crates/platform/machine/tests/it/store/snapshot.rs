@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "aa69cd4d3f96df4a7652b17a296f7ae03ed2ccd717aba3f75237bf27ae6d95c8",
+        "3eff7504e4c22df84228ceb2c0e54f2446a60754f2f6a1cfd3657fdbe152ff5e",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

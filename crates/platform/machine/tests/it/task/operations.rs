@@ -273,7 +273,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "4f95c59ca3292705122a04b4dee78bd4558d57ac7724056b6801a5442401be8a",
+        "af617ea52e2edc679a6f34118974c9b9235bf24c09bb4e82f1329e5dbe5c0cc9",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -41,8 +41,8 @@ pub(crate) struct ClientsArgs {
     /// Number of connections in the pools of asyncpg and pg
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=64))]
     pool_size: u32,
-    /// Also measure the clients of this checkout, on the same servers. Its TypeScript client must
-    /// be built
+    /// Also compare with the server and the clients of this checkout. Its TypeScript client and its
+    /// target/release/quorate must be built
     #[arg(long, value_name = "DIR")]
     baseline: Option<PathBuf>,
     /// A Python with the dependencies of the client, and clients/python/bench/requirements.txt
@@ -101,7 +101,8 @@ fn compare(args: &ClientsArgs, row: Row, servers: &Servers) -> Result<Vec<Compar
             let side = sides[index];
             let before = servers.count_changes(side)?;
             wait_until_quiet()?;
-            let (round, wake_ups) = servers.count_wake_ups(|| programs[index].run(args.seconds))?;
+            let (round, wake_ups) =
+                servers.count_wake_ups(side, || programs[index].run(args.seconds))?;
             let changes = servers.count_changes(side)? - before;
             ensure!(
                 changes == round.calls * row.operation.changes_per_call(),

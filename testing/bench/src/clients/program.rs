@@ -22,7 +22,7 @@ const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 pub(super) enum Side<'a> {
     Quorate,
     Postgres,
-    /// Quorate, through the client of another checkout.
+    /// The server and the client of another checkout.
     Baseline(&'a Path),
 }
 

@@ -85,6 +85,7 @@ pub(super) fn statement(operation: Operation) -> Option<&'static str> {
 pub(super) struct Servers {
     setup: Setup,
     quorate: Cluster,
+    baseline: Option<Cluster>,
     postgres: postgres::Cluster,
     runtime: Runtime,
 }
@@ -92,28 +93,45 @@ pub(super) struct Servers {
 impl Servers {
     pub(super) fn start(args: &ClientsArgs, setup: Setup, dir: &Path) -> Result<Servers> {
         let runtime = runtime()?;
-        let mut options = cluster::options(args.quorate.as_deref(), dir)?;
-        match setup {
-            Setup::Orders => {}
-            Setup::OrdersWithLeases => {
-                options.env.push(("QUORATE_READS__MODE".to_owned(), "lease".to_owned()));
+        let has_orders = matches!(setup, Setup::Orders | Setup::OrdersWithLeases);
+        let start = |binary: Option<&Path>| {
+            let mut options = cluster::options(binary, dir)?;
+            match setup {
+                Setup::Orders => {}
+                Setup::OrdersWithLeases => {
+                    options.env.push(("QUORATE_READS__MODE".to_owned(), "lease".to_owned()));
+                }
+                Setup::Sagas | Setup::Streams => options.size = 1,
             }
-            Setup::Sagas | Setup::Streams => options.size = 1,
-        }
-        let quorate = Cluster::start_with(options)?;
-        let postgres = if matches!(setup, Setup::Sagas | Setup::Streams) {
-            runtime.block_on(quorate.define("saga", SAGA))?;
-            runtime.block_on(quorate.define("answer", ANSWER))?;
-            postgres::Cluster::start_without_standbys(dir)?
-        } else {
-            runtime.block_on(create_orders(&quorate, args.orders))?;
+            let cluster = Cluster::start_with(options)?;
+            if has_orders {
+                runtime.block_on(create_orders(&cluster, args.orders))?;
+            } else {
+                runtime.block_on(cluster.define("saga", SAGA))?;
+                runtime.block_on(cluster.define("answer", ANSWER))?;
+            }
+            anyhow::Ok(cluster)
+        };
+        let quorate = start(args.quorate.as_deref())?;
+        let baseline = args.baseline.as_ref().map(|it| it.join("target/release/quorate"));
+        let baseline = baseline.map(|binary| start(Some(&binary))).transpose()?;
+        let postgres = if has_orders {
             let postgres = postgres::Cluster::start(dir)?;
             insert_orders(&postgres, args.orders)?;
             postgres
+        } else {
+            postgres::Cluster::start_without_standbys(dir)?
         };
         // Otherwise the new files would be written back during the measurement.
         rustix::fs::syncfs(File::open(dir)?)?;
-        Ok(Servers { setup, quorate, postgres, runtime })
+        Ok(Servers { setup, quorate, baseline, postgres, runtime })
+    }
+
+    fn cluster(&self, side: Side) -> &Cluster {
+        match (side, &self.baseline) {
+            (Side::Baseline(_), Some(baseline)) => baseline,
+            _ => &self.quorate,
+        }
     }
 
     /// The URL of PostgreSQL's primary, or the addresses of all nodes, separated by commas.
@@ -121,16 +139,20 @@ impl Servers {
         if side == Side::Postgres {
             return self.postgres.url();
         }
-        let addresses = self.quorate.servers.iter().map(|server| server.address.as_str());
+        let addresses = self.cluster(side).servers.iter().map(|server| server.address.as_str());
         addresses.collect::<Vec<_>>().join(",")
     }
 
     /// Runs `work`, and counts how often the threads of Quorate's servers wake up meanwhile. A thread
     /// that ends meanwhile is not counted.
-    pub(super) fn count_wake_ups<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<(T, u64)> {
+    pub(super) fn count_wake_ups<T>(
+        &self,
+        side: Side,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<(T, u64)> {
         let by_thread = || {
             let mut wake_ups = HashMap::new();
-            for server in &self.quorate.servers {
+            for server in &self.cluster(side).servers {
                 wake_ups.extend(threads(server.pid)?.iter().map(|it| (it.id, it.wake_ups)));
             }
             anyhow::Ok(wake_ups)
@@ -152,7 +174,7 @@ impl Servers {
         if side == Side::Postgres {
             return Ok(self.postgres.query(query)?.parse()?);
         }
-        let address = &self.quorate.servers[0].address;
+        let address = &self.cluster(side).servers[0].address;
         if self.setup == Setup::Streams {
             return self.runtime.block_on(count_tokens(address));
         }

@@ -162,6 +162,7 @@ def use_tasks(client: Client) -> None:
     assert client.poll_tasks("j", "w", ["work"], wait=0.01)["tasks"] == []
     client.update_task_queue("j", "work", paused=False)
     assert client.list_task_queues("j")["queues"][0]["limits"] == {"concurrency": {"max": 9}}
+    assert client.wait_for_tasks("w", {"j": ["work"]}, wait=10) == {"ready": ["j"]}
     a, b, c, d = client.poll_tasks("j", "w", ["work"], max=4)["tasks"]
     assert [row["worker"] for row in client.list_workers("j")["workers"]] == ["w"]
 

@@ -450,7 +450,8 @@ export class Client {
     const { throwOnFailure = true, ...rest } = options;
     const { call, fields } = split(rest);
     refuseUnknown(fields);
-    const results = await proposeAll(this.#api.transport, Array.from(lines) as AnyStep[], call);
+    const steps = Array.from(lines) as AnyStep[];
+    const results = await proposeAll(this.#api.transport, this.#writes().sessions, steps, call);
     const failure = throwOnFailure && results.find(isFailure);
     if (failure) throw new BatchError(results, failure);
     return results;

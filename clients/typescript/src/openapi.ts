@@ -1558,6 +1558,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/tasks/ready": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Wait until one of several machines has a task for a worker
+         * @description This is a read, so it leases nothing. Poll the machines that it returns.
+         */
+        post: operations["wait_for_tasks"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/test-clock": {
         parameters: {
             query?: never;
@@ -6803,7 +6823,7 @@ export interface components {
             /**
              * Format: int32
              * @description The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
-             *     more are ready. A poll without reports can also ask for 0, to wait until a task is `ready`.
+             *     more are ready.
              */
             max?: number | null;
             /** @description The outcomes of up to 1,000 earlier tasks. A poll with reports never waits. */
@@ -6821,8 +6841,6 @@ export interface components {
         };
         /** @description The response to a poll. */
         Polled: {
-            /** @description Only for a poll with a `max` of 0: whether a task could start now. It is not reserved. */
-            ready?: boolean;
             /** @description One result for each report, in the same order. */
             results: components["schemas"]["ReportResult"][];
             /**
@@ -7228,6 +7246,17 @@ export interface components {
         Reads: {
             /** @description At most 1,000 instances, of any machines. An invalid item fails by itself. */
             reads: components["schemas"]["InstanceRead"][];
+        };
+        /** @description The response to `POST /v1/tasks/ready`. */
+        ReadyMachines: {
+            /** @description The machines for which a poll could start a task now. No task is reserved. */
+            ready: string[];
+            /** @description The machines in the request that do not exist. */
+            unknown_machines?: string[];
+            /** @description For the other machines, the names in the request that they do not have. */
+            unknown_tasks?: {
+                [key: string]: string[];
+            };
         };
         /** @description The response to `GET /v1/events`: the newest events that match a filter. */
         RecentEvents: {
@@ -8220,8 +8249,6 @@ export interface components {
              * @enum {string}
              */
             outcome: "ok";
-            /** @description Only for a poll with a `max` of 0: whether a task could start now. It is not reserved. */
-            ready?: boolean;
             /** @description One result for each report, in the same order. */
             results: components["schemas"]["ReportResult"][];
             /**
@@ -8588,6 +8615,17 @@ export interface components {
             /** @description The worker id, as in its polls. */
             worker: string;
         };
+        /** @description The body of `POST /v1/tasks/ready`. */
+        WaitForTasks: {
+            /** @description Only tasks with this key count. */
+            key?: string | null;
+            /** @description For each of up to 10,000 machines, the names of the tasks that the worker handles. */
+            machines: {
+                [key: string]: string[];
+            };
+            /** @description The worker id, as in its polls. */
+            worker: string;
+        };
         /** @description How the wait for an instance has ended. */
         WaitOutcome: components["schemas"]["WaitOutcome_reached"] | components["schemas"]["WaitOutcome_ended"] | components["schemas"]["WaitOutcome_deleted"] | components["schemas"]["WaitOutcome_incident"] | components["schemas"]["WaitOutcome_timed_out"];
         /** @description The instance was deleted first. */
@@ -8825,6 +8863,10 @@ export interface operations {
             /** @description The routes. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8892,6 +8934,10 @@ export interface operations {
             /** @description The metrics. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8923,6 +8969,10 @@ export interface operations {
             /** @description This document. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9121,6 +9171,10 @@ export interface operations {
             /** @description The caller. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9152,6 +9206,10 @@ export interface operations {
             /** @description The backup file. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9199,6 +9257,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9247,6 +9309,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9293,6 +9359,8 @@ export interface operations {
             /** @description The job, which has ended. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -9329,6 +9397,10 @@ export interface operations {
             /** @description The status. Nodes that did not respond are in `failed`. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9367,6 +9439,8 @@ export interface operations {
             /** @description Log time follows the clocks. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -9403,6 +9477,10 @@ export interface operations {
             /** @description The elections, newest first. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9437,6 +9515,10 @@ export interface operations {
             /** @description The problems, errors first. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9471,6 +9553,8 @@ export interface operations {
             /** @description The cluster was formed. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -9511,6 +9595,8 @@ export interface operations {
             /** @description The identity of the new node. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -9550,6 +9636,8 @@ export interface operations {
             /** @description The node was removed. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -9589,6 +9677,8 @@ export interface operations {
             /** @description The node was demoted. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -9628,6 +9718,8 @@ export interface operations {
             /** @description The node was promoted. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -9664,6 +9756,10 @@ export interface operations {
             /** @description The samples, oldest first. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9709,6 +9805,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9752,6 +9852,8 @@ export interface operations {
             /** @description The cluster is no longer paused. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -9792,6 +9894,8 @@ export interface operations {
             /** @description The new leader. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -9825,6 +9929,10 @@ export interface operations {
             /** @description All settings, with secrets masked. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9872,6 +9980,8 @@ export interface operations {
             /** @description What was done, or would be done. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -9918,6 +10028,10 @@ export interface operations {
             /** @description The events, and the position from which to watch. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9963,6 +10077,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -9998,6 +10116,8 @@ export interface operations {
             /** @description The new and the previous level. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -10049,6 +10169,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -10099,6 +10223,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -10152,6 +10280,8 @@ export interface operations {
             /** @description The same definition already exists. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -10163,6 +10293,8 @@ export interface operations {
             /** @description The version was added. */
             201: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -10213,6 +10345,8 @@ export interface operations {
             /** @description The machine was deleted. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -10305,6 +10439,8 @@ export interface operations {
             /** @description The job, or its dry run. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -10397,6 +10533,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -10455,6 +10595,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -10517,6 +10661,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -10567,6 +10715,8 @@ export interface operations {
             /** @description The job, or its dry run. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -10680,6 +10830,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -10730,6 +10884,8 @@ export interface operations {
             /** @description The outcome is `created`. */
             201: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -10822,6 +10978,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -10889,6 +11049,8 @@ export interface operations {
             /** @description The instance was deleted. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -10979,6 +11141,8 @@ export interface operations {
             /** @description The outcome is `abandoned`. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -11077,6 +11241,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -11131,6 +11299,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -11187,6 +11359,8 @@ export interface operations {
             /** @description The outcome is `committed`, `ignored` or `deferred`. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -11281,6 +11455,10 @@ export interface operations {
             /** @description The records, and where to continue. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -11335,6 +11513,8 @@ export interface operations {
             /** @description The outcome is `appended`. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -11426,6 +11606,10 @@ export interface operations {
             /** @description The schema describes the data of an unnamed event. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -11435,6 +11619,10 @@ export interface operations {
             /** @description The reader has already seen the event `end`. This stops a browser from reconnecting. */
             204: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -11487,6 +11675,10 @@ export interface operations {
             /** @description The outcome is `reached`, `ended`, `deleted`, `incident` or `timed_out`. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -11537,6 +11729,8 @@ export interface operations {
             /** @description The job, or its dry run. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -11625,6 +11819,8 @@ export interface operations {
             /** @description The machine is no longer suspended. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -11681,6 +11877,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -11729,6 +11929,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -11775,6 +11979,8 @@ export interface operations {
             /** @description The machine is suspended. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -11829,6 +12035,8 @@ export interface operations {
             /** @description The change is in effect. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -11927,6 +12135,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -11970,6 +12182,10 @@ export interface operations {
             /** @description The cancelled leases. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -12056,6 +12272,8 @@ export interface operations {
             /** @description The change is in effect. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12110,6 +12328,8 @@ export interface operations {
             /** @description The tasks, and the result of each report. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12202,6 +12422,8 @@ export interface operations {
             /** @description The status of each lease. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12294,6 +12516,8 @@ export interface operations {
             /** @description The result of each report. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12382,6 +12606,8 @@ export interface operations {
             /** @description The change is in effect. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12434,6 +12660,8 @@ export interface operations {
             /** @description How many tasks were retried. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12486,6 +12714,8 @@ export interface operations {
             /** @description The job, or its dry run. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12578,6 +12808,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -12630,6 +12864,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -12675,6 +12913,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -12725,6 +12967,8 @@ export interface operations {
             /** @description The change is in effect on every node. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12773,6 +13017,8 @@ export interface operations {
             /** @description The change is in effect on every node. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12825,6 +13071,8 @@ export interface operations {
             /** @description The change is in effect on every node. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12873,6 +13121,8 @@ export interface operations {
             /** @description The change is in effect on every node. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12918,6 +13168,8 @@ export interface operations {
             /** @description The schema describes one line. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -12969,6 +13221,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -13007,6 +13263,8 @@ export interface operations {
             /** @description The session is open. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -13075,8 +13333,6 @@ export interface operations {
             /** @description The person's tokens. */
             200: {
                 headers: {
-                    /** @description Whether the responding node is the leader. */
-                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -13112,8 +13368,6 @@ export interface operations {
             /** @description The person's tokens. */
             200: {
                 headers: {
-                    /** @description Whether the responding node is the leader. */
-                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -13159,6 +13413,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -13206,6 +13464,8 @@ export interface operations {
             /** @description The new settings and the usage. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -13251,6 +13511,8 @@ export interface operations {
             /** @description The compaction has started. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -13287,6 +13549,8 @@ export interface operations {
             /** @description The nodes have been asked. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -13336,10 +13600,58 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
                     "application/json": components["schemas"]["TaskQueueList"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    wait_for_tasks: {
+        parameters: {
+            query?: {
+                /** @description How long to wait while there is nothing to return, such as `30s`. By default, not at all. */
+                wait?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["WaitForTasks"];
+            };
+        };
+        responses: {
+            /** @description The machines that are ready, if any. */
+            200: {
+                headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReadyMachines"];
                 };
             };
             /** @description An error. */
@@ -13381,6 +13693,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -13419,6 +13735,8 @@ export interface operations {
             /** @description How far the clock has got. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -13466,6 +13784,10 @@ export interface operations {
                     "Quorate-Applied-Ms"?: number;
                     /** @description Stale reads: the milliseconds since contact with the leader. */
                     "Quorate-Contact-Ms"?: number;
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -13500,6 +13822,8 @@ export interface operations {
             /** @description The release that is now in use. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -13549,6 +13873,8 @@ export interface operations {
             /** @description All steps were applied. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
                     /** @description Whether the responding node is the leader. */
                     "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
@@ -13631,6 +13957,10 @@ export interface operations {
             /** @description The schema describes one line. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -13681,6 +14011,10 @@ export interface operations {
             /** @description The schema describes the data of an unnamed event. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {
@@ -13717,6 +14051,10 @@ export interface operations {
             /** @description The workers that any reachable node has heard from within a minute. */
             200: {
                 headers: {
+                    /** @description The node's election timeout in milliseconds. */
+                    "Quorate-Election-Ms"?: number;
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
                     [name: string]: unknown;
                 };
                 content: {

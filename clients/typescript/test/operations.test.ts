@@ -115,6 +115,8 @@ test("tasks, their queues and their incidents", async () => {
   assert.deepEqual((await tasks.poll("jobs", { ...poll, waitMs: 10 })).tasks, []);
   await tasks.updateQueue("jobs", "process", { paused: false });
   assert.deepEqual((await tasks.poll("jobs", { ...poll, taskKey: "other" })).tasks, []);
+  const waiting = { worker: "w", machines: { jobs: ["process"] }, waitMs: 30_000 };
+  assert.deepEqual(await tasks.waitForTasks(waiting), { ready: ["jobs"] });
   const [first, second, third] = (await tasks.poll("jobs", poll)).tasks;
   assert(first && second && third);
   assert.equal((await tasks.workers({ machine: "jobs" })).workers[0]?.worker, "w");

@@ -16,9 +16,7 @@ pub(crate) fn document() -> Value {
     remove_fallbacks(&mut document["components"]["schemas"]);
     flatten_schemas(&mut document["components"]["schemas"]);
     for (_, methods) in members(&mut document["paths"]) {
-        for (method, operation) in members(methods) {
-            add_common_responses(method, operation);
-        }
+        members(methods).for_each(|(_, operation)| add_common_responses(operation));
     }
     document
 }
@@ -28,14 +26,14 @@ fn members(object: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
 }
 
 /// Adds the error response and the response headers that come from shared code.
-fn add_common_responses(method: &str, operation: &mut Value) {
+fn add_common_responses(operation: &mut Value) {
     let header = |kind: &str, description: &str| json!({ "schema": { "type": kind }, "description": description });
     let mut headers = serde_json::Map::new();
-    if method != "get" && operation.get("x-read-only").is_none() {
-        headers.insert(
-            "Quorate-Is-Leader".into(),
-            header("boolean", "Whether the responding node is the leader."),
-        );
+    if operation.get("security") != Some(&json!([{}])) {
+        let leader = header("boolean", "Whether the responding node is the leader.");
+        let election = header("integer", "The node's election timeout in milliseconds.");
+        headers.insert("Quorate-Is-Leader".into(), leader);
+        headers.insert("Quorate-Election-Ms".into(), election);
     }
     let mut parameters =
         operation.get("parameters").and_then(Value::as_array).into_iter().flatten();

@@ -1962,6 +1962,25 @@ class RateLimit(TypedDict):
     """
 
 
+class ReadyMachines(TypedDict):
+    """
+    The response to `POST /v1/tasks/ready`.
+    """
+
+    ready: list[str]
+    """
+    The machines for which a poll could start a task now. No task is reserved.
+    """
+    unknown_machines: NotRequired[list[str]]
+    """
+    The machines in the request that do not exist.
+    """
+    unknown_tasks: NotRequired[dict[str, list[str]]]
+    """
+    For the other machines, the names in the request that they do not have.
+    """
+
+
 class RecentMetrics(TypedDict):
     """
     The response to `GET /v1/cluster/metrics`: what one node has measured in the last hour.
@@ -3167,6 +3186,25 @@ class WaitForCancellations(TypedDict):
     known: NotRequired[list[Lease]]
     """
     The leases of the previous response. The request waits for one that is not among them.
+    """
+    worker: str
+    """
+    The worker id, as in its polls.
+    """
+
+
+class WaitForTasks(TypedDict):
+    """
+    The body of `POST /v1/tasks/ready`.
+    """
+
+    key: NotRequired[str | None]
+    """
+    Only tasks with this key count.
+    """
+    machines: dict[str, list[str]]
+    """
+    For each of up to 10,000 machines, the names of the tasks that the worker handles.
     """
     worker: str
     """
@@ -6960,10 +6998,6 @@ The response to a `POST` or `PATCH` request about tasks or incidents.
 
 class TaskResponsePolledOk(TypedDict):
     outcome: Literal["ok"]
-    ready: NotRequired[bool]
-    """
-    Only for a poll with a `max` of 0: whether a task could start now. It is not reserved.
-    """
     results: list[ReportResult]
     """
     One result for each report, in the same order.
@@ -7820,10 +7854,6 @@ class Polled(TypedDict):
     The response to a poll.
     """
 
-    ready: NotRequired[bool]
-    """
-    Only for a poll with a `max` of 0: whether a task could start now. It is not reserved.
-    """
     results: list[ReportResult]
     """
     One result for each report, in the same order.
@@ -8214,7 +8244,7 @@ class Poll(TypedDict):
     max: NotRequired[int | None]
     """
     The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
-    more are ready. A poll without reports can also ask for 0, to wait until a task is `ready`.
+    more are ready.
     """
     reports: NotRequired[list[Report]]
     """

@@ -10,6 +10,7 @@ import {
   QuorateError,
   toError,
 } from "../errors.js";
+import type { Numbered, Sessions } from "../sharing/sessions.js";
 import type { Attempt, Request } from "../transport/attempt.js";
 import { type Call, NEVER, type Transport } from "../transport/transport.js";
 import type { LineError, LineResult, MachineRef, Schemas, WriteOptions } from "../types.js";
@@ -24,6 +25,8 @@ const MAX_BATCH_LEN = 1000;
 export const MAX_BATCH_BYTES = 256 << 10;
 /** Room for what `toLine` adds. */
 const LINE_OVERHEAD_BYTES = 24;
+/** Room for a key, or a number in a session. */
+const REQUEST_ID_BYTES = 80;
 
 /** The request of a batch, without its body. */
 export const BATCH: Request<never> = {
@@ -72,8 +75,9 @@ export function toMutation(step: AnyStep, repeatable: boolean): Schemas["Mutatio
 /** The state of one line. */
 class BatchLine {
   readonly mutation: Schemas["Mutation"];
-  readonly json: string;
+  json: string;
   readonly bytes: number;
+  numbered: Numbered | undefined;
   /** Whether the line is part of the next request. */
   pending = true;
   /** Whether an attempt may have been applied. */
@@ -87,7 +91,15 @@ class BatchLine {
   constructor(mutation: Schemas["Mutation"]) {
     this.mutation = mutation;
     this.json = toJson(mutation);
-    this.bytes = lineBytes(this.json);
+    this.bytes = lineBytes(this.json) + (isRepeatable(mutation) ? 0 : REQUEST_ID_BYTES);
+  }
+
+  /** Adds a request id if there is none. The later it is made, the more it can acknowledge. */
+  identify(sessions: Sessions): void {
+    if (isRepeatable(this.mutation)) return;
+    this.numbered = sessions.next();
+    const field = this.numbered ? `"request":"${this.numbered.request}"` : `"key":"${newKey()}"`;
+    this.json = `${this.json.slice(0, -1)},${field}}`;
   }
 
   get instance(): string {
@@ -122,14 +134,21 @@ class BatchLine {
 }
 
 /** Returns one result per line. Throws only if no line has received a response. */
-export async function proposeAll(transport: Transport, steps: AnyStep[], options: WriteOptions) {
+export async function proposeAll(
+  transport: Transport,
+  sessions: Sessions,
+  steps: AnyStep[],
+  options: WriteOptions,
+) {
   const lines = steps.map((step) => {
     // A repeated line must be the same, so the server derives its id from the key.
     const mutation: Schemas["Mutation"] =
       lacksId(step) && isRepeatable({ key: step.key, request: step.request })
         ? { ...step, machine: nameOf(step.machine), generate_id: true }
         : toMutation(step, false);
-    if (mutation.request == null) mutation.key ??= newKey();
+    // A null would become a duplicate field.
+    if (mutation.key === null) delete mutation.key;
+    if (mutation.request === null) delete mutation.request;
     return new BatchLine(mutation);
   });
   for (let start = 0; start < lines.length; ) {
@@ -138,10 +157,15 @@ export async function proposeAll(transport: Transport, steps: AnyStep[], options
     start += part.length;
     const call = transport.begin(options);
     let error: QuorateError | undefined;
-    for (let pending = part; !error && pending.length > 0; ) {
-      error = await exchange(transport, call, pending);
-      if (!error && pending.some((line) => line.pending)) keepOrder(part);
-      pending = part.filter((line) => line.pending);
+    for (const line of part) line.identify(sessions);
+    try {
+      for (let pending = part; !error && pending.length > 0; ) {
+        error = await exchange(transport, call, pending);
+        if (!error && pending.some((line) => line.pending)) keepOrder(part);
+        pending = part.filter((line) => line.pending);
+      }
+    } finally {
+      for (const { numbered, result } of part) numbered?.end((result as LineError)?.code);
     }
     if (error && !lines.some((line) => line.hasResponse)) {
       throw part.some((line) => line.unknown) ? afterUnknown(error) : error;

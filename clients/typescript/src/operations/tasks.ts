@@ -13,7 +13,7 @@ export interface PollOptions extends WriteOptions, Omit<Schemas["Poll"], "key"> 
 }
 
 /**
- * Tasks and their queues: `client.tasks`. The first four methods are the protocol of a worker; most
+ * Tasks and their queues: `client.tasks`. The first five methods are the protocol of a worker; most
  * programs use `client.worker` instead.
  */
 export class Tasks extends GeneratedTasks {
@@ -57,6 +57,24 @@ export class Tasks extends GeneratedTasks {
   ): Promise<Schemas["RenewalResult"][]> {
     const url = path`/v1/machines/${machine}/tasks/renew`;
     return (await this.api.write<Schemas["Renewed"]>("POST", url, options, { leases })).leases;
+  }
+
+  /** Returns the machines for which a poll could start a task: once there is one, or after `waitMs`. */
+  async waitForTasks(
+    options: CallOptions &
+      Omit<Schemas["WaitForTasks"], "key"> &
+      Pick<PollOptions, "taskKey" | "waitMs">,
+  ): Promise<Schemas["ReadyMachines"]> {
+    const { waitMs = 0, taskKey, ...rest } = options;
+    const { call, fields } = split(rest);
+    const { transport } = this.api;
+    return transport.json<Schemas["ReadyMachines"]>(transport.begin(call, waitMs), {
+      method: "POST",
+      path: `/v1/tasks/ready${waitQuery(waitMs)}`,
+      body: toJson({ ...fields, key: taskKey }),
+      waitMs,
+      isRead: true,
+    });
   }
 
   /**

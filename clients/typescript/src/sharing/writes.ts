@@ -6,6 +6,7 @@ import type { Caller } from "../transport/transport.js";
 import { type Appended, type MachineRef, nameOf, type WriteOptions } from "../types.js";
 import { newKey, quote, randomId, toJson } from "../util.js";
 import { CallQueue, type Protocol } from "./queue.js";
+import { type Numbered, Sessions } from "./sessions.js";
 
 /** The fields that mean the same in a line as in a single request. */
 const CREATION_FIELDS = new Set([
@@ -20,6 +21,7 @@ const CREATION_FIELDS = new Set([
 const PROPOSAL_FIELDS = new Set(["context", "data", "expect", "create"]);
 
 export class Writes {
+  readonly sessions: Sessions;
   readonly #api: Api;
   readonly #queue: CallQueue;
 
@@ -36,6 +38,7 @@ export class Writes {
         });
       },
     };
+    this.sessions = new Sessions(api);
     this.#api = api;
     this.#queue = new CallQueue(api.transport, protocol, maxQueuedCalls);
   }
@@ -82,7 +85,26 @@ export class Writes {
 
   #add(url: string, target: Target, body: string, options: WriteOptions) {
     const caller = this.#api.transport.caller(options);
+    const numbered = isRepeatable(caller) ? undefined : this.sessions.next();
+    if (numbered) return this.#addNumbered(url, target, body, caller, numbered);
     if (caller.request === undefined) caller.key ??= newKey();
+    return this.#enqueue(url, target, body, caller);
+  }
+
+  async #addNumbered(url: string, target: Target, body: string, caller: Caller, id: Numbered) {
+    let code: unknown;
+    try {
+      caller.request = id.request;
+      return await this.#enqueue(url, target, body, caller);
+    } catch (error) {
+      code = (error as { code?: unknown } | undefined)?.code;
+      throw error;
+    } finally {
+      id.end(code);
+    }
+  }
+
+  #enqueue(url: string, target: Target, body: string, caller: Caller) {
     const json = encodeLine(target, caller, body);
     const request = { method: "POST", path: url, body } as const;
     return this.#queue.add({ caller, request, json, bytes: lineBytes(json) });

@@ -15,8 +15,6 @@ import type { Endpoint, Endpoints } from "./endpoints.js";
 import type { Http } from "./http.js";
 import { traceHeaders } from "./trace.js";
 
-/** The silence after which a request is also sent to the next endpoint. */
-const HEDGE_AFTER_MS = 1000;
 /** A retry this close to the deadline would only make the outcome unknown. */
 export const MIN_RETRY_MS = 200;
 /** The time of something that has not happened. It is later than any other. */
@@ -34,7 +32,7 @@ export interface Caller {
   /** When the caller first made a write that it now repeats, or `NEVER`. */
   readonly since: number;
   key: string | undefined;
-  readonly request: string | undefined;
+  request: string | undefined;
   readonly actor: string | undefined;
   /** The headers of the trace context. */
   readonly trace: Record<string, string> | undefined;
@@ -138,6 +136,8 @@ export interface TransportOptions {
 /** Sends requests to a cluster. */
 export class Transport {
   readonly #options: TransportOptions;
+  /** The silence after which a request is also sent to the next endpoint. Nodes announce it. */
+  #hedgeAfterMs = 1000;
 
   constructor(options: TransportOptions) {
     this.#options = options;
@@ -211,7 +211,11 @@ export class Transport {
     try {
       for (let due = 0, now = performance.now(); now < call.deadline; now = performance.now()) {
         call.signal?.throwIfAborted();
-        due = Math.max(due, call.notBefore, ...open.map((a) => a.lastProgress + HEDGE_AFTER_MS));
+        due = Math.max(
+          due,
+          call.notBefore,
+          ...open.map((a) => a.lastProgress + this.#hedgeAfterMs),
+        );
         if (now >= due) {
           const isLate = call.failure && call.deadline - now < MIN_RETRY_MS;
           const canStart = open.length < maxOpen && !isLate;
@@ -219,7 +223,7 @@ export class Transport {
           if (endpoint) {
             const attempt = this.#start(call, request, endpoint);
             open.push(attempt);
-            due = now + HEDGE_AFTER_MS + attempt.expectedSilenceMs;
+            due = now + this.#hedgeAfterMs + attempt.expectedSilenceMs;
           } else {
             due = canStart ? now + call.endRound() : Number.POSITIVE_INFINITY;
           }
@@ -251,6 +255,8 @@ export class Transport {
         for (const { endpoint } of overtaken) endpoints.avoid(endpoint);
         const isFollower = attempt.response?.header("quorate-is-leader") === "false";
         endpoints.onResponse(attempt.endpoint, isFollower);
+        const electionMs = Number(attempt.response?.header("quorate-election-ms"));
+        if (electionMs > 0) this.#hedgeAfterMs = electionMs;
         if (failure) throw call.error(request, failure);
         return attempt;
       }

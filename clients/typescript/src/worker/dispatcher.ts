@@ -20,7 +20,8 @@ import {
 } from "../util.js";
 import { openAppends } from "./appends.js";
 import type { Execution } from "./execution.js";
-import { FINAL_WAIT_MS, MachineRun } from "./machine-run.js";
+import { FINAL_WAIT_MS, type MachineOwner, MachineRun } from "./machine-run.js";
+import { Readiness } from "./readiness.js";
 import { completion, failure, type Report, release } from "./report.js";
 import { type Handler, PermanentError, Release, TaskError } from "./task.js";
 import type { WorkerOptions } from "./worker.js";
@@ -36,9 +37,9 @@ const MAX_NAME_BYTES = 100;
 export class Dispatcher {
   readonly id: string;
   readonly #transport: Transport;
-  readonly #writes: Writes;
+  readonly #owner: MachineOwner;
+  readonly #readiness: Readiness;
   readonly #concurrency: number;
-  readonly #key: string | undefined;
   readonly #stopTimeoutMs: number;
   readonly #onError: WorkerOptions["onError"];
   readonly #machines = new Map<string, MachineRun>();
@@ -65,11 +66,25 @@ export class Dispatcher {
     const pid = globalThis.process?.pid ?? 0;
     this.id = `${truncate(name, MAX_NAME_BYTES)}:${pid}:${randomId().slice(0, 8)}`;
     this.#transport = transport;
-    this.#writes = writes;
     this.#concurrency = concurrency;
-    this.#key = key;
     this.#stopTimeoutMs = checkDuration("stopTimeoutMs", stopTimeoutMs);
     this.#onError = onError;
+    this.#owner = {
+      id: this.id,
+      writes,
+      concurrency,
+      key,
+      stopping: this.#stopping.signal,
+      ended: this.#ended.signal,
+      hasOneMachine: () => this.#machines.size === 1,
+      onTask: (execution) => this.#waiting.add(execution),
+      onResponse: () => this.#update(),
+      onChange: this.#updateSoon,
+      onOverdue: (execution) => this.#abandon(execution),
+      warn: (error, execution) => this.#warn(error, execution),
+      fail: (error) => this.#fail(error),
+    };
+    this.#readiness = new Readiness(transport, this.#machines, this.#owner);
   }
 
   addHandler(machine: string, name: string, handler: Handler): void {
@@ -94,21 +109,7 @@ export class Dispatcher {
   }
 
   #addMachine(name: string): MachineRun {
-    const machine = new MachineRun(this.#transport, name, {
-      id: this.id,
-      writes: this.#writes,
-      concurrency: this.#concurrency,
-      key: this.#key,
-      stopping: this.#stopping.signal,
-      ended: this.#ended.signal,
-      hasOneMachine: () => this.#machines.size === 1,
-      onTask: (execution) => this.#waiting.add(execution),
-      onResponse: () => this.#update(),
-      onChange: this.#updateSoon,
-      onOverdue: (execution) => this.#abandon(execution),
-      warn: (error, execution) => this.#warn(error, execution),
-      fail: (error) => this.#fail(error),
-    });
+    const machine = new MachineRun(this.#transport, name, this.#owner);
     this.#machines.set(name, machine);
     return machine;
   }
@@ -170,6 +171,7 @@ export class Dispatcher {
     const machines = [...this.#machines.values()];
     const shares = this.#shareSlots(machines);
     for (const machine of machines) machine.sendRequests(shares.get(machine) ?? 0);
+    if (machines.length > 1) this.#readiness.update();
     const isIdle = machines.every((machine) => machine.isIdle);
     if (isIdle && this.#stopping.signal.aborted) this.#ended.abort();
   }

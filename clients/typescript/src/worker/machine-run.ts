@@ -1,6 +1,7 @@
 // The polls and reports of a worker for one of its machines.
 
 import { fitting } from "../operations/batch.js";
+import { path } from "../transport/api.js";
 import type { Transport } from "../transport/transport.js";
 import type { Schemas } from "../types.js";
 import { race, sleep } from "../util.js";
@@ -15,7 +16,7 @@ const MAX_BATCH_LEN = 250;
 /** Further reports wait for one of these requests, and so make the next one larger. */
 const MAX_REPORT_REQUESTS = 4;
 /** The wait of a long poll. It is short, because a paused node looks like one that has no task. */
-const POLL_WAIT_MS = 1000;
+export const POLL_WAIT_MS = 1000;
 /** How long a stopping worker waits for its last poll, and for handlers that it has cancelled. */
 export const FINAL_WAIT_MS = 5000;
 
@@ -42,20 +43,24 @@ export class MachineRun {
   usedSlots = 0;
   /** The dispatcher's count of turns when this machine was last given slots. */
   lastTurn = 0;
-  readonly #name: string;
+  /** Whether a task may be waiting, which makes a poll worth slots if there are other machines. */
+  isReady = false;
+  /** The newest request that waits for it to be ready, while that is open. */
+  wait: WorkerRequest | undefined;
+  readonly name: string;
   readonly #owner: MachineOwner;
   readonly #requests: Requests;
-  /** Whether a poll is worth slots. That is always so for a worker's only machine. */
-  #isReady = true;
   /** Whether a poll without reports is open. */
   #isPolling = false;
   /** What the last such poll did not find, in words. */
   #unknown: string[] = [];
 
   constructor(transport: Transport, name: string, owner: MachineOwner) {
-    this.#name = name;
+    this.name = name;
     this.#owner = owner;
-    this.#requests = new Requests(transport, name, (error) => owner.warn(error));
+    this.#requests = new Requests(transport, path`/v1/machines/${name}/tasks`, (error) =>
+      owner.warn(error),
+    );
     this.leases = new Leases(name, this.#requests, owner);
   }
 
@@ -66,7 +71,7 @@ export class MachineRun {
   /** Whether it can send a request now that may bring tasks. An outcome often leads to one. */
   get wantsSlots(): boolean {
     if (this.outbox.length > 0) return this.reportRequests.size < MAX_REPORT_REQUESTS;
-    return this.#isReady && !this.#isPolling;
+    return (this.isReady || this.#owner.hasOneMachine()) && !this.#isPolling;
   }
 
   /** Sends the requests that are due. Together they ask for up to `share` tasks. */
@@ -84,7 +89,7 @@ export class MachineRun {
     }
     if (this.#isPolling || this.#owner.stopping.aborted) return;
     const max = this.#reserve(limit);
-    if (max > 0 || !this.#isReady) void this.#poll(max);
+    if (max > 0) void this.#poll(max);
   }
 
   /** Reserves slots for a request until `limit` are used, and returns their number. */
@@ -98,18 +103,16 @@ export class MachineRun {
 
   /** Asks for up to `max` tasks, whose slots are reserved. Never rejects. */
   async #poll(max: number): Promise<void> {
-    // A long poll would keep its slots from the other machines. So it has none if there are others,
-    // and only tells when a task is ready.
-    const waitMs = max === 0 || this.#owner.hasOneMachine() ? POLL_WAIT_MS : 0;
+    const waitMs = this.#owner.hasOneMachine() ? POLL_WAIT_MS : 0;
     const request = this.#pollRequest(max, []);
     this.#isPolling = true;
     try {
       const polled = await this.#sendPoll(request, waitMs);
-      this.#setUnknownTasks(polled.unknown_tasks ?? []);
+      this.setUnknownTasks(polled.unknown_tasks ?? []);
       this.#onPolled(request, max, polled);
     } catch (error) {
-      if (hasCode(error, "machine_not_found")) this.#setUnknown(["does not exist"]);
-      else if (hasCode(error, "task_not_found")) this.#setUnknownTasks([...this.handlers.keys()]);
+      if (hasCode(error, "machine_not_found")) this.setUnknownMachine();
+      else if (hasCode(error, "task_not_found")) this.setUnknownTasks([...this.handlers.keys()]);
       else this.#owner.fail(error);
       this.#onPolled(request, max, {});
       await sleep(waitMs, this.#owner.stopping);
@@ -133,20 +136,24 @@ export class MachineRun {
     return (await race([repeated.catch(() => undefined)], FINAL_WAIT_MS)) ?? {};
   }
 
-  #onPolled(request: WorkerRequest, max: number, { tasks = [], ready = false }: Polled): void {
-    this.#isReady = this.#owner.hasOneMachine() || (max === 0 ? ready : tasks.length >= max);
+  #onPolled(request: WorkerRequest, max: number, { tasks = [] }: Polled): void {
+    this.isReady = tasks.length >= max;
     this.usedSlots += tasks.length;
     for (const task of tasks) this.#owner.onTask(this.leases.add(task, request.sentAt));
   }
 
-  #setUnknownTasks(names: string[]): void {
+  setUnknownMachine(): void {
+    this.#setUnknown(["does not exist"]);
+  }
+
+  setUnknownTasks(names: string[]): void {
     this.#setUnknown(names.map((name) => `has no task "${name}"`));
   }
 
   #setUnknown(findings: string[]): void {
     for (const finding of findings) {
       if (this.#unknown.includes(finding)) continue;
-      this.#owner.warn(new Error(`machine "${this.#name}" ${finding}; waiting for it`));
+      this.#owner.warn(new Error(`machine "${this.name}" ${finding}; waiting for it`));
     }
     this.#unknown = findings;
   }

@@ -1,7 +1,6 @@
 // The requests of a worker. Unlike those of a client, they wait out an outage of any length.
 
 import { isTransient, QuorateError } from "../errors.js";
-import { path } from "../transport/api.js";
 import { NEVER, type Transport } from "../transport/transport.js";
 import type { Accepted } from "../types.js";
 import { newKey, sleep } from "../util.js";
@@ -12,7 +11,7 @@ const TEMPORARY_CODES = ["invalid_response", "request_timeout", "request_id_expi
 
 /** A request that may be sent several times. It takes effect once, because it keeps its key. */
 export class WorkerRequest {
-  readonly operation: "poll" | "report" | "renew" | "cancellations";
+  readonly operation: "poll" | "report" | "renew" | "cancellations" | "ready";
   readonly body: string;
   key = newKey();
   /** When the key was first sent, on the clock of `performance.now`. */
@@ -37,15 +36,15 @@ export function hasCode(error: unknown, code: string): boolean {
   return error instanceof QuorateError && error.code === code;
 }
 
-/** Sends the requests of a worker for one machine. */
+/** Sends the requests of a worker whose paths have a common start. */
 export class Requests {
   readonly #transport: Transport;
   readonly #path: string;
   readonly #onOutage: (error: unknown) => void;
 
-  constructor(transport: Transport, machine: string, onOutage: (error: unknown) => void) {
+  constructor(transport: Transport, path: string, onOutage: (error: unknown) => void) {
     this.#transport = transport;
-    this.#path = path`/v1/machines/${machine}/tasks`;
+    this.#path = path;
     this.#onOutage = onOutage;
   }
 
@@ -53,7 +52,7 @@ export class Requests {
   async send<R>(request: WorkerRequest, signal: AbortSignal, waitMs = 0): Promise<Accepted<R>> {
     const { operation, body } = request;
     const url = `${this.#path}/${operation}${waitMs > 0 ? `?wait=${waitMs}ms` : ""}`;
-    const isRead = operation === "cancellations";
+    const isRead = operation === "cancellations" || operation === "ready";
     for (;;) {
       const key = isRead ? undefined : request.key;
       const call = this.#transport.begin({ signal, key }, waitMs);

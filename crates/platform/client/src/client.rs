@@ -75,7 +75,7 @@ struct Shared {
     transport: Transport,
     sharing: Sharing,
     retry: RetryPolicy,
-    hedge_after: Duration,
+    hedge_after: Option<Duration>,
     generate_keys: bool,
     /// The epoch of the circuit breakers' clocks.
     started: Instant,
@@ -91,6 +91,8 @@ struct State {
     /// sends nothing.
     failures: Failures,
     active_calls: usize,
+    /// The election timeout in the last response that had one.
+    election_timeout: Duration,
     /// When the last response arrived, or when an idle client started a call.
     waiting_since: Instant,
     /// The endpoints of nodes that were removed from the cluster.
@@ -129,6 +131,7 @@ impl Client {
             jitter: Jitter::from_entropy(),
             failures: Failures::new(),
             active_calls: 0,
+            election_timeout: Duration::from_secs(1),
             waiting_since: Instant::now(),
             removed: BTreeSet::new(),
         };
@@ -344,7 +347,8 @@ impl Client {
     where
         F: Future<Output = Result<(RawResponse, T), AttemptErrorKind>> + Send,
     {
-        let hedge_after = self.shared.hedge_after.saturating_add(call.expected_delay(body_bytes));
+        let silence = self.shared.hedge_after.unwrap_or_else(|| self.state().election_timeout);
+        let hedge_after = silence.saturating_add(call.expected_delay(body_bytes));
         let mut in_flight = InFlight::default();
         // When the next attempt starts. `None`: not before an open attempt ends.
         let mut due = Some(Instant::now());
@@ -352,9 +356,7 @@ impl Client {
             if !in_flight.is_empty()
                 && let Some(active) = signals.last_active()
             {
-                due = due
-                    .zip(active.checked_add(self.shared.hedge_after))
-                    .map(|(due, idle)| due.max(idle));
+                due = due.zip(active.checked_add(silence)).map(|(due, idle)| due.max(idle));
             }
             if due.is_some_and(|due| due <= Instant::now()) {
                 let delay = match self.next_endpoint(attempts, &in_flight, signals) {
@@ -378,7 +380,7 @@ impl Client {
             let kind = match result {
                 Ok((response, value)) => {
                     attempts.on_response(call, position);
-                    self.on_success(position, response.is_leader, in_flight.overtaken());
+                    self.on_success(position, &response, in_flight.overtaken());
                     return Round::Answered(response, value);
                 }
                 Err(kind) => kind,
@@ -471,14 +473,15 @@ impl Client {
     fn on_success(
         &self,
         position: usize,
-        is_leader: Option<bool>,
+        response: &RawResponse,
         overtaken: impl Iterator<Item = usize>,
     ) {
         let now = self.shared.started.elapsed();
         let mut state = self.state();
         state.waiting_since = Instant::now();
         state.balancer.on_response(position);
-        match is_leader {
+        state.election_timeout = response.election_timeout.unwrap_or(state.election_timeout);
+        match response.is_leader {
             Some(true) => state.balancer.prefer_at(position),
             Some(false) => state.balancer.on_refusal(position),
             None => {}

@@ -25,7 +25,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// let endpoints = Endpoint::parse_list("node-1,node-2,node-3")?;
 /// let mut config = ClientConfig::new(endpoints).with_call_timeout(Duration::from_secs(5));
-/// config.hedge_after = Duration::from_millis(500);
+/// config.hedge_after = Some(Duration::from_millis(500));
 /// let client = Client::new(config)?;
 /// # Ok::<(), quorate_client::ConfigError>(())
 /// ```
@@ -58,16 +58,16 @@ pub struct ClientConfig {
     /// The remaining time is sent to the node, so that it can respond before the client gives up.
     pub call_timeout: Option<Duration>,
     /// How long an idempotent call may be silent before it is also sent to the next endpoint.
-    /// Default: 1 s, plus 1 s per 256 KiB of request body.
+    /// Default: the cluster's election timeout, or 1 s until a node has announced it. Each 256 KiB
+    /// of request body add 1 s.
     ///
     /// The first response wins, so a paused node costs this delay rather than `request_timeout`.
-    pub hedge_after: Duration,
-    /// Whether writes and batch lines without a request id get a random idempotency key. Default:
-    /// true.
+    pub hedge_after: Option<Duration>,
+    /// Whether writes and batch lines without a request id get a random idempotency key, or a number
+    /// in a session if there are thousands a second. Default: true.
     ///
     /// A write without an id does not share a request, and is neither hedged nor retried after an
-    /// unknown outcome. The cluster's room for keys limits the rate of writes that have one (see
-    /// "Retries" in `docs/reference/http.md`); beyond it, use a session or turn this off.
+    /// unknown outcome.
     pub generate_keys: bool,
     /// How many writes may wait for a [shared request](crate::Client#concurrent-calls). The same
     /// bound applies to reads, and to open waits. Default: 65,536.
@@ -102,7 +102,7 @@ impl ClientConfig {
             connect_timeout: Duration::from_secs(2),
             request_timeout: Duration::from_secs(12),
             call_timeout: None,
-            hedge_after: Duration::from_secs(1),
+            hedge_after: None,
             generate_keys: true,
             max_queued_calls: 65_536,
             idle_timeout: Duration::from_secs(20),

@@ -31,12 +31,19 @@ impl Topic {
         Topic::machine(machine).within(id)
     }
 
+    /// The events of an instance, except for its creation in, and transitions into, a state that is not
+    /// final.
+    pub fn outcome(machine: &str, id: &str) -> Topic {
+        Topic(6).within(machine).within(id)
+    }
+
     /// The records and the ends of the streams of an instance.
     pub fn streams(machine: &str, id: &str) -> Topic {
         Topic(3).within(machine).within(id)
     }
 
-    /// The results of [`View::startable_tasks`](crate::View::startable_tasks) for a machine.
+    /// Whatever may raise [`View::startable_tasks`](crate::View::startable_tasks) for a machine, or
+    /// make it fail.
     pub fn tasks(machine: &str) -> Topic {
         Topic(4).within(machine)
     }

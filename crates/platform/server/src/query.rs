@@ -1,6 +1,6 @@
 //! Runs queries that may read the disk.
 //!
-//! The thread that applies commands only hands out a [`View`], which is cheap. The query then runs
+//! The node only hands out a [`View`], which is cheap. The query then runs
 //! on tokio's blocking pool, so a slow disk or a long scan delays no write.
 
 use std::io::ErrorKind;
@@ -47,6 +47,7 @@ async fn run_erased(
 /// Returns this node's state, even if it has not recovered. So use it only for diagnostics, or after
 /// a linearizable read. Waits while the node is overloaded.
 pub(crate) async fn local_view(node: &Node<Registry>) -> Result<View> {
+    let node = node.with_inline_reads();
     loop {
         match node.peek(Registry::view).await {
             Ok(read) => return Ok(read.value),

@@ -3,8 +3,11 @@
 from collections.abc import Mapping
 from typing import Any
 
+from .._errors import QuorateError
 from .._transport.request import JSON_HEADERS, Request, encode, key_or_random
 from .._transport.retry import Call
+from .._transport.sharing import Write
+from .batch import open_session
 from .pager import Pager
 from .sharing import Sharing
 from .transport import Transport
@@ -40,6 +43,24 @@ class AsyncBase:
         self, method: str, route: str, body: object = None, key: str | None = None, **query: Any
     ) -> Any:
         return await self._call(method, route, query=query, body=body, key=key_or_random(key))
+
+    async def _share(self, write: Write, key: str | None) -> Any:
+        """Makes a write that may share its request with others."""
+        sessions = self._transport.sessions
+        if key is None and sessions.count(1):
+            await open_session(self._transport)
+        if key is not None or not (numbered := sessions.next()):
+            write.key = key_or_random(key)
+            return await self._sharing.send(write, self._timeout)
+        write.request = numbered.request
+        code = None
+        try:
+            return await self._sharing.send(write, self._timeout)
+        except QuorateError as error:
+            code = error.code
+            raise
+        finally:
+            numbered.end(code)
 
     async def _call(
         self,

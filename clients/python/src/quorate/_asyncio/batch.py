@@ -1,5 +1,6 @@
 """Sends many writes or reads of one caller, and retries single ones."""
 
+import contextlib
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -17,8 +18,17 @@ from .._transport.batch import (
 )
 from .._transport.request import Request
 from .._transport.retry import Call
+from .._transport.sessions import OPEN_TIMEOUT, Session
 from .._transport.sharing import UNPROCESSED, parse_reads, reads_request
 from .transport import Transport
+
+
+async def open_session(transport: Transport) -> None:
+    """After an error the writes keep their keys, and the next second brings another attempt."""
+    session = Session()
+    with contextlib.suppress(QuorateError):
+        await transport.send(session.opening(), Call(OPEN_TIMEOUT))
+        transport.sessions.session = session
 
 
 async def send_lines(
@@ -26,7 +36,17 @@ async def send_lines(
 ) -> None:
     """Gives each line a result. Raises only if no line got a response."""
     for part in split(lines):
-        error = await _send_part(transport, part, headers, timeout)
+        unidentified = [line for line in part if line.needs_id]
+        if transport.sessions.count(len(unidentified)):
+            await open_session(transport)
+        for line in unidentified:
+            line.identify(transport.sessions.next())
+        try:
+            error = await _send_part(transport, part, headers, timeout)
+        finally:
+            for line in part:
+                if line.numbered:
+                    line.numbered.end(line.last and line.last.get("code"))
         if error and not any(line.has_response for line in lines):
             raise after_unknown(error) if any(line.unknown for line in part) else error
         # Later lines must not overtake a line that the caller may retry.

@@ -105,8 +105,8 @@ class AsyncOperations(AsyncGenerated):
             allow_overdue=allow_overdue or None,
             skip_undo=skip_undo or None,
         )
-        write = Write(name_of(machine), None, body, key_or_random(key), self._headers)
-        return cast(types.OutcomeCreated, await self._sharing.send(write, self._timeout))
+        write = Write(name_of(machine), None, body, self._headers)
+        return cast(types.OutcomeCreated, await self._share(write, key))
 
     async def propose(
         self,
@@ -163,8 +163,8 @@ class AsyncOperations(AsyncGenerated):
             route = _machine(machine, "instances", id, "proposals")
             result = await self._write("POST", route, body, key, explain=explain or None)
         else:
-            write = Write(name_of(machine), id_text(id), body, key_or_random(key), self._headers)
-            result = await self._sharing.send(write, self._timeout)
+            write = Write(name_of(machine), id_text(id), body, self._headers)
+            result = await self._share(write, key)
         return cast(Proposed, result)
 
     async def create_and_wait(
@@ -650,11 +650,10 @@ class AsyncOperations(AsyncGenerated):
             name_of(machine),
             id_text(id),
             body,
-            key_or_random(key),
             self._headers,
             stream_name(stream),
         )
-        return cast(types.OutcomeAppended, await self._sharing.send(write, self._timeout))
+        return cast(types.OutcomeAppended, await self._share(write, key))
 
     def read_stream(
         self,
@@ -777,6 +776,24 @@ class AsyncOperations(AsyncGenerated):
             "POST", _machine(machine, "tasks", "renew"), {"leases": leases}
         )
         return builtins.list(response["leases"])
+
+    async def wait_for_tasks(
+        self,
+        worker: str,
+        machines: Mapping[str, Sequence[str]],
+        *,
+        task_key: str | None = None,
+        wait: float = 0,
+    ) -> types.ReadyMachines:
+        """Returns the machines with a task to start, once there is one or after `wait` seconds.
+
+        `machines` has the names of the tasks that the worker handles, for each machine.
+        """
+        body = encode(present(worker=worker, machines=machines, key=task_key))
+        query = {"wait": duration(wait)}
+        route = path("tasks", "ready")
+        request = Request("POST", route, query, body, JSON_HEADERS, wait=wait, is_read=True)
+        return cast(types.ReadyMachines, await self._json(request))
 
     async def wait_for_cancellations(
         self, machine: AnyMachine, worker: str, *, known: Sequence[str] = (), wait: float = 0

@@ -8,7 +8,7 @@ from time import monotonic
 from .._errors import no_response
 from .._transport.http import CHUNK_BYTES
 from .._transport.request import Request
-from .._transport.retry import FAILOVER_AFTER, IDLE_TIMEOUT, BaseAttempt, BaseTransport, Call
+from .._transport.retry import IDLE_TIMEOUT, BaseAttempt, BaseTransport, Call
 from .._transport.settings import Endpoint
 from .._transport.tls import Certificates
 from .pool import Connection, Pool
@@ -175,7 +175,7 @@ class Transport(BaseTransport):
                 for attempt in in_flight:
                     wake = min(wake, attempt.silent_since + IDLE_TIMEOUT)
                     if not is_due or attempt.response.status:
-                        due = max(due, attempt.silent_since + FAILOVER_AFTER)
+                        due = max(due, attempt.silent_since + self.failover_after)
                 if call.is_too_late(now) or len(in_flight) == max_in_flight:
                     due = math.inf
 

@@ -106,8 +106,8 @@ class Operations(Generated):
             allow_overdue=allow_overdue or None,
             skip_undo=skip_undo or None,
         )
-        write = Write(name_of(machine), None, body, key_or_random(key), self._headers)
-        return cast(types.OutcomeCreated, self._sharing.send(write, self._timeout))
+        write = Write(name_of(machine), None, body, self._headers)
+        return cast(types.OutcomeCreated, self._share(write, key))
 
     def propose(
         self,
@@ -164,8 +164,8 @@ class Operations(Generated):
             route = _machine(machine, "instances", id, "proposals")
             result = self._write("POST", route, body, key, explain=explain or None)
         else:
-            write = Write(name_of(machine), id_text(id), body, key_or_random(key), self._headers)
-            result = self._sharing.send(write, self._timeout)
+            write = Write(name_of(machine), id_text(id), body, self._headers)
+            result = self._share(write, key)
         return cast(Proposed, result)
 
     def create_and_wait(
@@ -651,11 +651,10 @@ class Operations(Generated):
             name_of(machine),
             id_text(id),
             body,
-            key_or_random(key),
             self._headers,
             stream_name(stream),
         )
-        return cast(types.OutcomeAppended, self._sharing.send(write, self._timeout))
+        return cast(types.OutcomeAppended, self._share(write, key))
 
     def read_stream(
         self,
@@ -774,6 +773,24 @@ class Operations(Generated):
         """Renews leases, each `{"lease", "progress"?}`, and returns their statuses, in order."""
         response = self._write("POST", _machine(machine, "tasks", "renew"), {"leases": leases})
         return builtins.list(response["leases"])
+
+    def wait_for_tasks(
+        self,
+        worker: str,
+        machines: Mapping[str, Sequence[str]],
+        *,
+        task_key: str | None = None,
+        wait: float = 0,
+    ) -> types.ReadyMachines:
+        """Returns the machines with a task to start, once there is one or after `wait` seconds.
+
+        `machines` has the names of the tasks that the worker handles, for each machine.
+        """
+        body = encode(present(worker=worker, machines=machines, key=task_key))
+        query = {"wait": duration(wait)}
+        route = path("tasks", "ready")
+        request = Request("POST", route, query, body, JSON_HEADERS, wait=wait, is_read=True)
+        return cast(types.ReadyMachines, self._json(request))
 
     def wait_for_cancellations(
         self, machine: AnyMachine, worker: str, *, known: Sequence[str] = (), wait: float = 0

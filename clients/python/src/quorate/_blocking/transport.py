@@ -4,15 +4,11 @@ from collections.abc import Sequence
 from time import monotonic
 
 from .._transport.request import Request
-from .._transport.retry import FAILOVER_AFTER, IDLE_TIMEOUT, BaseAttempt, BaseTransport, Call
+from .._transport.retry import IDLE_TIMEOUT, BaseAttempt, BaseTransport, Call
 from .._transport.settings import Endpoint
 from .._transport.tls import Certificates
 from .pool import Pool
 from .runtime import Lock, sleep
-
-#: The seconds of silence after which the first, the second and any later silent attempt of a call
-#: is given up. They grow, so that a frozen node costs little, but a slow request still completes.
-_IDLE_TIMEOUTS = (FAILOVER_AFTER, 4.0, IDLE_TIMEOUT)
 
 
 class Attempt(BaseAttempt):
@@ -95,4 +91,7 @@ class Transport(BaseTransport):
         # Giving up early is of use only if the request can then go to another node.
         if len(self.endpoints) == 1 or not request.idempotent:
             return IDLE_TIMEOUT
-        return _IDLE_TIMEOUTS[min(call.silent_attempts, len(_IDLE_TIMEOUTS) - 1)]
+        # The limit grows, so that a frozen node costs little, but a slow request still completes.
+        if call.silent_attempts < 2:
+            return min(self.failover_after * (4 if call.silent_attempts else 1), IDLE_TIMEOUT)
+        return IDLE_TIMEOUT

@@ -9,6 +9,7 @@ from typing import Any
 from .._errors import QuorateError, after_unknown, error_of, is_temporary, no_response, problem
 from .request import Request, decode_all, encode, random_id
 from .retry import BaseAttempt, Call
+from .sessions import Numbered
 
 NDJSON_HEADERS = {"Content-Type": "application/x-ndjson"}
 #: The most lines, reads, waits, tasks, reports or renewals in one request.
@@ -17,6 +18,8 @@ MAX_BATCH = 1000
 MAX_REQUEST_BYTES = 256 << 10
 #: Room for what is added to an item: a separator, and an age.
 _ITEM_OVERHEAD = 24
+#: Ends a line until it has its request id, which is no longer than this.
+_NO_ID = b',"request":"%b"}' % (b"0" * 72)
 
 
 def batch_size(items: Iterable[bytes], max_bytes: int = MAX_REQUEST_BYTES) -> int:
@@ -43,19 +46,27 @@ class Line:
     """One line of a batch. It keeps its idempotency key if it is sent again."""
 
     def __init__(self, fields: Mapping[str, Any]) -> None:
-        if fields.get("key") is None and fields.get("request") is None:
-            fields = {**fields, "key": random_id()}
+        self.needs_id = fields.get("key") is None and fields.get("request") is None
+        self.numbered: Numbered | None = None
+        if self.needs_id and ("key" in fields or "request" in fields):
+            fields = {name: it for name, it in fields.items() if name not in ("key", "request")}
         #: The start of the first attempt that may have been applied.
         self.unknown_since = math.inf
         if "age_ms" in fields:
             fields = dict(fields)
             if age_ms := fields.pop("age_ms"):
                 self.unknown_since = monotonic() - age_ms / 1000
-        self.json = encode(fields)
+        self.json = encode(fields)[:-1] + _NO_ID if self.needs_id else encode(fields)
         self.instance = (str(fields.get("machine")), str(fields.get("id")))
         self.pending = True
         self.has_response = False
         self.last: Mapping[str, Any] | None = None
+
+    def identify(self, numbered: Numbered | None) -> None:
+        """Adds a request id. The later a number is taken, the more it can acknowledge."""
+        field = f'"request":"{numbered.request}"' if numbered else f'"key":"{random_id()}"'
+        self.json = b"%b,%b}" % (self.json.removesuffix(_NO_ID), field.encode())
+        self.numbered = numbered
 
     @property
     def unknown(self) -> bool:

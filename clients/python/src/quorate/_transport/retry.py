@@ -13,10 +13,12 @@ from typing import Any
 from .._errors import QuorateError, after_unknown, error_of, is_temporary, no_response
 from .http import Response, encode_request
 from .request import Request, decode, parse_object, trace_context
+from .sessions import Sessions
 from .settings import Endpoint
 from .tls import Certificates, is_refused_certificate
 
-#: Seconds of silence after which a request is sent to the next endpoint.
+#: Seconds of silence after which a request is sent to the next endpoint, until a node has
+#: announced its election timeout.
 FAILOVER_AFTER = 1.0
 #: Seconds of silence after which an attempt fails. A node reports its own timeout after 10 s.
 IDLE_TIMEOUT = 12.0
@@ -173,6 +175,8 @@ class BaseTransport:
         self.certificates = certificates
         self.token = token
         self._authorization = {"Authorization": f"Bearer {token}"} if token else {}
+        self.sessions = Sessions()
+        self.failover_after = FAILOVER_AFTER
         self._first = 0
         #: For each endpoint, the time until which it is the last choice.
         self._avoided_until = [0.0] * len(endpoints)
@@ -236,6 +240,9 @@ class BaseTransport:
         else:
             self._avoided_until[attempt.index] = 0.0
         # Look for the leader: a follower costs one more hop.
-        is_follower = attempt.response.headers.get(b"quorate-is-leader") == b"false"
+        headers = attempt.response.headers
+        is_follower = headers.get(b"quorate-is-leader") == b"false"
         self._first = (attempt.index + is_follower) % len(self.endpoints)
+        if (election_ms := headers.get(b"quorate-election-ms", b"")).isdigit():
+            self.failover_after = int(election_ms) / 1000 or FAILOVER_AFTER
         return True

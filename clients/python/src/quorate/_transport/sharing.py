@@ -53,13 +53,15 @@ class Write(Shareable):
     """A proposal to the instance `id`, an append to its `stream`, or without `id` a creation."""
 
     queue = "writes"
+    #: Its idempotency key, or else its number in a session. The sender sets one of them.
+    key = ""
+    request = ""
 
     def __init__(
         self,
         machine: str,
         id: str | None,
         body: Mapping[str, Any],
-        key: str,
         headers: Mapping[str, str],
         stream: str | None = None,
     ) -> None:
@@ -68,7 +70,6 @@ class Write(Shareable):
         self._stream = stream
         self._body = encode(body)
         self._needs_id = id is None and "id" not in body
-        self._key = key
         self._headers = headers
         self._trace = trace_context()
 
@@ -76,12 +77,13 @@ class Write(Shareable):
         action = ("proposals",) if self._stream is None else ("streams", self._stream)
         below = () if self._id is None else (self._id, *action)
         route = path("machines", self._machine, "instances", *below)
-        headers = {**self._headers, **JSON_HEADERS, "Idempotency-Key": self._key}
+        name = "Idempotency-Key" if self.key else "Quorate-Request"
+        headers = {**self._headers, **JSON_HEADERS, name: self.key or self.request}
         return Request("POST", route, {}, self._body, headers, trace=self._trace)
 
     def item(self) -> bytes:
         fields = item_fields(self._machine, self._id, self._trace)
-        fields += f',"key":{json_string(self._key)}'
+        fields += f',"key":{json_string(self.key)}' if self.key else f',"request":"{self.request}"'
         if self._stream is not None:
             fields += f',"stream":{json_string(self._stream)}'
         if self._needs_id:

@@ -16,6 +16,7 @@ from .._errors import QuorateError, WorkerError, error_of, is_failure, is_tempor
 from .._stream import item_list
 from .._task import Task
 from .._transport.batch import Line, batch_size
+from .._transport.request import random_id
 from .._transport.retry import BaseTransport
 from .._transport.settings import MAX_QUEUED_BYTES
 from .problems import warn
@@ -92,7 +93,9 @@ class Appends:
             WRITERS[writer.fields["lease"]] = writer
         try:
             items = item_list(items)
-            append = _Append(Line({**writer.fields, "stream": stream, "items": items}))
+            # A number in a session would not last through an outage of any length.
+            fields = {**writer.fields, "key": random_id()}
+            append = _Append(Line({**fields, "stream": stream, "items": items}))
         except Exception:
             writer.has_failed = True
             raise

@@ -4,15 +4,16 @@ import math
 import random
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from time import monotonic
 from typing import Any
 
 from .._blocking.transport import Transport
 from .._errors import QuorateError, UnavailableError, WorkerError
 from .._transport.request import Request, duration, encode, path, present, random_id
-from .._transport.retry import FAILOVER_AFTER, BaseTransport, Call
+from .._transport.retry import FAILOVER_AFTER, BaseAttempt, BaseTransport, Call
 from .problems import warn
 from .report import Report, of_invalid_output
 from .settings import Settings
@@ -40,54 +41,153 @@ class Response:
     sent: float
 
 
-class Calls:
-    """The requests for one machine.
+class Exchange:
+    """A request that takes effect once, however often it is sent, because it keeps its key."""
+
+    def __init__(self, settings: Settings, route: str, body: bytes, wait: float = 0) -> None:
+        headers = {**settings.headers, "Content-Type": "application/json"}
+        query = {"wait": duration(wait)} if wait else {}
+        self.request = Request("POST", route, query, body, headers, wait=wait)
+        self.change_key()
+
+    def change_key(self) -> None:
+        self.request.headers["Idempotency-Key"] = random_id()
+        self._sent = monotonic()
+        #: The start of the first attempt that may have been applied.
+        self.unknown_since = math.inf
+
+    def response(self, call: Call, attempt: BaseAttempt) -> Response:
+        # If this process was paused, the response has waited in the socket, and its leases are
+        # older than they seem. A healthy node has responded by the time `latest`.
+        latest = attempt.started + self.request.expected_silence() + FAILOVER_AFTER
+        return Response(call.parse(attempt), min(monotonic(), latest), self._sent)
+
+
+@dataclass(eq=False)
+class Job:
+    """A call that the dispatcher has to make."""
+
+    call: Callable[[], Response]
+    #: Is called under the dispatcher's lock.
+    on_end: Callable[[Response | BaseException], None]
+    #: The first request of `call`, if an event loop may send that instead.
+    exchange: Exchange | None = None
+
+    def run(self) -> Callable[[], None]:
+        """Blocks, and then returns the function that handles the end."""
+        try:
+            return partial(self.on_end, self.call())
+        except BaseException as error:
+            return partial(self.on_end, error)
+
+
+class Connections:
+    """Sends the requests of a worker.
 
     They are retried through any outage, until `close`, and raise only errors that will not pass.
     """
 
-    def __init__(
-        self,
-        client: BaseTransport,
-        settings: Settings,
-        worker: str,
-        machine: str,
-        names: Sequence[str],
-    ) -> None:
+    def __init__(self, client: BaseTransport, settings: Settings) -> None:
         # A blocking request is interrupted by closing its connection. So the worker shares none
         # with its client, and the long poll, which ends first, shares none with the other calls.
         self._transport = Transport(client.endpoints, client.certificates, client.token)
         self._long_polls = Transport(client.endpoints, client.certificates, client.token)
         self._settings = settings
+        self.worker = settings.new_worker_id()
+        self.is_stopping = threading.Event()
+
+    def wait_for_tasks(self, machines: Mapping[str, Sequence[str]]) -> Response:
+        """Waits until one of the machines has one of these tasks, or for as long as a long poll."""
+        body = encode(present(worker=self.worker, machines=machines, key=self._settings.key))
+        return self.send(
+            self.worker, Exchange(self._settings, path("tasks", "ready"), body, _POLL_WAIT)
+        )
+
+    def end_long_polls(self) -> None:
+        """Makes `poll` and `wait_for_tasks` return without waiting any longer."""
+        self.is_stopping.set()
+        self._long_polls.pool.close()
+
+    def close(self) -> None:
+        """Makes the calls in progress raise `RuntimeError`."""
+        self._transport.pool.close()
+        self._long_polls.pool.close()
+
+    def send(self, subject: str, exchange: Exchange) -> Response:
+        """`subject` begins the warnings."""
+        transport = self._long_polls if exchange.request.wait == _POLL_WAIT else self._transport
+        while True:
+            call = Call(self._settings.call_timeout + exchange.request.wait)
+            call.mark_unknown(exchange.unknown_since)
+            try:
+                try:
+                    return exchange.response(call, transport.send(exchange.request, call))
+                finally:
+                    exchange.unknown_since = call.unknown_since
+            except RuntimeError:
+                if transport is self._transport:
+                    raise
+                # The long poll was ended. It may have leased tasks, which a retry returns.
+                transport = self._transport
+                exchange.request = replace(exchange.request, query={}, wait=0)
+                continue
+            except QuorateError as error:
+                is_expired = error.code == "request_id_expired"
+                if not (
+                    isinstance(error, UnavailableError) or error.code in _PASSING or is_expired
+                ):
+                    raise
+                # An unanswered poll may have leased tasks, which only a retry with its key gets.
+                # So the key changes only if it would bring the same error again.
+                if is_expired or error.body.get("outcome") == "rejected":
+                    exchange.change_key()
+                warn(self._settings, subject, error)
+            # After an outage, the worker has only the length of a lease to get through.
+            time.sleep(random.uniform(0.25, 0.5))
+
+
+class Calls:
+    """The requests for one machine."""
+
+    def __init__(
+        self, connections: Connections, settings: Settings, machine: str, names: Sequence[str]
+    ) -> None:
+        self._connections = connections
+        self._settings = settings
         self._names = names
         self._machine = machine
-        self._worker = worker
-        self._is_stopping = threading.Event()
+        self._route = path("machines", machine, "tasks")
+        self._worker = connections.worker
         #: What the last poll did not find, in words.
         self._unknown: list[str] = []
 
     def poll(self, slots: int, *, may_wait: bool) -> Response:
-        """Asks for up to `slots` tasks. With 0, the response only says whether one is `ready`."""
+        """Asks for up to `slots` tasks."""
         wait = _POLL_WAIT if may_wait else 0
         try:
             response = self._send("poll", encode(self._poll_fields(slots)), wait)
         except QuorateError as error:
             if error.code == "machine_not_found":
-                self._set_unknown(["does not exist"])
+                self.set_unknown_machine()
             elif error.code == "task_not_found":
-                self._set_unknown_tasks(self._names)
+                self.set_unknown_tasks(self._names)
             else:
                 raise
-            self._is_stopping.wait(wait)
+            self._connections.is_stopping.wait(wait)
             return _local_response()
-        self._set_unknown_tasks(response.body.get("unknown_tasks", ()))
+        self.set_unknown_tasks(response.body.get("unknown_tasks", ()))
         return response
 
-    def report(self, reports: Sequence[Report], slots: int) -> Response:
-        """Sends outcomes, and in the same request asks for up to `slots` tasks."""
+    def prepare_report(self, reports: Sequence[Report], slots: int) -> Exchange:
+        """The request that sends outcomes, and asks for up to `slots` tasks."""
         fields = self._poll_fields(slots) if slots else {}
+        route = self._route + ("/poll" if slots else "/report")
+        return Exchange(self._settings, route, _with_reports(fields, reports))
+
+    def report(self, exchange: Exchange, reports: Sequence[Report]) -> Response:
+        """Sends what `prepare_report` has made of `reports`."""
         try:
-            return self._send("poll" if slots else "report", _with_reports(fields, reports))
+            return self._connections.send(self._machine, exchange)
         except QuorateError as error:
             if error.code == "machine_not_found":
                 return _local_response(results=[{"result": "lease_lost"}] * len(reports))
@@ -118,17 +218,10 @@ class Calls:
         time.sleep(_CANCELLATIONS_WAIT)
         return _local_response(leases=known)
 
-    def end_long_poll(self) -> None:
-        """Makes `poll` return without waiting any longer."""
-        self._is_stopping.set()
-        self._long_polls.pool.close()
+    def set_unknown_machine(self) -> None:
+        self._set_unknown(["does not exist"])
 
-    def close(self) -> None:
-        """Makes the calls in progress raise `RuntimeError`."""
-        self._transport.pool.close()
-        self._long_polls.pool.close()
-
-    def _set_unknown_tasks(self, names: Iterable[str]) -> None:
+    def set_unknown_tasks(self, names: Iterable[str]) -> None:
         self._set_unknown([f'has no task "{name}"' for name in names])
 
     def _set_unknown(self, findings: list[str]) -> None:
@@ -154,46 +247,8 @@ class Calls:
         return response.body["results"][0]
 
     def _send(self, operation: str, body: bytes, wait: float = 0) -> Response:
-        route = path("machines", self._machine, "tasks", operation)
-        headers = {**self._settings.headers, "Content-Type": "application/json"}
-        request = Request("POST", route, {"wait": duration(wait)}, body, headers, wait=wait)
-        transport = self._long_polls if operation == "poll" and wait else self._transport
-        begin = None
-        while True:
-            if begin is None:
-                begin = monotonic()
-                unknown_since = math.inf
-                request.headers["Idempotency-Key"] = random_id()
-            call = Call(self._settings.call_timeout + wait)
-            call.mark_unknown(unknown_since)
-            try:
-                attempt = transport.send(request, call)
-                # If this process was paused, the response has waited in the socket, and its leases
-                # are older than they seem. A healthy node has responded by the time `latest`.
-                latest = attempt.started + request.expected_silence() + FAILOVER_AFTER
-                return Response(call.parse(attempt), min(monotonic(), latest), begin)
-            except RuntimeError:
-                if transport is self._transport:
-                    raise
-                # The long poll was ended. It may have leased tasks, which a retry returns.
-                transport = self._transport
-                request = replace(request, query={}, wait=0)
-                continue
-            except QuorateError as error:
-                is_expired = error.code == "request_id_expired"
-                if not (
-                    isinstance(error, UnavailableError) or error.code in _PASSING or is_expired
-                ):
-                    raise
-                # An unanswered poll may have leased tasks, which only a retry with its key gets.
-                # So the key changes only if it would bring the same error again.
-                if is_expired or error.body.get("outcome") == "rejected":
-                    begin = None
-                warn(self._settings, self._machine, error)
-            finally:
-                unknown_since = call.unknown_since
-            # After an outage, the worker has only the length of a lease to get through.
-            time.sleep(random.uniform(0.25, 0.5))
+        exchange = Exchange(self._settings, f"{self._route}/{operation}", body, wait)
+        return self._connections.send(self._machine, exchange)
 
 
 def _local_response(**body: object) -> Response:

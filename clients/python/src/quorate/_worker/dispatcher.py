@@ -3,15 +3,16 @@
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from time import monotonic
 
 from .._transport.retry import BaseTransport
 from .appends import Appends
-from .calls import Calls
+from .calls import Calls, Connections, Job, Response
 from .execution import Handler
 from .machine_run import MachineRun, Shared
+from .on_loop import OnLoop
 from .runner import Runner
 from .settings import Settings
 from .stop import Stop
@@ -28,7 +29,8 @@ class Dispatcher:
 
     One lock guards all state. Requests and handlers run outside it, and end by putting a callback
     into the inbox. Waking another thread would delay each task, so the thread that has a
-    response handles it, and then makes the next request itself. `run` only keeps the time.
+    response handles it, and then makes the next request itself. An event loop does the same.
+    `run` only keeps the time, and steps in if that loop is blocked.
     """
 
     def __init__(
@@ -36,10 +38,11 @@ class Dispatcher:
         client: BaseTransport,
         settings: Settings,
         handlers: Mapping[str, Mapping[str, Handler]],
-        runner: Runner,
+        on_loop: OnLoop | None,
         stop: Stop,
     ) -> None:
         self._lock = threading.Lock()
+        self._on_loop = on_loop
         self._inbox: deque[Callable[[], None]] = deque()
         #: Whether a thread is on its way to the inbox.
         self._is_waking = False
@@ -47,7 +50,7 @@ class Dispatcher:
         self._ended = threading.Event()
         self._shared = Shared(
             settings=settings,
-            runner=runner,
+            runner=Runner(on_loop),
             appends=Appends(client, settings),
             stop=stop,
             outbox=[],
@@ -56,9 +59,9 @@ class Dispatcher:
         )
         #: The one that has gone longest without new slots is first.
         self._machines: list[MachineRun] = []
-        worker = settings.new_worker_id()
+        self._connections = Connections(client, settings)
         for machine, tasks in handlers.items():
-            calls = Calls(client, settings, worker, machine, list(tasks))
+            calls = Calls(self._connections, settings, machine, list(tasks))
             self._machines.append(MachineRun(machine, tasks, calls, self._shared))
 
     def run(self) -> None:
@@ -74,6 +77,7 @@ class Dispatcher:
                 self._ended.set()
                 for machine in self._machines:
                     machine.close()
+            self._connections.close()
             self._threads.close()
             self._shared.runner.close()
             self._shared.appends.close()
@@ -81,7 +85,11 @@ class Dispatcher:
             raise self._shared.failure
 
     def _tick(self) -> None:
+        if self._shared.stop.is_requested():
+            self._connections.end_long_polls()
         now = monotonic()
+        if self._on_loop:
+            self._shared.outbox += self._on_loop.take_overdue(now)
         for machine in self._machines:
             machine.tick(now)
 
@@ -90,24 +98,48 @@ class Dispatcher:
         self._inbox.append(callback)
         if not self._is_waking and not self._ended.is_set():
             self._is_waking = True
-            self._threads.submit(self._serve, self._on_thread_end)
+            if self._on_loop and self._on_loop.is_current():
+                self._on_loop.loop.call_soon(self._serve_on_loop)
+            else:
+                self._threads.submit(self._serve, self._on_thread_end)
 
-    def _serve(self, request: Callable[[], Callable[[], None]] | None = None) -> None:
+    def _serve_on_loop(self, job: Job | None = None, response: Response | None = None) -> None:
+        """Handles the inbox, and the end of the first request of `job`."""
+        assert self._on_loop
+        try:
+            with self._lock:
+                if job and self._on_loop.take(job):
+                    if response:
+                        self._inbox.append(partial(job.on_end, response))
+                    else:
+                        self._start_in_thread(job)
+                self._advance()
+                while self._shared.outbox:
+                    if (due := self._shared.outbox.pop()).exchange:
+                        self._on_loop.start(due, self._serve_on_loop)
+                    else:
+                        self._start_in_thread(due)
+        except Exception as error:
+            self._on_thread_end(error)
+
+    def _serve(self, job: Job | None = None) -> None:
         """Makes requests for as long as the end of one leads to another."""
         while True:
-            if request:
-                self._inbox.append(request())
+            if job:
+                self._inbox.append(job.run())
             with self._lock:
                 self._advance()
                 if not self._shared.outbox:
                     return
-                request = self._shared.outbox.pop()
+                job = self._shared.outbox.pop()
                 self._start_requests()
 
     def _start_requests(self) -> None:
         while self._shared.outbox:
-            request = self._shared.outbox.pop()
-            self._threads.submit(partial(self._serve, request), self._on_thread_end)
+            self._start_in_thread(self._shared.outbox.pop())
+
+    def _start_in_thread(self, job: Job) -> None:
+        self._threads.submit(partial(self._serve, job), self._on_thread_end)
 
     def _on_thread_end(self, error: BaseException | None) -> None:
         if error:
@@ -126,6 +158,43 @@ class Dispatcher:
             return
         for machine, slots in self._share_slots().items():
             machine.send_requests(slots)
+        self._wait_for_tasks(merge=False)
+
+    def _wait_for_tasks(self, *, merge: bool) -> None:
+        """Starts a wait for the idle machines that are in none. `merge` adds the others."""
+        idle = [machine for machine in self._machines if not machine.is_ready]
+        missing = [machine for machine in idle if machine.wait is None]
+        if not missing or self._shared.stop.is_requested():
+            return
+        machines = idle if merge else missing
+        for machine in machines:
+            machine.wait = machines
+        tasks = {machine.name: list(machine.handlers) for machine in machines}
+        call = partial(self._connections.wait_for_tasks, tasks)
+        self._shared.outbox.append(Job(call, partial(self._on_waited, machines)))
+
+    def _on_waited(
+        self, machines: Sequence[MachineRun], response: Response | BaseException
+    ) -> None:
+        if isinstance(response, BaseException):
+            self._shared.fail(response)
+            return
+        ready = set(response.body["ready"])
+        unknown = set(response.body.get("unknown_machines", ()))
+        unknown_tasks = response.body.get("unknown_tasks", {})
+        for machine in machines:
+            machine.is_ready |= machine.name in ready
+            # The unknown names are from the start of the wait. A later wait or a poll knows better.
+            if machine.wait is not machines:
+                continue
+            machine.wait = None
+            if machine.is_ready:
+                continue
+            if machine.name in unknown:
+                machine.calls.set_unknown_machine()
+            else:
+                machine.calls.set_unknown_tasks(unknown_tasks.get(machine.name, ()))
+        self._wait_for_tasks(merge=not ready)
 
     def _share_slots(self) -> dict[MachineRun, int]:
         """Divides the free slots so that the machines which want some approach equal shares."""

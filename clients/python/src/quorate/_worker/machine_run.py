@@ -11,7 +11,7 @@ from .._errors import QuorateError, WorkerError
 from .._task import PermanentError, Release, TaskError
 from .._transport.batch import MAX_BATCH, batch_size
 from .appends import Appends
-from .calls import Calls, Response
+from .calls import Calls, Exchange, Job, Response
 from .execution import Execution, Handler
 from .problems import warn
 from .report import Report, of_exception, of_output
@@ -31,13 +31,17 @@ class Shared:
     runner: Runner
     appends: Appends
     stop: Stop
-    #: The requests to start. Each blocks, and then returns the function that handles its end.
-    outbox: list[Callable[[], Callable[[], None]]]
+    #: The requests to start.
+    outbox: list[Job]
     #: Has the dispatcher call a function, under its lock.
     post: Callable[[Callable[[], None]], None]
     has_one_machine: bool
     #: The error that has stopped the worker.
     failure: BaseException | None = None
+
+    def fail(self, error: BaseException) -> None:
+        self.failure = self.failure or error
+        self.stop.request(self.settings.stop_timeout)
 
 
 class MachineRun:
@@ -49,12 +53,14 @@ class MachineRun:
     def __init__(
         self, machine: str, handlers: Mapping[str, Handler], calls: Calls, shared: Shared
     ) -> None:
-        self._machine = machine
-        self._handlers = handlers
-        self._calls = calls
+        self.name = machine
+        self.handlers = handlers
+        self.calls = calls
         self._shared = shared
         #: Whether a poll is worth slots. That is always so for a worker's only machine.
-        self._is_ready = True
+        self.is_ready = shared.has_one_machine
+        #: Identifies the newest request that waits for it to be ready, while that is open.
+        self.wait: object = None
         #: The kinds of request in flight, each with the slots that its response may fill.
         self._requests: dict[str, int] = {}
         #: The handlers that occupy a slot.
@@ -73,7 +79,7 @@ class MachineRun:
         """Whether it can send a request now that may bring tasks. An outcome often leads to one."""
         if self._reports:
             return "report" not in self._requests
-        return self._is_ready and "poll" not in self._requests
+        return self.is_ready and "poll" not in self._requests
 
     def has_tasks(self) -> bool:
         return bool(self._running or self._reports)
@@ -96,7 +102,6 @@ class MachineRun:
         for execution in (*self._running, *self._reports):
             self._warn(execution, "the worker has stopped without reporting an outcome")
             self._interrupt(execution)
-        self._calls.close()
 
     def _request(
         self,
@@ -106,6 +111,7 @@ class MachineRun:
         *,
         on_failure: Callable[[], None] = lambda: None,
         slots: int = 0,
+        exchange: Exchange | None = None,
     ) -> None:
         def on_end(result: Response | BaseException) -> None:
             del self._requests[kind]
@@ -113,39 +119,27 @@ class MachineRun:
                 on_response(result)
                 return
             if not (isinstance(result, QuorateError) and result.code == "machine_not_found"):
-                self._shared.failure = self._shared.failure or result
-                self._shared.stop.request(self._shared.settings.stop_timeout)
+                self._shared.fail(result)
             on_failure()
 
-        def send() -> Callable[[], None]:
-            try:
-                return partial(on_end, call())
-            except BaseException as error:
-                return partial(on_end, error)
-
         self._requests[kind] = slots
-        self._shared.outbox.append(send)
+        self._shared.outbox.append(Job(call, on_end, exchange))
 
     def _warn(self, execution: Execution, text: str) -> None:
-        warn(self._shared.settings, self._machine, WorkerError(text), execution.task)
+        warn(self._shared.settings, self.name, WorkerError(text), execution.task)
 
     # Polls and reports
 
     def _poll(self, slots: int) -> None:
-        if (
-            "poll" in self._requests
-            or self._shared.stop.is_requested()
-            or (self._is_ready and not slots)
-        ):
+        if "poll" in self._requests or not slots:
             return
-        # A long poll would keep its slots from the other machines. So it has none if there are
-        # others, and only tells when a task is ready.
-        call = partial(self._calls.poll, slots, may_wait=self._shared.has_one_machine or not slots)
+        # A long poll would keep its slots from the other machines.
+        call = partial(self.calls.poll, slots, may_wait=self._shared.has_one_machine)
         self._request("poll", call, partial(self._on_polled, slots), slots=slots)
 
     def _on_polled(self, slots: int, response: Response) -> None:
-        has_more = response.body.get("ready") or 0 < slots <= len(response.body.get("tasks", ()))
-        self._is_ready = self._shared.has_one_machine or has_more
+        has_more = slots <= len(response.body.get("tasks", ()))
+        self.is_ready = self._shared.has_one_machine or has_more
         self._start_tasks(response)
 
     def _report(self, slots: int) -> None:
@@ -177,16 +171,20 @@ class MachineRun:
                 del self._reports[execution]
                 self._warn(execution, "the outcome cannot be reported")
 
-        call = partial(self._calls.report, [self._reports[execution] for execution in batch], slots)
-        self._request("report", call, on_response, on_failure=on_failure, slots=slots)
+        reports = [self._reports[execution] for execution in batch]
+        exchange = self.calls.prepare_report(reports, slots)
+        call = partial(self.calls.report, exchange, reports)
+        self._request(
+            "report", call, on_response, on_failure=on_failure, slots=slots, exchange=exchange
+        )
 
     # Handlers
 
     def _start_tasks(self, response: Response) -> None:
         executions = []
         for leased in response.body.get("tasks", ()):
-            handler = self._handlers[leased["task"]]
-            execution = Execution(self._machine, leased, handler, response, self._shared.appends)
+            handler = self.handlers[leased["task"]]
+            execution = Execution(self.name, leased, handler, response, self._shared.appends)
             # A cancellation can overtake the response that brings its task.
             if leased["lease"] in self._cancelled:
                 execution.task.cancellation.set()
@@ -216,7 +214,7 @@ class MachineRun:
             # The cause shows operators where the handler was.
             timeout = TaskError("timeout", "the attempt has timed out")
             timeout.__cause__ = result
-            warn(self._shared.settings, self._machine, timeout, execution.task)
+            warn(self._shared.settings, self.name, timeout, execution.task)
             return of_exception(lease, timeout)
         if isinstance(result, Release):
             return of_exception(lease, result)
@@ -233,7 +231,7 @@ class MachineRun:
             return None
         # Raising is the usual way to follow a cancellation.
         if not execution.task.cancelled:
-            warn(self._shared.settings, self._machine, result, execution.task)
+            warn(self._shared.settings, self.name, result, execution.task)
         return of_exception(lease, result)
 
     def _finish(self, execution: Execution, report: Report | None) -> None:
@@ -246,8 +244,6 @@ class MachineRun:
     # Leases
 
     def _check_deadlines(self, now: float) -> None:
-        if self._shared.stop.is_requested():
-            self._calls.end_long_poll()
         if now >= self._shared.stop.deadline and not self._is_past_deadline:
             self._is_past_deadline = True
             for execution in self._running:
@@ -305,7 +301,7 @@ class MachineRun:
                 self._on_lease_lost(execution)
 
         self._last_renewal = now
-        call = partial(self._calls.renew, [it.task.lease for it in batch], renewals[: len(batch)])
+        call = partial(self.calls.renew, [it.task.lease for it in batch], renewals[: len(batch)])
         self._request("renew", call, on_response, on_failure=on_failure)
 
     def _watch_cancellations(self) -> None:
@@ -318,5 +314,5 @@ class MachineRun:
                 if execution.task.lease in self._cancelled:
                     execution.task.cancellation.set()
 
-        call = partial(self._calls.cancellations, list(self._cancelled))
+        call = partial(self.calls.cancellations, list(self._cancelled))
         self._request("cancellations", call, on_response)

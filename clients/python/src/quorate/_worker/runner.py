@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeAlias
 
 from .execution import Execution
+from .on_loop import OnLoop
 from .threads import Threads
 
 #: Calls the handler of an execution.
@@ -19,8 +20,9 @@ _OnEnd: TypeAlias = Callable[[Execution, object], None]
 class Runner:
     """Calls the handlers of one run of a worker, with the context variables of its caller."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop | None) -> None:
-        self._loop = loop
+    def __init__(self, on_loop: OnLoop | None) -> None:
+        self._on_loop = on_loop
+        self._loop = on_loop.loop if on_loop else None
         self._context = contextvars.copy_context()
         self._threads = Threads("quorate-handler")
         #: Only the thread of the event loop uses this.
@@ -34,7 +36,9 @@ class Runner:
                 coroutines.append(execution)
             else:
                 self._start_in_thread(execution, call, on_end)
-        if coroutines:
+        if self._on_loop and self._on_loop.is_current():
+            self._context.copy().run(self._spawn, coroutines, call, on_end)
+        elif coroutines:
             assert self._loop
             # Waking the event loop is a system call and a switch of threads, so do it once for all.
             self._loop.call_soon_threadsafe(
@@ -70,7 +74,8 @@ class Runner:
 
     def _spawn(self, executions: Sequence[Execution], call: _Call, on_end: _OnEnd) -> None:
         for execution in executions:
-            self._coroutines[execution] = asyncio.create_task(self._run(execution, call, on_end))
+            # An eager task factory would start the handler here, under the dispatcher's lock.
+            self._coroutines[execution] = asyncio.Task(self._run(execution, call, on_end))
 
     async def _run(self, execution: Execution, call: _Call, on_end: _OnEnd) -> None:
         try:

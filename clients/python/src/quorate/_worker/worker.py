@@ -15,7 +15,7 @@ from .._task import Task, TaskInput, TaskType
 from .._transport.retry import BaseTransport
 from .dispatcher import Dispatcher
 from .execution import Handler
-from .runner import Runner
+from .on_loop import OnLoop
 from .settings import Settings
 from .signals import stop_on_signal
 from .stop import Stop
@@ -133,14 +133,14 @@ class _BaseWorker:
         names = ", ".join(task.name for task in machine.tasks)
         raise ValueError(f'machine "{machine.name}" has no task "{name}"; it has {names}')
 
-    def _dispatcher(self, loop: asyncio.AbstractEventLoop | None) -> Dispatcher:
+    def _dispatcher(self, on_loop: OnLoop | None) -> Dispatcher:
         if self._has_run.is_set():
             raise RuntimeError("a worker can run only once")
         if not self._handlers:
             raise ValueError("the worker has no handler; register one with `task`")
         self._has_run.set()
         return Dispatcher(
-            self._client_transport, self._settings, self._handlers, Runner(loop), self._stop
+            self._client_transport, self._settings, self._handlers, on_loop, self._stop
         )
 
 
@@ -184,7 +184,8 @@ class AsyncWorker(_BaseWorker):
         Raises:
             QuorateError: An error that will not pass, such as a missing role.
         """
-        dispatcher = self._dispatcher(asyncio.get_running_loop())
+        on_loop = OnLoop(self._client_transport)
+        dispatcher = self._dispatcher(on_loop)
         result: concurrent.futures.Future[None] = concurrent.futures.Future()
 
         def dispatch() -> None:
@@ -204,3 +205,5 @@ class AsyncWorker(_BaseWorker):
             self._stop.request(0)
             await asyncio.wait([ended])
             raise
+        finally:
+            await on_loop.close()

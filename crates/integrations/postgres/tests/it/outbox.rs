@@ -123,7 +123,8 @@ fn evict_keys(setup: &Setup) {
     /// The number of keys that the cluster keeps. Large replies would evict only replies.
     const MAX_KEYS_LEN: usize = 524_288;
 
-    let lines = (0..MAX_KEYS_LEN).map(|_| setup.client.create("lifecycle", ()).id("one"));
+    let create = |key: usize| setup.client.create("lifecycle", ()).id("one").key(key.to_string());
+    let lines = (0..MAX_KEYS_LEN).map(create);
     setup.runtime.block_on(setup.client.propose_all(lines)).expect_err("the instance exists");
     // The age leaves the connector time between reading a row and sending it.
     wait_until("new keys are accepted", || {

@@ -41,9 +41,13 @@ pub const QUORATE_APPLIED_MS: &str = "quorate-applied-ms";
 /// leader.
 pub const QUORATE_CONTACT_MS: &str = "quorate-contact-ms";
 
-/// On the response to a write: `true` if the responding node is the leader, so that the client can
-/// send its next request there.
+/// On the response to a write or a linearizable read: `true` if the responding node is the leader, so
+/// that the client can send its next request there.
 pub const QUORATE_IS_LEADER: &str = "quorate-is-leader";
+
+/// On the same responses: the node's election timeout, in milliseconds. The cluster replaces a leader
+/// that is silent for so long, and a client should then try another node too.
+pub const QUORATE_ELECTION_MS: &str = "quorate-election-ms";
 
 /// The W3C header that links a request to a distributed trace.
 pub const TRACEPARENT: &str = "traceparent";

@@ -1,4 +1,6 @@
-//! The four calls of a worker: poll, report, renew, and wait for cancellations.
+//! The calls of a worker: poll, report, renew, and wait for tasks or for cancellations.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -10,6 +12,8 @@ use crate::token::{Lease, TaskId};
 pub const MAX_POLL_TASKS: u32 = 1_000;
 /// The most task names in a [`Poll`].
 pub const MAX_POLL_NAMES: usize = 256;
+/// The most machines in a [`WaitForTasks`].
+pub const MAX_WAIT_MACHINES: usize = 10_000;
 /// The most [`Report`]s in one request.
 pub const MAX_REPORTS: usize = 1_000;
 /// The most leases in a [`Renew`] or a [`WaitForCancellations`].
@@ -32,7 +36,7 @@ pub struct Poll {
     /// have at least one of them.
     pub tasks: Vec<String>,
     /// The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
-    /// more are ready. A poll without reports can also ask for 0, to wait until a task is `ready`.
+    /// more are ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<u32>,
     /// Leases only tasks with this key.
@@ -53,9 +57,6 @@ pub struct Polled<I = Map<String, Value>> {
     /// idempotency key.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<LeasedTask>))]
     pub tasks: Vec<LeasedTask<I>>,
-    /// Only for a poll with a `max` of 0: whether a task could start now. It is not reserved.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub ready: bool,
     /// The names in the poll that the machine does not have. Only a poll without reports lists them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unknown_tasks: Vec<String>,
@@ -299,6 +300,35 @@ impl LeaseStatus {
             LeaseStatus::Completed => "completed",
         }
     }
+}
+
+/// The body of `POST /v1/tasks/ready`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct WaitForTasks {
+    /// The worker id, as in its polls.
+    pub worker: String,
+    /// For each of up to 10,000 machines, the names of the tasks that the worker handles.
+    pub machines: BTreeMap<String, Vec<String>>,
+    /// Only tasks with this key count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+}
+
+/// The response to `POST /v1/tasks/ready`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct ReadyMachines {
+    /// The machines for which a poll could start a task now. No task is reserved.
+    pub ready: Vec<String>,
+    /// The machines in the request that do not exist.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unknown_machines: Vec<String>,
+    /// For the other machines, the names in the request that they do not have.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unknown_tasks: BTreeMap<String, Vec<String>>,
 }
 
 /// The body of `POST /v1/machines/{machine}/tasks/cancellations`.

@@ -14,7 +14,9 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{Method, Request, Response};
-use quorate_api::header::{QUORATE_AGE_MS, QUORATE_CLUSTER, QUORATE_IS_LEADER, TRACEPARENT};
+use quorate_api::header::{
+    QUORATE_AGE_MS, QUORATE_CLUSTER, QUORATE_ELECTION_MS, QUORATE_IS_LEADER, TRACEPARENT,
+};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::time::{Instant, timeout_at};
 
@@ -44,6 +46,7 @@ pub(crate) struct RawResponse {
     pub(crate) is_problem: bool,
     /// Whether the responding node is the leader, if it said so.
     pub(crate) is_leader: Option<bool>,
+    pub(crate) election_timeout: Option<Duration>,
     pub(crate) body: Vec<u8>,
     /// Why `body` is incomplete. Only batch responses are returned truncated.
     pub(crate) truncated: Option<AttemptErrorKind>,
@@ -260,17 +263,16 @@ impl Transport {
 impl RawResponse {
     /// The head of `response`, with an empty body.
     fn new(endpoint: &Endpoint, response: &Response<Incoming>) -> RawResponse {
-        let content_type =
-            response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let header = |name| response.headers().get(name)?.to_str().ok();
+        let content_type = header("content-type");
+        let election_ms = header(QUORATE_ELECTION_MS).and_then(|text| text.parse().ok());
         RawResponse {
             endpoint: endpoint.authority().to_owned(),
             status: response.status().as_u16(),
             is_problem: content_type
                 .is_some_and(|value| value.starts_with("application/problem+json")),
-            is_leader: response
-                .headers()
-                .get(QUORATE_IS_LEADER)
-                .map(|is_leader| is_leader == "true"),
+            is_leader: header(QUORATE_IS_LEADER).map(|is_leader| is_leader == "true"),
+            election_timeout: election_ms.filter(|ms| *ms > 0).map(Duration::from_millis),
             body: Vec::new(),
             truncated: None,
         }

@@ -186,6 +186,7 @@ fn part(whole: &RawResponse, status: u16, body: &[u8]) -> RawResponse {
         status,
         is_problem: false,
         is_leader: whole.is_leader,
+        election_timeout: whole.election_timeout,
         body: body.to_vec(),
         truncated: None,
     }

@@ -2,18 +2,22 @@
 //!
 //! A write or a read is a `call` in a `queue`, from which a task takes it into a `request` of the
 //! right `format`. `waits` stay open for long, so they are scheduled in another way. `capacity`
-//! bounds both.
+//! bounds both. `sessions` number the writes of a busy client.
 
 mod call;
 mod capacity;
 pub(crate) mod format;
 mod queue;
 mod request;
+pub(crate) mod sessions;
 pub(crate) mod waits;
+
+use std::sync::Mutex;
 
 use self::capacity::Capacity;
 use self::format::Format;
 use self::queue::Queue;
+use self::sessions::Sessions;
 use self::waits::Lanes;
 
 /// The queues of a client and its clones.
@@ -22,6 +26,7 @@ pub(crate) struct Sharing {
     writes: Queue,
     reads: Queue,
     waits: Lanes,
+    sessions: Mutex<Sessions>,
 }
 
 impl Sharing {
@@ -31,6 +36,7 @@ impl Sharing {
             writes: Queue::new(Format::Writes, capacity()),
             reads: Queue::new(Format::Reads, capacity()),
             waits: Lanes::new(capacity()),
+            sessions: Mutex::default(),
         }
     }
 

@@ -4,8 +4,8 @@
 //! go out in a poll for the slots that they have freed, so a busy worker needs one round trip for
 //! each task at most. Slots that stay free go to a long poll.
 //!
-//! With several machines, a long poll for one would keep those slots from the others. So it has no
-//! slots then, and only tells when its machine has a task ready.
+//! With several machines, a long poll for one would keep those slots from the others. So each machine
+//! without a task is in an open *wait* instead, which only tells when it is ready.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,13 +15,16 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use quorate_api::task::{
-    self, MAX_POLL_TASKS, MAX_REPORTS, Polled, Report, ReportResult, ReportStatus,
+    self, MAX_POLL_TASKS, MAX_REPORTS, Polled, ReadyMachines, Report, ReportResult, ReportStatus,
+    WaitForTasks,
 };
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::sleep;
 
 use super::attempt::{Outcome, attempt};
-use super::exchange::{Answered, Exchange, POLL_WAIT, is_unknown_machine, is_unknown_task};
+use super::exchange::{
+    Answered, Exchange, POLL_WAIT, is_unknown_machine, is_unknown_task, wait_for_tasks,
+};
 use super::leases::HeldLease;
 use super::{MachineRun, TaskError, WorkerError};
 use crate::{ClientError, ErrorKind, MAX_BATCH_BYTES};
@@ -37,9 +40,13 @@ pub(super) struct Dispatcher<'a> {
     /// Each ends with the position of its machine.
     attempts: JoinSet<(usize, Option<Outcome>)>,
     requests: FuturesUnordered<BoxFuture<'a, Answered>>,
+    waits: FuturesUnordered<BoxFuture<'a, Waited>>,
     /// The error that has stopped the worker.
     error: Option<ClientError>,
 }
+
+/// The number of a wait, the positions of its machines, and its response unless the worker is stopping.
+type Waited = (u64, Vec<usize>, Option<Result<ReadyMachines, ClientError>>);
 
 struct MachineState<'a> {
     run: &'a Arc<MachineRun>,
@@ -49,6 +56,8 @@ struct MachineState<'a> {
     last_turn: u64,
     /// Whether a poll for it is worth slots. That is always so for a worker's only machine.
     is_ready: bool,
+    /// The number of the newest request that waits for it to be ready, while that is open.
+    wait: Option<u64>,
     /// Whether a poll without reports is open.
     is_polling: bool,
     open_reports: usize,
@@ -65,11 +74,12 @@ struct MachineState<'a> {
 impl<'a> Dispatcher<'a> {
     pub(super) fn new(runs: &'a [Arc<MachineRun>], concurrency: usize) -> Dispatcher<'a> {
         Dispatcher {
-            machines: runs.iter().map(MachineState::new).collect(),
+            machines: runs.iter().map(|run| MachineState::new(run, runs.len() == 1)).collect(),
             concurrency,
             turns: 0,
             attempts: JoinSet::new(),
             requests: FuturesUnordered::new(),
+            waits: FuturesUnordered::new(),
             error: None,
         }
     }
@@ -83,6 +93,7 @@ impl<'a> Dispatcher<'a> {
             for (position, slots) in self.share_slots().into_iter().enumerate() {
                 self.send_requests(position, slots);
             }
+            self.start_wait(false);
             tokio::select! {
                 Some(ended) = self.attempts.join_next() => {
                     self.on_attempt_end(ended);
@@ -90,6 +101,7 @@ impl<'a> Dispatcher<'a> {
                     tokio::task::yield_now().await;
                 }
                 Some(answered) = self.requests.next() => self.on_answer(answered),
+                Some(waited) = self.waits.next() => self.on_waited(waited),
                 else => return,
             }
         }
@@ -138,10 +150,10 @@ impl<'a> Dispatcher<'a> {
             return;
         }
         let slots = machine.reserve(&mut share);
-        if slots == 0 && machine.is_ready {
+        if slots == 0 {
             return;
         }
-        let wait = if is_alone || slots == 0 { POLL_WAIT } else { Duration::ZERO };
+        let wait = if is_alone { POLL_WAIT } else { Duration::ZERO };
         // The cluster rejects such a poll without waiting.
         let must_pause = machine.is_unknown || machine.unknown_tasks.len() == run.handlers.len();
         machine.is_polling = true;
@@ -151,6 +163,60 @@ impl<'a> Dispatcher<'a> {
             }
             Exchange::new(position, Vec::new(), slots).poll(run, wait).await
         }));
+    }
+
+    /// Starts a wait for the machines that are in none. With `merge`, it has the others too.
+    fn start_wait(&mut self, merge: bool) {
+        let run = self.machines[0].run;
+        let is_missing = |machine: &MachineState<'_>| !machine.is_ready && machine.wait.is_none();
+        if run.stopping.is_cancelled() || !self.machines.iter().any(is_missing) {
+            return;
+        }
+        let (worker, key) = (run.id.clone(), run.worker.key.clone());
+        let mut request = WaitForTasks { worker, key, ..WaitForTasks::default() };
+        let mut positions = Vec::new();
+        self.turns += 1;
+        let number = self.turns;
+        for (position, machine) in self.machines.iter_mut().enumerate() {
+            if is_missing(machine) || merge && !machine.is_ready {
+                machine.wait = Some(number);
+                let tasks = machine.run.handlers.keys().cloned().collect();
+                request.machines.insert(machine.run.machine.clone(), tasks);
+                positions.push(position);
+            }
+        }
+        self.waits.push(Box::pin(async move {
+            let wait = wait_for_tasks(&run.worker, &request);
+            (number, positions, run.stopping.run_until_cancelled(wait).await)
+        }));
+    }
+
+    fn on_waited(&mut self, (number, positions, response): Waited) {
+        let mut found = match response {
+            Some(Ok(found)) => found,
+            Some(Err(error)) => return self.fail(error),
+            None => return,
+        };
+        for position in positions {
+            let machine = &mut self.machines[position];
+            let name = &machine.run.machine;
+            machine.is_ready |= found.ready.contains(name);
+            // The unknown names are from the start of the wait. A later wait or a poll knows better.
+            if machine.wait.take_if(|newest| *newest == number).is_none() || machine.is_ready {
+                continue;
+            }
+            if found.unknown_machines.contains(name) {
+                machine.set_unknown();
+            } else {
+                machine.set_unknown_tasks(found.unknown_tasks.remove(name).unwrap_or_default());
+            }
+        }
+        self.start_wait(found.ready.is_empty());
+    }
+
+    fn fail(&mut self, error: ClientError) {
+        self.error.get_or_insert(error);
+        self.machines[0].run.stopping.cancel();
     }
 
     fn on_attempt_end(&mut self, ended: Result<(usize, Option<Outcome>), JoinError>) {
@@ -173,16 +239,15 @@ impl<'a> Dispatcher<'a> {
         } else {
             machine.open_reports -= 1;
         }
-        if is_poll || exchange.slots > 0 {
-            let has_more = |it: &Polled| it.ready || it.tasks.len() >= exchange.slots.max(1);
+        if exchange.slots > 0 {
+            let has_more = |it: &Polled| it.tasks.len() >= exchange.slots;
             machine.is_ready = is_alone || response.as_ref().is_ok_and(has_more);
         }
         let polled = match response {
             Ok(polled) => polled,
             Err(error) => {
                 if let Err(error) = machine.on_refusal(exchange, error) {
-                    self.error.get_or_insert(error);
-                    machine.run.stopping.cancel();
+                    self.fail(error);
                 }
                 return;
             }
@@ -211,12 +276,13 @@ impl<'a> Dispatcher<'a> {
 }
 
 impl<'a> MachineState<'a> {
-    fn new(run: &'a Arc<MachineRun>) -> MachineState<'a> {
+    fn new(run: &'a Arc<MachineRun>, is_ready: bool) -> MachineState<'a> {
         MachineState {
             run,
             used_slots: 0,
             last_turn: 0,
-            is_ready: true,
+            is_ready,
+            wait: None,
             is_polling: false,
             open_reports: 0,
             outcomes: VecDeque::new(),
@@ -254,6 +320,12 @@ impl<'a> MachineState<'a> {
         });
         let len = fitting.count().max(1);
         self.outcomes.drain(..len).collect()
+    }
+
+    fn set_unknown(&mut self) {
+        if !std::mem::replace(&mut self.is_unknown, true) {
+            self.run.worker.warn(WorkerError::UnknownMachine { machine: self.run.machine.clone() });
+        }
     }
 
     fn set_unknown_tasks(&mut self, tasks: Vec<String>) {
@@ -319,11 +391,7 @@ impl<'a> MachineState<'a> {
         error: ClientError,
     ) -> Result<(), ClientError> {
         if is_unknown_machine(&error) {
-            if !std::mem::replace(&mut self.is_unknown, true) {
-                self.run
-                    .worker
-                    .warn(WorkerError::UnknownMachine { machine: self.run.machine.clone() });
-            }
+            self.set_unknown();
             for Outcome { held, .. } in exchange.outcomes {
                 self.run.leases.remove(held.lease);
                 self.warn_of_loss(&held);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{ProblemCode, WasApplied};
-use quorate_api::task::{MAX_POLL_TASKS, Polled};
+use quorate_api::task::{MAX_POLL_TASKS, Polled, ReadyMachines, WaitForTasks};
 use tokio::time::{Instant, timeout};
 
 use super::attempt::Outcome;
@@ -15,7 +15,6 @@ use crate::operations::draft::random_key;
 /// The wait of a long poll. It is short, because a paused node looks like one that has no task.
 pub(super) const POLL_WAIT: Duration = Duration::from_secs(1);
 
-/// With neither outcomes nor slots, it only asks whether a task is ready.
 pub(super) struct Exchange {
     /// The position of the machine among those of the worker.
     pub(super) machine: usize,
@@ -57,9 +56,6 @@ impl Exchange {
         let poll = self.send_until_answered(run, wait);
         if let Some(response) = run.stopping.run_until_cancelled(poll).await {
             return Answered { exchange: self, response };
-        }
-        if self.slots == 0 {
-            return Answered { exchange: self, response: Ok(Polled::default()) };
         }
         // The poll that was cut off may have leased tasks. Repeating it returns them, so that they
         // can be released. If that fails too, their leases expire.
@@ -111,7 +107,7 @@ impl Exchange {
         let MachineRun { machine, handlers, .. } = run;
         let Worker { client, key: task_key, .. } = &*run.worker;
         let reports = self.outcomes.iter().map(|outcome| outcome.report.clone()).collect();
-        if self.slots == 0 && !self.outcomes.is_empty() {
+        if self.slots == 0 {
             let results = client.report_tasks(machine, reports).key(&self.key).age(age).await?;
             // A response is non-exhaustive, so another crate cannot write it as a literal.
             let mut polled = Polled::default();
@@ -124,6 +120,23 @@ impl Exchange {
             poll = poll.task_key(task_key);
         }
         poll.reports(reports).wait(wait).key(&self.key).age(age).await
+    }
+}
+
+/// Waits until one of the machines in `request` has a task, or [`POLL_WAIT`] has passed.
+pub(super) async fn wait_for_tasks(
+    worker: &Worker,
+    request: &WaitForTasks,
+) -> Result<ReadyMachines, ClientError> {
+    let mut failures = 0;
+    loop {
+        match worker.client.wait_for_tasks(request, POLL_WAIT).await {
+            Err(error) if is_temporary(&error) && !worker.client.has_stopped() => {
+                worker.warn(WorkerError::Request(error));
+            }
+            response => return response,
+        }
+        back_off(&mut failures).await;
     }
 }
 

@@ -280,7 +280,7 @@ async fn a_silent_endpoint_is_hedged() {
     let lives = FakeServer::start(vec![reply(200, COMMITTED); 6]).await;
     let mut config = config_of(&[hung.address, lives.address]);
     config.request_timeout = Duration::from_secs(3_600);
-    config.hedge_after = Duration::from_millis(20);
+    config.hedge_after = Some(Duration::from_millis(20));
     config.breaker.base_open_time = Duration::from_secs(3_600);
     config.breaker.max_open_time = Duration::from_secs(3_600);
     let client = Client::new(config).expect("endpoints are given");
@@ -301,7 +301,7 @@ async fn a_refusal_is_unknown_while_another_attempt_is_in_flight() {
     let hung = FakeServer::start(vec![Step::Silence]).await;
     let refuses = FakeServer::start(vec![reply(413, &problem("too_large", "no"))]).await;
     let mut config = config_of(&[hung.address, refuses.address]);
-    config.hedge_after = Duration::from_millis(20);
+    config.hedge_after = Some(Duration::from_millis(20));
     let client = Client::new(config).expect("endpoints are given");
     let error = client.propose("m", "a", "start").key("k1").await.expect_err("it is refused");
     assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
@@ -321,7 +321,7 @@ async fn non_idempotent_writes_are_not_hedged() {
     let hung = FakeServer::start(vec![Step::Silence]).await;
     let lives = FakeServer::start(vec![reply(200, COMMITTED)]).await;
     let mut config = config_of(&[hung.address, lives.address]);
-    config.hedge_after = Duration::from_millis(1);
+    config.hedge_after = Some(Duration::from_millis(1));
     config.request_timeout = SHORT_TIMEOUT;
     let client = Client::new(config).expect("endpoints are given");
     let error = client.propose("m", "a", "start").await.expect_err("it is silent");
@@ -347,7 +347,7 @@ async fn admin_calls_go_to_a_node_that_reaches_the_leader() {
         .await;
         let mut config = config_of(&[cut_off.address, works.address]);
         // On a busy host, a shorter delay would hedge against the working node, and use up its script.
-        config.hedge_after = Duration::from_secs(2);
+        config.hedge_after = Some(Duration::from_secs(2));
         let client = Client::new(config).expect("endpoints are given");
         assert_eq!(
             client.cluster().await.expect("one of two responds").leader,

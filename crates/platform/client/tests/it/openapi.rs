@@ -43,6 +43,7 @@ async fn call_hand_written_methods(client: &Client) {
         client.poll_tasks("m", "w", ["t"]),
         client.report_tasks("m", Vec::new()),
         client.renew_leases("m", Vec::new()),
+        client.wait_for_tasks(&Default::default(), Duration::ZERO),
         client.wait_for_cancellations("m", "w", &[], Duration::ZERO),
         client.list_tasks("m").all(),
         client.get_task("m", body(json!("t-00000000000000ab-9"))),

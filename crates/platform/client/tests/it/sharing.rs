@@ -125,7 +125,7 @@ async fn a_call_expires_without_ending_the_request_that_it_shares() {
     let silent = FakeServer::start(vec![Step::Silence]).await;
     let next = FakeServer::start(vec![reply(200, COMMITTED)]).await;
     let mut config = config_of(&[silent.address, next.address]);
-    config.hedge_after = SHORT_TIMEOUT;
+    config.hedge_after = Some(SHORT_TIMEOUT);
     let client = Client::new(config).unwrap();
     let hasty = client.with_timeout(SHORT_TIMEOUT);
     let (expired, answered) = join!(propose(&hasty, "a"), propose(&client, "b"));

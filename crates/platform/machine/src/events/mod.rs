@@ -172,6 +172,15 @@ impl EventLog {
             Topic::machine(machine),
             Topic::instance(machine, id),
         ]);
+        if matches!(
+            event.kind,
+            EventKind::Migrated { .. }
+                | EventKind::Deleted { .. }
+                | EventKind::Purged { .. }
+                | EventKind::Incident { .. }
+        ) {
+            storage.changed.push(Topic::outcome(machine, id));
+        }
         if matches!(event.kind, EventKind::Incident { .. }) {
             storage.changed.push(Topic::INCIDENTS);
         }

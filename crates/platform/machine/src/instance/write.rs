@@ -23,6 +23,7 @@ use crate::events::{Details, Event, EventKind, History, NewContext, Origin};
 use crate::job::Step;
 use crate::statistics::Traversal;
 use crate::storage::record::{SaveGuard, to_entry};
+use crate::topic::Topic;
 
 /// The parameters for creating an instance.
 #[derive(Copy, Clone, Debug)]
@@ -259,6 +260,9 @@ pub(crate) fn save_revision(
 ) {
     let Apply { entry, meter, .. } = *apply;
     let db = &mut *apply.db;
+    if instance.is_final() {
+        db.storage.changed.push(Topic::outcome(instance.definition.name(), instance.id));
+    }
 
     let Instance { record, definition, stored, .. } = instance;
     record.revision += 1;

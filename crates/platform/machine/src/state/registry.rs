@@ -218,7 +218,10 @@ impl Registry {
     fn notify_changed(&mut self) {
         let db = &mut self.view.db;
         let mut topics = std::mem::take(&mut db.storage.changed);
-        topics.extend(db.tasks.changed_machines.drain(..).map(|machine| Topic::tasks(&machine)));
+        // A busy worker leases each task in the entry that creates it, which need wake no other.
+        let changed = db.tasks.changed_machines.iter().filter(|it| db.tasks.has_capacity(it));
+        topics.extend(changed.map(|machine| Topic::tasks(machine)));
+        db.tasks.changed_machines.clear();
         if !topics.is_empty() {
             self.observers.state.iter().for_each(|observer| observer.changed(&self.view, &topics));
         }

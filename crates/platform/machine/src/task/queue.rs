@@ -328,6 +328,11 @@ impl Tasks {
         queue
     }
 
+    /// Whether a queue of `machine` has a ready task that may start, ignoring per-key limits.
+    pub(crate) fn has_capacity(&self, machine: &str) -> bool {
+        self.of_machine(machine).any(|(_, queue)| queue.capacity() > 0)
+    }
+
     /// Iterates over the machines with a ready task that is suspected of having crashed a worker.
     pub(super) fn machines_with_suspects(&self) -> impl Iterator<Item = &Arc<str>> {
         let queues = self.queues.values().filter(|it| it.eligible_keys[Lane::Suspects] > 0);

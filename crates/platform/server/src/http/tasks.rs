@@ -3,9 +3,9 @@
 use axum::extract::{FromRequest, Request, State};
 use axum::response::Response;
 use quorate_api::task::{
-    Cancellations, Lease, Poll, Polled, Renew, Renewed, Report, ReportTasks, Reported, RetryTasks,
-    Task, TaskList, TaskQueueList, TaskQueueUpdated, TaskResponse, TaskStatus, TasksRetried,
-    UpdateTaskQueue, WaitForCancellations, WorkerList,
+    Cancellations, Lease, Poll, Polled, ReadyMachines, Renew, Renewed, Report, ReportTasks,
+    Reported, RetryTasks, Task, TaskList, TaskQueueList, TaskQueueUpdated, TaskResponse,
+    TaskStatus, TasksRetried, UpdateTaskQueue, WaitForCancellations, WaitForTasks, WorkerList,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,7 @@ resource![
     poll_tasks,
     report_tasks,
     renew_leases,
+    wait_for_tasks,
     wait_for_cancellations,
     list_tasks,
     get_task,
@@ -99,6 +100,24 @@ async fn renew_leases(
     Json(request): Json<Renew>,
 ) -> Result<Response> {
     service.renew_leases(&context, &path.machine, request).await.map(|body| respond(&body))
+}
+
+/// Wait until one of several machines has a task for a worker
+///
+/// This is a read, so it leases nothing. Poll the machines that it returns.
+#[cfg_attr(feature = "schemas", utoipa::path(
+    post, path = "/v1/tasks/ready", tag = "tasks",
+    params(WaitParams, Timeout), request_body = WaitForTasks,
+    responses((status = 200, description = "The machines that are ready, if any.", body = ReadyMachines)),
+    extensions(("x-role" = json!("worker")), ("x-read-only" = json!(true))),
+))]
+async fn wait_for_tasks(
+    State(service): State<Service>,
+    context: RequestContext,
+    Query(query): Query<WaitParams>,
+    Json(request): Json<WaitForTasks>,
+) -> Result<Json<ReadyMachines>> {
+    service.wait_for_tasks(&context, request, query.wait.as_deref()).await.map(Json)
 }
 
 /// Wait until a task of a worker is cancelled

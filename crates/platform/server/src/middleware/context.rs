@@ -10,8 +10,8 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
 use quorate::{ClusterId, NodeStatus};
 use quorate_api::header::{
-    IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_CLUSTER, QUORATE_IS_LEADER,
-    QUORATE_REQUEST,
+    IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_CLUSTER, QUORATE_ELECTION_MS,
+    QUORATE_IS_LEADER, QUORATE_REQUEST,
 };
 use quorate_api::problem::ProblemCode;
 
@@ -54,13 +54,15 @@ pub(super) async fn build(
     Ok((context, permit))
 }
 
-/// Tells a writer whether this node is the leader, so that it can avoid forwarding next time.
-pub(super) fn report_leadership(service: &Service, route: &Route, response: &mut Response) {
-    if !route.is_read {
-        let is_leader = if service.node.inspect(NodeStatus::is_leader) { "true" } else { "false" };
-        let name = const { HeaderName::from_static(QUORATE_IS_LEADER) };
-        response.headers_mut().insert(name, HeaderValue::from_static(is_leader));
-    }
+/// Tells the client whether this node is the leader, so that it can avoid forwarding next time, and
+/// how long to wait for a silent node.
+pub(super) fn report_leadership(service: &Service, response: &mut Response) {
+    let is_leader = if service.node.inspect(NodeStatus::is_leader) { "true" } else { "false" };
+    let election_ms = u64::try_from(service.timeouts.election.as_millis()).unwrap_or(u64::MAX);
+    let headers = response.headers_mut();
+    let name = const { HeaderName::from_static(QUORATE_IS_LEADER) };
+    headers.insert(name, HeaderValue::from_static(is_leader));
+    headers.insert(const { HeaderName::from_static(QUORATE_ELECTION_MS) }, election_ms.into());
 }
 
 /// Refuses a request that is meant for another cluster. This comes before authentication, whose

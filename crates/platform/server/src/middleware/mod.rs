@@ -36,7 +36,7 @@ use self::route::Route;
 use crate::error::{ApiError, Result};
 use crate::http;
 use crate::net::connection::Connection;
-use crate::service::Service;
+use crate::service::{Consistency, Service};
 
 /// The routes, behind the middleware.
 pub(crate) struct App {
@@ -66,10 +66,13 @@ impl App {
             let (mut context, _permit) = context::build(service, route, connection, &head).await?;
             context.trace = observation.trace_context();
             let (body, _memory) = body::read(service, route, &mut context, body).await?;
+            let needs_leader = !route.is_public && context.consistency == Consistency::Linearizable;
             head.extensions.insert(context);
 
             let mut response = call(router, Request::from_parts(head, body)).await;
-            context::report_leadership(service, route, &mut response);
+            if needs_leader {
+                context::report_leadership(service, &mut response);
+            }
             Ok::<_, ApiError>(response)
         };
         let result: Result<Response> = result.instrument(observation.span.clone()).await;

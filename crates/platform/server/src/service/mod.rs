@@ -39,10 +39,10 @@ use self::request::admission::Admission;
 pub(crate) use self::request::context::{
     RequestContext, WriteMetadata, parse_actor, parse_json, parse_request_id,
 };
+use self::request::interrupt;
 pub(crate) use self::request::interrupt::Interrupt;
 pub(crate) use self::request::read::{Consistency, Page, Read};
 use self::request::shares::Shares;
-use self::request::{interrupt, read_rounds};
 pub(crate) use self::streams::{StreamPath, StreamStartParams};
 use self::tasks::TaskObserver;
 pub(crate) use self::tasks::completion;
@@ -73,7 +73,6 @@ pub(crate) struct ServiceState {
     pub(crate) draining: CancellationToken,
     pub(crate) supervisor: Supervisor,
     pub(crate) shares: Shares,
-    read_rounds: read_rounds::ReadRounds,
     admission: Arc<Admission>,
     interrupts: interrupt::Interrupts,
     signals: Arc<Signals>,
@@ -134,7 +133,6 @@ impl Service {
             audit: AuditLog::default(),
             feed: Feed::new(node.clone(), Arc::clone(&signals)),
             telemetry: Arc::new(Telemetry::new(&node)),
-            read_rounds: read_rounds::ReadRounds::start(node.clone(), &supervisor),
             node,
             limits: config.limits.clone(),
             timeouts: config.timeouts.clone(),

@@ -147,14 +147,31 @@ async fn waiting_writes_nothing_and_tasks_wake_only_the_first_polls_that_they_fi
 }
 
 #[tokio::test]
-async fn a_poll_for_no_task_is_told_of_one_and_leaves_it_to_the_next_poll() {
+async fn a_wait_for_tasks_is_told_of_one_and_leaves_it_to_the_next_poll() {
     let queue = Queue::start().await;
-    let watcher = queue.waiter(poll(0, None)).await;
-    let taker = queue.waiter(poll(1, None)).await;
-    queue.create(&["a"]).await;
-    let ready = Polled { ready: true, ..Polled::default() };
-    assert_eq!(ended(watcher).await.unwrap(), TaskResponse::Ok(ready));
-    assert_eq!(instances(taker).await, ["a"]);
+    let request = json!({ "worker": "w", "machines": { "job": ["run", "new"], "gone": ["run"] } });
+    let wait = queue.send("POST", "/v1/tasks/ready?wait=1h", request);
+    let poll = async {
+        queue.parked(1).await;
+        let taker = queue.waiter(poll(1, None)).await;
+        queue.create(&["a"]).await;
+        instances(taker).await
+    };
+    let (found, taken) = tokio::join!(wait, poll);
+    let expected = json!({
+        "ready": ["job"], "unknown_machines": ["gone"], "unknown_tasks": { "job": ["new"] },
+    });
+    assert_eq!(found, expected);
+    assert_eq!(taken, ["a"]);
+}
+
+#[tokio::test]
+async fn a_wait_for_tasks_needs_the_role_for_each_machine() {
+    let queue = Queue::start().await;
+    let body = json!({ "worker": "w", "machines": { "job": ["run"], "other": ["run"] } });
+    let headers = [("authorization", "Bearer p1")];
+    let (status, _) = queue.0.send("POST", "/v1/tasks/ready", &headers, &body.to_string()).await;
+    assert_eq!(status, 403);
 }
 
 #[tokio::test]

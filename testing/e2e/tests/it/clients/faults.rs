@@ -13,14 +13,16 @@ use quorate_e2e::process::output;
 use quorate_e2e::{Cluster, free_address, wait_until};
 use serde_json::json;
 
-use super::harness::driver::each;
+use super::harness::driver::{Driver, each};
 use super::harness::proxy;
 use super::harness::queue::{LONG_LEASE, Queue, SHORT_LEASE};
-use super::harness::server::{Server, bad_gateway, stay_silent};
+use super::harness::server::{Server, bad_gateway, respond, stay_silent};
+use super::retries::endpoint::response;
 
 for_all_clients!(
     a_killed_leader,
     a_paused_leader,
+    a_silent_node_gets_the_election_timeout,
     a_proxy_that_responds_with_502,
     a_rotated_ca,
     a_cancelled_poll,
@@ -33,6 +35,27 @@ fn a_killed_leader(clients: &[&'static str]) {
         let leader = cluster.leader().unwrap();
         cluster.kill(leader).unwrap();
         wait_progress();
+    });
+}
+
+fn a_silent_node_gets_the_election_timeout(clients: &[&'static str]) {
+    each(clients, |client| {
+        let requests = Arc::new(AtomicUsize::new(0));
+        let endpoints = [(); 2].map(|()| {
+            let requests = Arc::clone(&requests);
+            Server::start(move |_, stream| match requests.fetch_add(1, Ordering::SeqCst) {
+                0 => respond(stream, 200, "quorate-election-ms: 60000\r\n", &response("ok", "e").1),
+                _ => stay_silent(stream),
+            })
+        });
+        let [a, b] = endpoints.each_ref().map(|endpoint| endpoint.address);
+        let driver = Driver::connected(client, &format!("{a},{b}"));
+        let mut write = json!({ "machine": "m", "id": "x", "event": "e" });
+        driver.call("propose", write.clone()).unwrap();
+        let before = requests.load(Ordering::SeqCst);
+        write["timeout_ms"] = json!(2_500);
+        driver.call("propose", write).unwrap_err();
+        assert!(requests.load(Ordering::SeqCst) <= before + 1, "the write went to both nodes");
     });
 }
 

@@ -24,6 +24,7 @@ mod faults;
 mod harness;
 mod operations;
 mod retries;
+mod sessions;
 mod sharing;
 mod waits;
 mod watch;

@@ -8,6 +8,7 @@ use quorate_api::task::{
 };
 
 use super::tasks::{accepted, task_operation};
+use crate::http::Operation;
 use crate::operations::draft::{Draft, ResponseFuture};
 use crate::{Client, ClientError, Machine};
 
@@ -89,6 +90,21 @@ impl Client {
         Ok(renewed.leases)
     }
 
+    /// Returns the machines for which a poll could start a task. It waits for up to `wait`, in
+    /// addition to the call timeout, while there is none.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors). Unknown names are listed in the response.
+    pub async fn wait_for_tasks(
+        &self,
+        request: &task::WaitForTasks,
+        wait: Duration,
+    ) -> Result<task::ReadyMachines, ClientError> {
+        let operation = Operation::post(&["v1", "tasks", "ready"]).json(request)?;
+        self.call(&operation.read_only().long_poll(wait)).await
+    }
+
     /// Returns the leases of all cancelled tasks that `worker` has yet to report. It waits for up
     /// to `wait`, in addition to the call timeout, until one of them is not in `known`.
     ///
@@ -120,8 +136,7 @@ pub struct PollTasks {
 }
 
 impl PollTasks {
-    /// Sets the most tasks to lease, from 1 (the default) to 1,000. With 0, the poll only tells
-    /// whether a task is [ready](Polled::ready).
+    /// Sets the most tasks to lease, from 1 (the default) to 1,000.
     pub fn max(mut self, max: u32) -> Self {
         self.body.max = Some(max);
         self

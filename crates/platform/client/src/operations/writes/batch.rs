@@ -14,6 +14,7 @@ use crate::http::{Operation, RawResponse, is_transient};
 use crate::operations::draft::random_key;
 use crate::retry::attempts::Attempts;
 use crate::sharing::fitting;
+use crate::sharing::sessions::Numbered;
 use crate::{Accepted, Write};
 
 /// The maximum number of lines that [`Client::propose_all`] sends in one request.
@@ -25,6 +26,8 @@ pub const MAX_BATCH_LEN: usize = 1_000;
 /// the response has begun. This size is well below the 1 MiB that nginx accepts by default, and
 /// uploads within the request timeout even on a slow link.
 pub const MAX_BATCH_BYTES: usize = 256 << 10;
+/// The most bytes that a key, or a number in a session, adds to a line.
+const REQUEST_ID_BYTES: usize = 88;
 
 /// Batches.
 impl Client {
@@ -100,9 +103,11 @@ impl Client {
         let mut rest = &mut lines[..];
         let mut has_response = false;
         while !rest.is_empty() {
-            let len =
-                fitting(rest.iter().map(|line| line.json.len()), MAX_BATCH_LEN, MAX_BATCH_BYTES);
+            let len = fitting(rest.iter().map(Line::bytes), MAX_BATCH_LEN, MAX_BATCH_BYTES);
             let (part, later) = rest.split_at_mut(len);
+            for line in part.iter_mut().filter(|line| line.needs_id) {
+                line.identify(self.number_write().await);
+            }
             let age = first_sent.map_or(Duration::ZERO, |sent| sent.elapsed());
             let mut batch = Batch { lines: part, has_response, age };
             let mut attempts = self.begin_call();
@@ -117,6 +122,7 @@ impl Client {
             if batch.lines.iter().any(|line| line.transient_error().is_some()) {
                 break;
             }
+            batch.lines.iter_mut().for_each(|line| line.numbered = None);
             rest = later;
             has_response = true;
         }
@@ -203,6 +209,9 @@ struct Line<'a> {
     /// The machine and the id. `None` if the server generates the id, which no other line then has.
     instance: Option<(&'a str, &'a str)>,
     json: Vec<u8>,
+    /// Whether the client has to make its request id.
+    needs_id: bool,
+    numbered: Option<Numbered>,
     has_id: bool,
     /// Whether the line is part of the next request.
     pending: bool,
@@ -305,16 +314,38 @@ impl<'a> Line<'a> {
             return Err(ClientError::InvalidArgument(detail.to_owned()));
         }
         let has_id = line.key.is_some() || line.request.is_some();
-        let keyed =
-            (generate_key && !has_id).then(|| Mutation { key: Some(random_key()), ..line.clone() });
-        let json = serde_json::to_vec(keyed.as_ref().unwrap_or(line));
+        let json = serde_json::to_vec(line);
         let mut json = json.map_err(|error| {
             ClientError::InvalidArgument(format!("a line is not valid JSON: {error}"))
         })?;
         json.push(b'\n');
         let instance = (!line.id.is_empty()).then_some((&*line.machine, &*line.id));
-        let has_id = has_id || generate_key;
-        Ok(Line { instance, json, has_id, pending: true, unknown: false, response: None })
+        Ok(Line {
+            instance,
+            json,
+            needs_id: generate_key && !has_id,
+            numbered: None,
+            has_id: has_id || generate_key,
+            pending: true,
+            unknown: false,
+            response: None,
+        })
+    }
+
+    /// The size of the line once it has its request id.
+    fn bytes(&self) -> usize {
+        self.json.len() + if self.needs_id { REQUEST_ID_BYTES } else { 0 }
+    }
+
+    /// Adds a request id. The later a number is taken, the more it can acknowledge.
+    fn identify(&mut self, numbered: Option<Numbered>) {
+        let field = match &numbered {
+            Some(numbered) => format!(",\"request\":\"{}\"", numbered.request),
+            None => format!(",\"key\":\"{}\"", random_key()),
+        };
+        let end = self.json.len() - "}\n".len();
+        self.json.splice(end..end, field.into_bytes());
+        self.numbered = numbered;
     }
 
     fn record(&mut self, mut response: LineResult) {
@@ -323,6 +354,9 @@ impl<'a> Line<'a> {
             && let Some(problem) = unlogged_rejection(rejection)
         {
             response = LineResult::Problem(problem);
+        }
+        if let (Some(numbered), LineResult::Problem(problem)) = (&self.numbered, &response) {
+            numbered.on_problem(problem);
         }
         self.unknown |= matches!(&response, LineResult::Problem(problem) if problem.applied == WasApplied::Unknown);
         self.response = Some(response);

@@ -49,7 +49,7 @@ pub(super) struct ProposalFields {
 /// `fields` are the id and the body of `operation`, or `None` if a line cannot express them.
 pub(super) async fn send<T: DeserializeOwned>(
     draft: &Draft,
-    operation: Operation,
+    mut operation: Operation,
     fields: Option<impl Serialize>,
 ) -> Result<T, ClientError> {
     let Draft { client, machine, .. } = draft;
@@ -57,6 +57,11 @@ pub(super) async fn send<T: DeserializeOwned>(
     let Some(fields) = fields.filter(|_| operation.idempotent && !machine.is_empty()) else {
         return Box::pin(client.call(&operation)).await;
     };
+    let numbered = if draft.request_id.is_none() { client.number_write().await } else { None };
+    if let Some(numbered) = &numbered {
+        operation.headers.retain(|(name, _)| name != IDEMPOTENCY_KEY);
+        operation = operation.header(QUORATE_REQUEST, &numbered.request.to_string())?;
+    }
     let inherited = trace::current().filter(|_| operation.header_value(TRACEPARENT).is_none());
     let operation = operation.with_trace(inherited.as_deref());
     let trace = TraceContext {
@@ -72,5 +77,11 @@ pub(super) async fn send<T: DeserializeOwned>(
         actor: operation.header_value(QUORATE_ACTOR),
         trace: (trace != TraceContext::default()).then_some(trace),
     })?;
-    decode(&client.send_shared(Format::Writes, operation, item).await?, WasApplied::Unknown)
+    let response = client.send_shared(Format::Writes, operation, item).await;
+    if let (Some(numbered), Err(error)) = (numbered, &response)
+        && let Some(problem) = error.problem()
+    {
+        numbered.on_problem(problem);
+    }
+    decode(&response?, WasApplied::Unknown)
 }

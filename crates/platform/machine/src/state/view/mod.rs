@@ -107,6 +107,11 @@ impl View {
         self.db.catalog.find_definition(&self.db.storage, machine, version)
     }
 
+    /// Returns whether a machine with this name exists.
+    pub fn has_machine(&self, machine: &str) -> bool {
+        self.db.catalog.get(machine).is_some()
+    }
+
     /// Returns whether the `indexes` of the machine's newest version are still being built.
     /// False if the machine does not exist.
     pub fn is_building_indexes(&self, machine: &str) -> bool {

@@ -1,7 +1,6 @@
 //! What all operations share.
 //!
 //! - `context`: the caller and the options of a request, and the role checks
-//! - `read`, `read_rounds`: reading the state
 //! - `write`: proposing commands
 //! - `admission`: how much work each client may have in the log
 //! - `shares`: the limits on memory, requests and expensive work
@@ -11,6 +10,5 @@ pub(super) mod admission;
 pub(super) mod context;
 pub(super) mod interrupt;
 pub(super) mod read;
-pub(super) mod read_rounds;
 pub(super) mod shares;
 pub(super) mod write;

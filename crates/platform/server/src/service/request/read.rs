@@ -2,16 +2,14 @@
 
 use std::io::ErrorKind;
 use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use quorate::{NodeStatus, ReadError};
+use quorate::{Node, NodeStatus, ReadError};
 use quorate_api::header::{QUORATE_APPLIED, QUORATE_APPLIED_MS, QUORATE_CONTACT_MS};
 use quorate_api::problem::ProblemCode;
 use quorate_machine::{QueryError, Registry, View, page_bytes};
 
-use super::read_rounds::Views;
 use crate::clock::now_ms;
 use crate::erased::Erased;
 use crate::error::{ApiError, Result};
@@ -86,22 +84,23 @@ impl Service {
     ) -> Result<Read<T>> {
         let query: ErasedQuery =
             Box::new(|registry, now_ms| query(registry, now_ms).map(Erased::new));
-        Ok(self.read_erased(context, query).await?.map(Erased::downcast))
+        Ok(self.read_on(&self.node, context, query).await?.map(Erased::downcast))
     }
 
-    async fn read_erased(
+    async fn read_on<T: Send + 'static>(
         &self,
+        node: &Node<Registry>,
         context: &RequestContext,
-        query: ErasedQuery,
-    ) -> Result<Read<Erased>> {
+        query: impl FnOnce(&Registry, u64) -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<Read<T>> {
         let read = async {
             if context.consistency == Consistency::Linearizable {
                 return Ok(Read {
-                    value: self.node.read_with_time(query).await??,
+                    value: node.read_with_time(query).await??,
                     headers: HeaderMap::new(),
                 });
             }
-            let stale = self.node.read_stale(move |registry| query(registry, now_ms())).await?;
+            let stale = node.read_stale(move |registry| query(registry, now_ms())).await?;
             let headers = [
                 (QUORATE_APPLIED, Some(stale.applied.to_string())),
                 (QUORATE_APPLIED_MS, Some(stale.timestamp_ms.to_string())),
@@ -136,9 +135,19 @@ impl Service {
         query: impl FnOnce(&View) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<Read<T>> {
         // The view comes first, so that no permit is held while a quorum confirms the read.
-        let Read { value: views, headers } = self.views(context).await?;
+        let Read { value: (view, _), headers } = self.view(context).await?;
+        Ok(Read { value: self.look_up_in(context, view, query).await?, headers })
+    }
+
+    /// Runs a quick query on the blocking pool, once it is the client's turn.
+    async fn look_up_in<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        view: View,
+        query: impl FnOnce(&View) -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<T> {
         let permit = self.acquire(context, &self.shares.lookups).await?;
-        Ok(Read { value: query::run(permit, move || query(&views.complete)).await?, headers })
+        query::run(permit, move || query(&view)).await
     }
 
     /// Like [`Service::look_up`], for a query whose data is usually in memory. It first runs on this
@@ -148,27 +157,23 @@ impl Service {
         context: &RequestContext,
         query: impl Fn(&View) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<Read<T>> {
-        let Read { value: views, headers } = self.views(context).await?;
-        match query(&views.nonblocking) {
+        let Read { value: (view, _), headers } = self.view(context).await?;
+        match query(&view.nonblocking()) {
             Err(QueryError::Storage { kind: ErrorKind::WouldBlock, .. }) => {}
             result => return Ok(Read { value: result?, headers }),
         }
-        // Boxing the rare paths keeps this future small. It is copied several times for each request.
-        let permit = Box::pin(self.acquire(context, &self.shares.lookups)).await?;
-        Ok(Read { value: query::run(permit, move || query(&views.complete)).await?, headers })
+        // Boxing the rare path keeps this future small. It is copied several times for each request.
+        Ok(Read { value: Box::pin(self.look_up_in(context, view, query)).await?, headers })
     }
 
-    /// Returns the state, with the consistency and the timeout of the request.
-    async fn views(&self, context: &RequestContext) -> Result<Read<Arc<Views>>> {
-        if context.consistency == Consistency::Stale {
-            let stale = Box::pin(self.read(context, |registry, _| Ok(registry.view()))).await?;
-            return Ok(stale.map(Views::new));
-        }
-        let views = with_timeout(context.timeout, self.read_rounds.views()).await;
-        Ok(Read {
-            value: views.unwrap_or_else(|| Err(self.timeout_error()))?,
-            headers: HeaderMap::new(),
-        })
+    /// Returns the state, with the consistency and the timeout of the request, and the current time in
+    /// milliseconds since the Unix epoch.
+    pub(in crate::service) async fn view(
+        &self,
+        context: &RequestContext,
+    ) -> Result<Read<(View, u64)>> {
+        let node = self.node.with_inline_reads();
+        self.read_on(&node, context, |registry, now_ms| Ok((registry.view(), now_ms))).await
     }
 
     /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that
@@ -180,9 +185,8 @@ impl Service {
     ) -> Result<Read<T>> {
         // The permit comes first, because a view keeps old data alive while it waits.
         let permit = self.acquire(context, &self.shares.scans).await?;
-        let Read { value: (view, now_ms), headers } = self
-            .read(context, |registry, now_ms| Ok((registry.view(), registry.time_at(now_ms))))
-            .await?;
+        let Read { value: (view, now_ms), headers } = self.view(context).await?;
+        let now_ms = view.time_at(now_ms);
         Ok(Read { value: query::run(permit, move || query(&view, now_ms)).await?, headers })
     }
 

@@ -2,6 +2,7 @@
 //! machine. The server adds what must stay out of the log: waiting, inputs, and who has polled.
 //!
 //! - `poll`: polls and reports
+//! - `ready`: the wait for a task of any of several machines
 //! - `leases`: renewals and cancellations
 //! - `admin`: what readers and operators do with tasks and queues
 //! - `waiters`: the requests that wait, and which of them to wake
@@ -12,6 +13,7 @@ mod admin;
 mod leases;
 mod observer;
 mod poll;
+mod ready;
 mod waiters;
 mod workers;
 

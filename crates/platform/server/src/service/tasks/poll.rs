@@ -2,7 +2,7 @@
 //!
 //! A poll proposes at most once, under the caller's own request id. With reports it does so at
 //! once. Without, it first waits outside the log until a task can start, or until it turns out to
-//! be the retry of a poll that has been applied. A poll with a `max` of 0 only waits.
+//! be the retry of a poll that has been applied.
 
 use std::time::Duration;
 
@@ -83,15 +83,13 @@ impl Service {
         &self,
         context: &RequestContext,
         machine: &str,
-        mut poll: Poll,
+        poll: Poll,
         wait: Duration,
     ) -> Result<Polled<EncodedInput>, Failure> {
         let has_reports = !poll.reports.is_empty();
-        // It waits like a poll for one task, so that a task does not wake all such polls at once.
-        let only_waits = !has_reports && poll.max.take_if(|max| *max == 0).is_some();
         let request = lease_request(&poll);
         let command = task_command(machine, poll.into());
-        let request_id = context.write_options()?.request_id.filter(|_| !only_waits);
+        let request_id = context.write_options()?.request_id;
         let mut handoff = request_id.map(|id| self.tasks.observer.subscribe(id, machine));
 
         let mut unknown_tasks = Vec::new();
@@ -113,10 +111,6 @@ impl Service {
         let Waited::Ready(place) = waited else {
             return Ok(Polled { unknown_tasks, ..Polled::default() });
         };
-        if only_waits {
-            self.tasks.workers.note(context, machine, &request.worker, &request.tasks);
-            return Ok(Polled { ready: true, unknown_tasks, ..Polled::default() });
-        }
 
         // A worker that has no memory left for the response must not lease anything.
         let mut memory = context.connection.reserve();
@@ -147,7 +141,7 @@ impl Service {
         if !memory.grow_to(bytes) {
             return Err(ApiError::out_of_memory().with_applied(WasApplied::Unknown).into());
         }
-        Ok(Polled { tasks, ready: false, unknown_tasks, results })
+        Ok(Polled { tasks, unknown_tasks, results })
     }
 
     /// Sets `unknown_tasks` to the names that the machine does not have when the wait begins.
@@ -163,7 +157,7 @@ impl Service {
         let deadline = Instant::now() + wait;
         let name = machine.to_owned();
         let one = LeaseRequest { max: 1, ..request.clone() };
-        let look = self.look_up(context, move |view| {
+        let look = self.look_up_recent(context, move |view| {
             let startable = view.startable_tasks(&name, &one)?;
             let unknown = one.tasks.iter().filter(|task| !view.has_task_queue(&name, task));
             Ok((startable, view.turn(&name, &one)?, unknown.cloned().collect()))
@@ -255,8 +249,7 @@ impl Service {
         machine: &str,
         leases: Vec<Lease>,
     ) -> Result<Vec<EncodedTask>> {
-        let read = self.read(context, |registry, now_ms| Ok((registry.view(), now_ms)));
-        let (view, now_ms) = read.await?.value;
+        let (view, now_ms) = self.view(context).await?.value;
         let read_at = Instant::now();
         let machine = machine.to_owned();
         let permit = self.shares.lookups.acquire(context.client.clone()).await;
@@ -289,7 +282,7 @@ fn hide_instance(result: &mut ReportResult) {
 }
 
 /// What a poll asks for, in the form in which waiters are compared.
-fn lease_request(poll: &Poll) -> LeaseRequest {
+pub(super) fn lease_request(poll: &Poll) -> LeaseRequest {
     let max = poll.max.unwrap_or(1);
     let mut tasks = poll.tasks.clone();
     tasks.sort_unstable();

@@ -26,9 +26,11 @@ use crate::query;
 use crate::service::Service;
 use crate::signals::Subscription;
 
-/// After each round the dispatcher pauses for as long as the round took, up to this. So it reacts
+/// After a long round the dispatcher pauses for as long as that took, up to this. So it reacts
 /// promptly to a change on an idle node, and takes little from a busy one.
 const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// Tokio's timers cannot measure a shorter pause, which would therefore delay a lone caller.
+const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// A poll whose key is not next yields for a random time up to this. An idle follower learns of a
 /// free place with the next heartbeat, so the waiters of the leader would otherwise get them all.
 const MAX_YIELD_MS: u64 = 100;
@@ -96,7 +98,7 @@ enum Verdict {
 type Supply = HashMap<(Vec<String>, Option<String>, bool), u32>;
 
 impl Want {
-    /// The topic that changes whenever the answer to this want may.
+    /// The topic that changes whenever there may be something new for this want.
     fn topic(&self, machine: &str) -> Topic {
         match self {
             Want::Tasks(_) => Topic::tasks(machine),
@@ -293,7 +295,9 @@ pub(in crate::service) async fn dispatch(service: Service) {
             waiters.changed.notify_one();
             sleep(MAX_PAUSE).await;
         }
-        sleep(started.elapsed().min(MAX_PAUSE)).await;
+        if started.elapsed() > MIN_PAUSE {
+            sleep(started.elapsed().min(MAX_PAUSE)).await;
+        }
     }
 }
 

@@ -264,7 +264,9 @@ pub(crate) fn response(name: &str, event: &str) -> (u16, String) {
         "overloaded" | "instance_busy" => problem(429, "no"),
         "internal" => problem(500, "yes"),
         "no_leader" | "disk_full" | "not_ready" | "stopping" | "removed" => problem(503, "no"),
-        "timed_out" | "request_id_expired" | "newer_error" => problem(504, "unknown"),
+        "timed_out" | "session_unknown" | "request_id_expired" | "newer_error" => {
+            problem(504, "unknown")
+        }
         other => panic!("there is no response {other}"),
     }
 }

@@ -76,8 +76,13 @@ impl Goal {
         Ok((Goal { machine, id, states, incidents_from, deferred }, since))
     }
 
+    /// The topic of the events that can end the wait.
     pub(super) fn topic(&self) -> Topic {
-        Topic::instance(&self.machine, &self.id)
+        if self.states.is_empty() && self.deferred.is_none() {
+            Topic::outcome(&self.machine, &self.id)
+        } else {
+            Topic::instance(&self.machine, &self.id)
+        }
     }
 
     fn filter(&self) -> EventFilter {
@@ -167,7 +172,10 @@ impl Goal {
         for event in events {
             let header = event.record_without_context();
             // If the whole machine is gone, the deletion of the instance follows.
-            let definition = view.definition(&self.machine, Some(header.version)).ok();
+            let definition = match view.definition(&self.machine, Some(header.version)) {
+                Err(error @ QueryError::Storage { .. }) => return Err(error),
+                definition => definition.ok(),
+            };
             let definition = definition.as_deref();
             if self.after_change(definition, event.position, header, None).is_none() {
                 continue;

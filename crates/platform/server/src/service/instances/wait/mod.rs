@@ -2,8 +2,8 @@
 //!
 //! A request first subscribes to its instances. Then each wait *catches up*: it looks at the changes
 //! that the caller may have missed, and at the instance. From then on it is *live*, and catches up
-//! again after each event of its instance. So it also sees a state that the instance leaves, or is
-//! deleted in, a moment later.
+//! again after each event of its instance that can end it. So it also sees a state that the instance
+//! leaves, or is deleted in, a moment later.
 //!
 //! An incident of a child ends a wait too. Events do not name ancestors, so a wait for an instance
 //! that can have children catches up after an incident of any instance.

@@ -25,7 +25,7 @@ const MAX_BATCH_LEN = 1000;
 export const MAX_BATCH_BYTES = 256 << 10;
 /** Room for what `toLine` adds. */
 const LINE_OVERHEAD_BYTES = 24;
-/** Room for a key, or a number in a session. */
+/** The most bytes that a key, or a number in a session, adds to a line. */
 const REQUEST_ID_BYTES = 80;
 
 /** The request of a batch, without its body. */

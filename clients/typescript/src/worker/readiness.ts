@@ -47,7 +47,7 @@ export class Readiness {
       const unknownTasks = new Map(Object.entries(found.unknown_tasks ?? {}));
       for (const machine of machines) {
         machine.isReady ||= ready.has(machine.name);
-        // The unknown names are from the start of the wait. A later wait or a poll knows better.
+        // A later wait or a poll supersedes the unknown names, which date from the start.
         if (machine.wait !== request) continue;
         machine.wait = undefined;
         if (machine.isReady) continue;

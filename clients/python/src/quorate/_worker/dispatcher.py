@@ -184,7 +184,7 @@ class Dispatcher:
         unknown_tasks = response.body.get("unknown_tasks", {})
         for machine in machines:
             machine.is_ready |= machine.name in ready
-            # The unknown names are from the start of the wait. A later wait or a poll knows better.
+            # A later wait or a poll supersedes the unknown names, which date from the start.
             if machine.wait is not machines:
                 continue
             machine.wait = None

@@ -71,7 +71,8 @@ pub(crate) enum Event {
     Ignored,
 }
 
-/// The way to the event loop.
+/// Delivers events to the event loop: in a turn on the sender's thread if the loop is idle, and
+/// otherwise through its queue.
 #[derive(Clone)]
 pub(crate) struct Inbox {
     pub(crate) queue: mpsc::Sender<Event>,

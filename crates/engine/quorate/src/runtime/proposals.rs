@@ -1,4 +1,4 @@
-//! The way of a proposal from its caller to the replica, and of its response back.
+//! Passes proposals from their callers to the replica, and returns the responses.
 //!
 //! Proposals have their own queue, in which they wait while the leader's log is busy. They could not
 //! be written any sooner, and so they share a write and a message to each peer. Those without options
@@ -39,7 +39,7 @@ pub(crate) struct ProposalQueue {
     pack_len: AtomicUsize,
 }
 
-/// Those who wait for the response to one entry.
+/// The callers that wait for the response to one entry.
 pub(crate) enum Callers {
     One(oneshot::Sender<ProposalResponse>),
     Pack(Vec<ProposeRequest>),

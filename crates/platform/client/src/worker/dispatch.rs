@@ -41,12 +41,20 @@ pub(super) struct Dispatcher<'a> {
     attempts: JoinSet<(usize, Option<Outcome>)>,
     requests: FuturesUnordered<BoxFuture<'a, Answered>>,
     waits: FuturesUnordered<BoxFuture<'a, Waited>>,
+    /// The number of the newest request in `waits`.
+    last_wait: u64,
     /// The error that has stopped the worker.
     error: Option<ClientError>,
 }
 
-/// The number of a wait, the positions of its machines, and its response unless the worker is stopping.
-type Waited = (u64, Vec<usize>, Option<Result<ReadyMachines, ClientError>>);
+/// A request for ready machines that has ended.
+struct Waited {
+    number: u64,
+    /// The positions of its machines among those of the worker.
+    positions: Vec<usize>,
+    /// `None` if the worker is stopping.
+    response: Option<Result<ReadyMachines, ClientError>>,
+}
 
 struct MachineState<'a> {
     run: &'a Arc<MachineRun>,
@@ -80,6 +88,7 @@ impl<'a> Dispatcher<'a> {
             attempts: JoinSet::new(),
             requests: FuturesUnordered::new(),
             waits: FuturesUnordered::new(),
+            last_wait: 0,
             error: None,
         }
     }
@@ -175,8 +184,8 @@ impl<'a> Dispatcher<'a> {
         let (worker, key) = (run.id.clone(), run.worker.key.clone());
         let mut request = WaitForTasks { worker, key, ..WaitForTasks::default() };
         let mut positions = Vec::new();
-        self.turns += 1;
-        let number = self.turns;
+        self.last_wait += 1;
+        let number = self.last_wait;
         for (position, machine) in self.machines.iter_mut().enumerate() {
             if is_missing(machine) || merge && !machine.is_ready {
                 machine.wait = Some(number);
@@ -187,11 +196,11 @@ impl<'a> Dispatcher<'a> {
         }
         self.waits.push(Box::pin(async move {
             let wait = wait_for_tasks(&run.worker, &request);
-            (number, positions, run.stopping.run_until_cancelled(wait).await)
+            Waited { number, positions, response: run.stopping.run_until_cancelled(wait).await }
         }));
     }
 
-    fn on_waited(&mut self, (number, positions, response): Waited) {
+    fn on_waited(&mut self, Waited { number, positions, response }: Waited) {
         let mut found = match response {
             Some(Ok(found)) => found,
             Some(Err(error)) => return self.fail(error),
@@ -201,7 +210,7 @@ impl<'a> Dispatcher<'a> {
             let machine = &mut self.machines[position];
             let name = &machine.run.machine;
             machine.is_ready |= found.ready.contains(name);
-            // The unknown names are from the start of the wait. A later wait or a poll knows better.
+            // A later wait or a poll supersedes the unknown names, which date from the start.
             if machine.wait.take_if(|newest| *newest == number).is_none() || machine.is_ready {
                 continue;
             }

@@ -20,6 +20,7 @@ use quorate_e2e::process::Daemon;
 use tokio::task::JoinSet;
 
 use crate::harness::{Http2Client, cluster, etcd, runtime};
+use crate::report::Spread;
 
 #[derive(clap::Args)]
 pub(crate) struct FailoverArgs {
@@ -57,8 +58,8 @@ pub(crate) fn measure(args: &FailoverArgs, dir: &Path) -> Result<()> {
         quorate.push(ours);
         etcd.push(theirs);
     }
-    let ours = median(quorate);
-    let theirs = median(etcd);
+    let ours = Spread::of(quorate).median;
+    let theirs = Spread::of(etcd).median;
     println!("| median | {ours:.0} ms | {theirs:.0} ms |");
     println!("Quorate's median write gap is {:.3} of etcd's.", ours / theirs);
     Ok(())
@@ -188,11 +189,6 @@ impl Nodes {
         }
         Ok(())
     }
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])
 }
 
 /// The resolution of the measurement.

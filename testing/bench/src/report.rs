@@ -84,6 +84,43 @@ fn per_second(count: u64, elapsed: Duration) -> u64 {
     u64::try_from(u128::from(count) * 1_000_000 / elapsed.as_micros().max(1)).unwrap_or(u64::MAX)
 }
 
+/// Measures each of `sides` once in each round, and returns the results of each side.
+///
+/// The order is reversed after each round, so that a host that grows slower or faster favors no side.
+pub(crate) fn alternate<T>(
+    rounds: u64,
+    sides: usize,
+    mut measure: impl FnMut(usize) -> anyhow::Result<T>,
+) -> anyhow::Result<Vec<Vec<T>>> {
+    let mut results = Vec::from_iter((0..sides).map(|_| Vec::new()));
+    let mut order = Vec::from_iter(0..sides);
+    for _ in 0..rounds {
+        for &side in &order {
+            results[side].push(measure(side)?);
+        }
+        order.reverse();
+    }
+    Ok(results)
+}
+
+/// The lowest, the median and the highest of some values.
+pub(crate) struct Spread {
+    pub(crate) min: f64,
+    pub(crate) median: f64,
+    pub(crate) max: f64,
+}
+
+impl Spread {
+    /// There must be at least one value.
+    pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Spread {
+        let mut values = Vec::from_iter(values);
+        values.sort_by(f64::total_cmp);
+        let last = values.len() - 1;
+        let median = values[last / 2].midpoint(values[values.len() / 2]);
+        Spread { min: values[0], median, max: values[last] }
+    }
+}
+
 pub(crate) fn print_header() {
     println!(
         "{:>6} {:>6} {:>12} {:>9} {:>9} {:>9} {:>9} {:>9} {:>12}   {:>12} {:>6} {:>6}",

@@ -22,6 +22,7 @@ use self::rows::{ROWS, Row};
 use self::servers::Servers;
 use crate::harness::postgres;
 use crate::harness::process::{cpu_us, tree_cpu_us};
+use crate::report::alternate;
 
 #[derive(Args)]
 pub(crate) struct ClientsArgs {
@@ -94,27 +95,21 @@ fn compare(args: &ClientsArgs, row: Row, servers: &Servers) -> Result<Vec<Compar
         programs.push(program);
     }
 
-    let mut rounds = vec![Vec::new(); sides.len()];
-    let mut order: Vec<usize> = (0..sides.len()).collect();
-    for _ in 0..args.rounds {
-        for &index in &order {
-            let side = sides[index];
-            let before = servers.count_changes(side)?;
-            wait_until_quiet()?;
-            let (round, wake_ups) =
-                servers.count_wake_ups(side, || programs[index].run(args.seconds))?;
-            let changes = servers.count_changes(side)? - before;
-            ensure!(
-                changes == round.calls * row.operation.changes_per_call(),
-                "{} calls of {} have made {changes} changes",
-                round.calls,
-                side.library(row)
-            );
-            rounds[index].push(Round { wake_ups, ..round });
-        }
-        // So a host that grows slower or faster favors nobody.
-        order.reverse();
-    }
+    let rounds = alternate(args.rounds.into(), sides.len(), |index| {
+        let side = sides[index];
+        let before = servers.count_changes(side)?;
+        wait_until_quiet()?;
+        let (round, wake_ups) =
+            servers.count_wake_ups(side, || programs[index].run(args.seconds))?;
+        let changes = servers.count_changes(side)? - before;
+        ensure!(
+            changes == round.calls * row.operation.changes_per_call(),
+            "{} calls of {} have made {changes} changes",
+            round.calls,
+            side.library(row)
+        );
+        Ok(Round { wake_ups, ..round })
+    })?;
 
     let comparisons = (1..sides.len()).map(|index| Comparison {
         row,

@@ -4,6 +4,7 @@ use std::fmt::{self, Display, Write};
 
 use super::program::Round;
 use super::rows::Row;
+use crate::report::Spread;
 
 pub(super) const HEADER: &str = "\
 | | Against | Calls/s | Ratio (range) | Client's CPU time for each, µs | p99, ms | Wake-ups of Quorate's servers for each |
@@ -44,23 +45,6 @@ impl Display for Comparison {
             cpu_us.map(with_commas).join(" / "),
             p99_ms.map(|ms| format!("{ms:.1}")).join(" / ")
         )
-    }
-}
-
-struct Spread {
-    min: f64,
-    median: f64,
-    max: f64,
-}
-
-impl Spread {
-    /// There must be at least one value.
-    fn of(values: impl Iterator<Item = f64>) -> Spread {
-        let mut values: Vec<f64> = values.collect();
-        values.sort_by(f64::total_cmp);
-        let last = values.len() - 1;
-        let median = values[last / 2].midpoint(values[values.len() / 2]);
-        Spread { min: values[0], median, max: values[last] }
     }
 }
 

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 
 use crate::harness::batches::{self, id};
 use crate::harness::http::{Connection, JSON};
+use crate::report::{Spread, alternate};
 
 /// The batches with which a backlog is created.
 const FILL_BATCH: u64 = 1_000;
@@ -170,27 +171,10 @@ pub(crate) type Side<'a> = &'a dyn Fn(&Path) -> Result<f64>;
 
 /// Runs two sides in turns, and prints their medians and the median ratio of the first to the second.
 pub(crate) fn compare(title: &str, rounds: u64, dir: &Path, sides: [Side<'_>; 2]) -> Result<()> {
-    let mut pairs = Vec::new();
-    let mut order = [0, 1];
-    for _ in 0..rounds {
-        let mut pair = [0.0; 2];
-        for side in order {
-            let dir = dir.join("run");
-            std::fs::create_dir(&dir)?;
-            pair[side] = sides[side](&dir)?;
-            std::fs::remove_dir_all(&dir)?;
-        }
-        pairs.push(pair);
-        // The order changes, so that a host that grows slower or faster favors neither side.
-        order.reverse();
-    }
-    let median = |value: fn(&[f64; 2]) -> f64| {
-        let mut values: Vec<f64> = pairs.iter().map(value).collect();
-        values.sort_by(f64::total_cmp);
-        values[values.len() / 2]
-    };
-    let (first, second) = (median(|pair| pair[0]), median(|pair| pair[1]));
-    let ratio = median(|pair| pair[0] / pair[1]);
+    let runs = alternate(rounds, 2, |side| sides[side](tempfile::tempdir_in(dir)?.path()))?;
+    let pairs = Vec::from_iter(runs[0].iter().zip(&runs[1]));
+    let [first, second] = [0, 1].map(|side| Spread::of(runs[side].clone()).median);
+    let ratio = Spread::of(pairs.iter().map(|(ours, theirs)| *ours / *theirs)).median;
     println!("{title}: {first:.0} against {second:.0}; median ratio {ratio:.2}; runs {pairs:.0?}");
     Ok(())
 }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 
 use crate::harness::embedded::EmbeddedCluster;
-use crate::report::{self, Measurement, ratio};
+use crate::report::{self, Measurement, Spread, alternate, ratio};
 
 #[derive(Args)]
 pub(crate) struct EngineArgs {
@@ -76,23 +76,12 @@ fn compare(
 ) -> Result<()> {
     let own = std::env::current_exe()?;
     let sides = [(own.as_path(), &[][..]), other];
-    let mut runs = [Vec::new(), Vec::new()];
-    let mut order = [0, 1];
-    for _ in 0..args.rounds {
-        for side in order {
-            runs[side].push(run(args, sides[side], window, dir)?);
-        }
-        // The order changes, so that a host that grows slower or faster favors neither side.
-        order.reverse();
-    }
-
+    let runs = alternate(args.rounds.into(), 2, |side| run(args, sides[side], window, dir))?;
     let pairs = runs[0].iter().zip(&runs[1]);
-    let mut ratios: Vec<f64> =
-        pairs.map(|(ours, theirs)| ratio(ours.proposals_per_s, theirs.proposals_per_s)).collect();
-    ratios.sort_by(f64::total_cmp);
-    let [min, median, max] = [0, ratios.len() / 2, ratios.len() - 1].map(|at| ratios[at]);
+    let Spread { min, median, max } =
+        Spread::of(pairs.map(|(ours, theirs)| ratio(ours.proposals_per_s, theirs.proposals_per_s)));
     let [ours, theirs] =
-        runs.map(|runs| report::median(runs).expect("there is at least one round"));
+        [0, 1].map(|side| report::median(runs[side].clone()).expect("there is at least one round"));
     println!(
         "| {window} | {name} | {} / {} | {median:.2} ({min:.2} to {max:.2}) | {:.1} / {:.1} | {:.1} / {:.1} |",
         ours.proposals_per_s,

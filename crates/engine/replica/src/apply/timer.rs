@@ -32,9 +32,10 @@ pub(crate) struct Timer {
     pub(crate) wake: Option<(u64, Option<Index>)>,
     /// The earliest tick for retrying a rejected wake proposal.
     not_before: u64,
-    /// The index of this node's last wake entry, and the monotonic time at which the pause after it
-    /// ends.
-    pause: (Index, u64),
+    /// The index of this node's last wake entry.
+    last_wake: Index,
+    /// The monotonic time at which the pause after that entry ends, in microseconds.
+    pause_end_us: u64,
 }
 
 impl Timer {
@@ -66,7 +67,8 @@ impl Replica {
         {
             let pause_us = wake_time.as_micros() * PAUSE_FACTOR;
             let pause_us = u64::try_from(pause_us).unwrap_or(u64::MAX).min(MAX_PAUSE_US);
-            self.timer.pause = (index, self.now.monotonic_us + pause_us);
+            self.timer.last_wake = index;
+            self.timer.pause_end_us = self.now.monotonic_us + pause_us;
             self.timer.wake = None;
         }
     }
@@ -88,7 +90,7 @@ impl Replica {
             return None;
         }
         let left_ms = wake_at_ms.saturating_sub(self.raft.next_entry_ms()?);
-        let (last_wake, pause_end_us) = self.timer.pause;
+        let Timer { last_wake, pause_end_us, .. } = self.timer;
         let has_callers = self.raft.last().index > last_wake;
         let pause_us =
             if has_callers { pause_end_us.saturating_sub(self.now.monotonic_us) } else { 0 };

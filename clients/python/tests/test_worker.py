@@ -182,6 +182,31 @@ def test_a_blocked_event_loop_delays_neither_outcomes_nor_renewals(
     assert client.count(jobs)["states"]["Done"] == 2
 
 
+def test_the_task_factory_of_the_loop_starts_no_handler(
+    server: Server, client: Client, jobs: str
+) -> None:
+    """An eager factory would run the handler while the worker holds its lock."""
+    from_factory: set[object] = set()
+    worker = server.async_client().worker(jobs)
+
+    def factory(loop: Any, coroutine: Any, **options: Any) -> Any:
+        from_factory.add(task := asyncio.Task(coroutine, loop=loop, **options))
+        return task
+
+    @worker.task
+    async def work(task: Task) -> None:
+        worker.stop()
+        assert asyncio.current_task() not in from_factory
+
+    async def main() -> None:
+        asyncio.get_running_loop().set_task_factory(factory)
+        await worker.run()
+
+    client.create(jobs, "a")
+    asyncio.run(main())
+    assert client.get(jobs, "a")["state"] == "Done"
+
+
 def test_a_coroutine_can_wait_for_its_cancellation(
     server: Server, client: Client, jobs: str
 ) -> None:

@@ -256,3 +256,18 @@ async fn without_packing_each_proposal_has_its_own_entry() {
         assert_eq!(count_entries_of_burst(&node).await, 100);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_queued_proposal_ends_when_its_node_stops() {
+    let mut cluster = new_cluster(1);
+    let node = start(&mut cluster, n(1)).await;
+    let submit = || node.submit(Proposal::new("word".to_owned()));
+    let queued = Vec::from_iter((0..1_000).map(|_| submit().expect("the node accepts it")));
+    stop(&node).await;
+
+    assert_eq!(submit().err(), Some(ProposeError::Stopped { sent: false }));
+    for pending in queued {
+        let result = bounded(pending).await;
+        assert!(matches!(result, Ok(_) | Err(ProposeError::Stopped { .. })), "{result:?}");
+    }
+}

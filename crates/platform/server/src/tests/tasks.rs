@@ -149,7 +149,7 @@ async fn waiting_writes_nothing_and_tasks_wake_only_the_first_polls_that_they_fi
 #[tokio::test]
 async fn a_wait_for_tasks_is_told_of_one_and_leaves_it_to_the_next_poll() {
     let queue = Queue::start().await;
-    let request = json!({ "worker": "w", "machines": { "job": ["run", "new"], "gone": ["run"] } });
+    let request = json!({ "worker": "w", "machines": { "job": ["run", "new"] } });
     let wait = queue.send("POST", "/v1/tasks/ready?wait=1h", request);
     let poll = async {
         queue.parked(1).await;
@@ -158,11 +158,17 @@ async fn a_wait_for_tasks_is_told_of_one_and_leaves_it_to_the_next_poll() {
         instances(taker).await
     };
     let (found, taken) = tokio::join!(wait, poll);
-    let expected = json!({
-        "ready": ["job"], "unknown_machines": ["gone"], "unknown_tasks": { "job": ["new"] },
-    });
-    assert_eq!(found, expected);
+    assert_eq!(found, json!({ "ready": ["job"], "unknown_tasks": { "job": ["new"] } }));
     assert_eq!(taken, ["a"]);
+}
+
+#[tokio::test]
+async fn a_wait_for_an_unknown_machine_is_short_so_that_the_next_one_finds_its_deployment() {
+    let queue = Queue::start().await;
+    let request = json!({ "worker": "w", "machines": { "job": ["run"], "later": ["run"] } });
+    let wait = queue.send("POST", "/v1/tasks/ready?wait=1h", request);
+    let found = tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap();
+    assert_eq!(found, json!({ "ready": [], "unknown_machines": ["later"] }));
 }
 
 #[tokio::test]

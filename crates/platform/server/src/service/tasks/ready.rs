@@ -24,6 +24,8 @@ use crate::service::{RequestContext, Service};
 
 /// The estimated memory of a waiter, without its names.
 const WAITER_BYTES: usize = 768;
+/// The longest wait if a machine has none of the tasks, because no waiter notices their deployment.
+const MAX_WAIT_FOR_UNKNOWN: Duration = Duration::from_secs(1);
 
 /// For each machine, the poll that the worker would send.
 type Requests = BTreeMap<String, LeaseRequest>;
@@ -47,6 +49,7 @@ impl Service {
         let examined = Arc::clone(&requests);
         let look = self.look_up(context, move |view| examine(view, &examined, wait));
         let (mut response, known) = look.await?.value;
+        let wait = if known.len() < requests.len() { wait.min(MAX_WAIT_FOR_UNKNOWN) } else { wait };
         let known = known.iter().map(|machine| (machine, &requests[machine]));
         let enter = |(machine, request): (&String, &LeaseRequest)| {
             self.tasks.workers.enter(context, machine, &request.worker, &request.tasks)
@@ -86,8 +89,14 @@ impl Service {
             self.authorize_machine(context, Role::Worker, &machine)?;
             let poll = Poll { worker: worker.clone(), tasks, key: key.clone(), ..Poll::default() };
             let request = lease_request(&poll);
-            if let Some(rejection) = validate(&task_command(&machine, poll.into()))? {
-                return Err(ApiError::invalid_argument(rejection.detail, "use shorter names"));
+            let name_machine = |mut error: ApiError| {
+                error.0.detail = format!("machines.{machine:.64}: {}", error.0.detail);
+                error
+            };
+            let command = task_command(&machine, poll.into());
+            if let Some(rejection) = validate(&command).map_err(name_machine)? {
+                let error = ApiError::invalid_argument(rejection.detail, "use shorter names");
+                return Err(name_machine(error));
             }
             Ok((machine, request))
         };

@@ -142,7 +142,7 @@ impl From<ProposeError> for ApiError {
             ),
             ProposeError::SessionUnknown => (
                 ProblemCode::SessionUnknown,
-                "open the session first; if it has expired, read the instance before you retry",
+                "the session was evicted or never opened; read the instance before you repeat the write",
             ),
             ProposeError::InvalidCommand(CommandError::Skipped) => (
                 ProblemCode::Refused,

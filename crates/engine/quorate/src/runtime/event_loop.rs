@@ -69,6 +69,9 @@ pub(super) struct EventLoop {
     pub(super) queued_proposals: mpsc::Receiver<ProposeRequest>,
     /// The proposals of the current turn.
     pub(super) new_proposals: Vec<ProposeRequest>,
+    /// The reads that wait until the earlier ones are confirmed, or for the next tick at most. They
+    /// then share one round of heartbeats.
+    pub(super) new_reads: Vec<ReadRequest>,
     pub(super) peers: Arc<Peers>,
     /// The connections that peers have opened.
     pub(super) inbound: ListenerHandle,
@@ -127,6 +130,11 @@ impl EventLoop {
         let command_bytes = proposals.iter().map(|request| request.command.body.len()).sum();
         self.propose(proposals.drain(..));
         self.new_proposals = proposals;
+        if self.reads.len() == 0 || self.ticks > ticks {
+            for read in self.new_reads.drain(..) {
+                self.replica.step(Input::Read { ticket: self.reads.insert(read) });
+            }
+        }
         let mut effects = self.replica.drain();
         let state_changed = self.announce_changes(&mut effects)?;
         for effect in effects {
@@ -141,15 +149,14 @@ impl EventLoop {
             self.replay_log.update(&self.replica, now);
             self.publish(now);
         }
-        Ok(())
+        if self.reads.len() == 0 && !self.new_reads.is_empty() { self.turn([]) } else { Ok(()) }
     }
 
-    /// Whether `event` should get a turn of its own. A request that is not alone should rather wait in
+    /// Whether `event` should get a turn of its own. A proposal that is not alone should rather wait in
     /// a queue, so that it shares its messages and its write with the next ones.
     pub(super) fn is_idle_for(&self, event: &Event) -> bool {
-        let is_concurrent = matches!(event, Event::Read(_)) && self.reads.len() > 0
-            || matches!(event, Event::Propose(_))
-                && (self.proposals.len() > 0 || !self.queued_proposals.is_empty());
+        let is_concurrent = matches!(event, Event::Propose(_))
+            && (self.proposals.len() > 0 || !self.queued_proposals.is_empty());
         self.inbox.is_empty() && !is_concurrent
     }
 
@@ -171,8 +178,8 @@ impl EventLoop {
     }
 
     pub(super) fn next_deadline(&self) -> Instant {
-        let replica_timer = self.clock.at_tick(self.ticks + self.replica.next_deadline_ticks());
-        replica_timer.min(self.published_at + MAX_PUBLISH_INTERVAL)
+        let ticks = if self.new_reads.is_empty() { self.replica.next_deadline_ticks() } else { 1 };
+        self.clock.at_tick(self.ticks + ticks).min(self.published_at + MAX_PUBLISH_INTERVAL)
     }
 
     /// Passes the elapsed ticks to the replica, up to one heartbeat interval, and skips the rest.
@@ -198,10 +205,7 @@ impl EventLoop {
     fn handle(&mut self, event: Event) -> Result<(), NodeError> {
         match event {
             Event::Propose(request) => self.new_proposals.push(request),
-            Event::Read(read) => {
-                let ticket = self.reads.insert(read);
-                self.replica.step(Input::Read { ticket });
-            }
+            Event::Read(read) => self.new_reads.push(read),
             Event::ReadStale(read, last_contact) => {
                 let _ = last_contact.send(self.last_contact());
                 self.serve_read(read, Index(0), 0, ApplierJob::ReadStale)?;

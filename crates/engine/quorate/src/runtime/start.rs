@@ -366,6 +366,7 @@ fn assemble<S: StateMachine>(
         proposal_queue,
         queued_proposals,
         new_proposals: Vec::new(),
+        new_reads: Vec::new(),
         peers,
         inbound,
         identities,

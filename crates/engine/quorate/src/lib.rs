@@ -88,7 +88,7 @@ pub use quorate_raft::status::Role;
 pub use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term};
 pub use quorate_replica::admin::ClusterError;
 pub use quorate_replica::error::{ProposeError, ReadError, WasApplied};
-pub use quorate_replica::request::{PrincipalId, RequestId};
+pub use quorate_replica::request::{PrincipalId, RequestId, TraceParent};
 #[cfg(feature = "serde")]
 pub use quorate_replica::serde_state::SerdeStateMachine;
 pub use quorate_replica::state_machine::{

@@ -1,5 +1,7 @@
 //! Request ids, and the envelope in which a command is sent and logged.
 
+use std::fmt;
+
 use bytes::Bytes;
 use quorate_raft::types::Term;
 
@@ -45,6 +47,60 @@ pub enum RequestId {
 /// Eviction takes time linear in the number of principals, so use at most a few thousand.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct PrincipalId(pub u64);
+
+/// A span of a sampled trace, as named by a `traceparent` (W3C Trace Context, section 3.2).
+///
+/// # Examples
+///
+/// ```
+/// # mod quorate { pub use quorate_replica::request::*; }
+/// use quorate::TraceParent;
+///
+/// let text = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+/// assert_eq!(TraceParent::parse_sampled(text).unwrap().to_string(), text);
+/// ```
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct TraceParent {
+    trace_id: [u8; 16],
+    span_id: [u8; 8],
+    flags: u8,
+}
+
+impl TraceParent {
+    const SAMPLED: u8 = 1;
+    /// The flag which says that the trace id is random.
+    const RANDOM: u8 = 2;
+
+    /// Parses a `traceparent`. Returns `None` if it is invalid, or if its trace is not sampled.
+    pub fn parse_sampled(text: &str) -> Option<TraceParent> {
+        let mut fields = text.split('-');
+        let mut next = |digits: usize| {
+            let field = fields.next().filter(|field| field.len() == digits)?;
+            let is_hex = field.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+            u128::from_str_radix(field, 16).ok().filter(|_| is_hex)
+        };
+        let (version, trace_id) = (next(2)?, next(32)?);
+        let (span_id, flags) = (u64::try_from(next(16)?).ok()?, u8::try_from(next(2)?).ok()?);
+        // Only a later version may have more fields.
+        let has_valid_version =
+            if version == 0 { fields.next().is_none() } else { version != 0xff };
+        let is_valid = has_valid_version && trace_id != 0 && span_id != 0;
+        (is_valid && flags & Self::SAMPLED != 0).then(|| TraceParent {
+            trace_id: trace_id.to_be_bytes(),
+            span_id: span_id.to_be_bytes(),
+            flags: flags & (Self::SAMPLED | Self::RANDOM),
+        })
+    }
+}
+
+impl fmt::Display for TraceParent {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (trace_id, span_id) =
+            (u128::from_be_bytes(self.trace_id), u64::from_be_bytes(self.span_id));
+        write!(out, "00-{trace_id:032x}-{span_id:016x}-{:02x}", self.flags)
+    }
+}
 
 /// The kind of a command.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]

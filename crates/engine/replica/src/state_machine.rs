@@ -9,7 +9,7 @@ pub use quorate_raft::types::on_disk::{
 use quorate_raft::types::{EntryId, Index};
 
 pub use crate::database::Database;
-use crate::request::{PrincipalId, RequestId};
+use crate::request::{PrincipalId, RequestId, TraceParent};
 
 /// A deterministic state machine that Quorate replicates.
 ///
@@ -297,6 +297,9 @@ pub struct Context {
     pub principal: PrincipalId,
     /// The request id supplied by the caller. Ids that a node generated are not exposed.
     pub request_id: Option<RequestId>,
+    /// The trace context of the proposal, if it is valid and sampled. Store it with work that is
+    /// done later, so that the work can join the trace.
+    pub trace: Option<TraceParent>,
     /// The cluster's feature level. It rises once all members support a higher one, and never
     /// decreases.
     pub level: u16,
@@ -319,6 +322,7 @@ impl Context {
             actor: None,
             principal,
             request_id: None,
+            trace: None,
             level,
             epoch: 0,
         }
@@ -334,6 +338,12 @@ impl Context {
     #[must_use]
     pub fn with_request_id(self, request_id: impl Into<Option<RequestId>>) -> Context {
         Context { request_id: request_id.into(), ..self }
+    }
+
+    /// Sets the trace context.
+    #[must_use]
+    pub fn with_trace(self, trace: impl Into<Option<TraceParent>>) -> Context {
+        Context { trace: trace.into(), ..self }
     }
 
     /// Sets the feature level.

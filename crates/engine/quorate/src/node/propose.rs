@@ -72,7 +72,8 @@ pub struct Proposal<C> {
     pub principal: PrincipalId,
     /// The caller's name, which `apply` receives as [`Context::actor`](crate::Context::actor).
     pub actor: Option<String>,
-    /// The W3C `traceparent` of a sampled proposal. See [`Node::traces`].
+    /// The W3C `traceparent` of a sampled proposal, which `apply` receives as
+    /// [`Context::trace`](crate::Context::trace). See also [`Node::traces`].
     pub trace: Option<String>,
     /// The W3C baggage of a sampled proposal. Limited to 1,024 bytes together with `trace`.
     pub baggage: Option<String>,

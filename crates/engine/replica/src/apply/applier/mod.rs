@@ -26,7 +26,9 @@ use crate::effect::{ApplyBatch, ProposalResponse, ProposeResult};
 use crate::error::{CommandError, ProposeError, ReplyError};
 use crate::hash::{mix, mix_bytes};
 use crate::input::{Input, Ticket};
-use crate::request::{CommandEnvelope, CommandKind, Maintenance, PrincipalId, RequestId};
+use crate::request::{
+    CommandEnvelope, CommandKind, Maintenance, PrincipalId, RequestId, TraceParent,
+};
 use crate::session::table::{CachedReply, SessionLimits, Sessions};
 use crate::session::{KeyRate, codec as session_codec};
 use crate::state_machine::{
@@ -372,6 +374,7 @@ impl<S: StateMachine> Applier<S> {
             request_id,
             principal,
             actor,
+            trace,
             node_session,
             age_ms,
             term,
@@ -396,9 +399,9 @@ impl<S: StateMachine> Applier<S> {
         let apply = |applier: &mut Self, request_id| {
             if kind.is_group() {
                 let shared =
-                    CommandEnvelope { principal, actor, age_ms, term, ..Default::default() };
+                    CommandEnvelope { principal, actor, trace, age_ms, term, ..Default::default() };
                 applier.apply_group(kind, &body, &shared)
-            } else if applier.apply_once(&body, principal, actor, request_id) {
+            } else if applier.apply_once(&body, principal, actor, trace.as_deref(), request_id) {
                 CachedReply::Reply(applier.reply.as_slice().into())
             } else {
                 CachedReply::Skipped
@@ -513,8 +516,8 @@ impl<S: StateMachine> Applier<S> {
             // A command without an id has nothing to do with the session table.
             let result = if request_id.is_none() {
                 self.check_term(shared.term).and_then(|()| {
-                    let applied =
-                        self.apply_once(&body, shared.principal, shared.actor.clone(), None);
+                    let (actor, trace) = (shared.actor.clone(), shared.trace.as_deref());
+                    let applied = self.apply_once(&body, shared.principal, actor, trace, None);
                     if applied { Ok(()) } else { Err(CommandError::Skipped.into()) }
                 })
             } else {
@@ -604,11 +607,13 @@ impl<S: StateMachine> Applier<S> {
         body: &Bytes,
         principal: PrincipalId,
         actor: Option<String>,
+        trace: Option<&str>,
         request_id: Option<RequestId>,
     ) -> bool {
         let Some(command) = self.decode_unless_skipped(body, decode_command) else { return false };
         let applied = catch_unwind(AssertUnwindSafe(|| {
-            let context = Context { principal, ..self.context(actor, request_id) };
+            let trace = trace.and_then(TraceParent::parse_sampled);
+            let context = Context { principal, trace, ..self.context(actor, request_id) };
             let reply = self.machine.apply(&context, command);
             reply.encode(&mut self.reply);
             self.is_reply_transient = S::is_transient(&reply);

@@ -5,7 +5,7 @@ use quorate_raft::message::Message;
 use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::input::{Input, Ticket};
-use quorate_replica::request::CommandEnvelope;
+use quorate_replica::request::{CommandEnvelope, TraceParent};
 use quorate_replica::trace::{LeaderTrace, Step, StepKind};
 use quorate_replica::wire::ForwardResponse;
 
@@ -88,4 +88,23 @@ fn the_leader_traces_a_proposal_until_all_nodes_have_its_entry() {
     assert_eq!(driver.traces.len(), 1);
     driver.tick(100);
     assert_eq!(driver.traces.len(), 2);
+}
+
+#[test]
+fn only_a_valid_and_sampled_traceparent_is_parsed() {
+    let parse = |text: String| TraceParent::parse_sampled(&text).map(|trace| trace.to_string());
+    let (trace, span) = ("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331");
+    // A later version may have more fields and flags.
+    assert_eq!(parse(format!("01-{trace}-{span}-09-more")), Some(format!("00-{trace}-{span}-01")));
+    for text in [
+        format!("00-{trace}-{span}-00"),
+        format!("00-{trace}-{span}-01-more"),
+        format!("ff-{trace}-{span}-01"),
+        format!("00-{trace}-{span}-+1"),
+        format!("00-{trace}-{:016}-01", 0),
+        format!("00-{:032}-{span}-01", 0),
+        format!("00-{}-{span}-01", trace.to_uppercase()),
+    ] {
+        assert_eq!(parse(text.clone()), None, "{text}");
+    }
 }

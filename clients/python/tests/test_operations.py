@@ -360,3 +360,25 @@ def test_a_failed_backup_keeps_the_previous_file(tmp_path: Path) -> None:
         with pytest.raises(quorate.UnavailableError):
             client.backup(file)
     assert [file.read_text() for file in tmp_path.iterdir()] == ["previous"]
+
+
+def test_in_state_matches_whole_names_in_any_region() -> None:
+    state = "On.Light.Dim,On.Link.Up"
+    paths = ["On", "On.Li", "On.Link.Up", "Link.Up", state, "On.Light,Off"]
+    assert [path for path in paths if quorate.in_state(state, path)] == ["On", "On.Link.Up", state]
+
+
+def test_a_rejection_has_the_error_of_its_guard(client: Client) -> None:
+    definition = """
+        format = 1
+        machine = "till"
+        version = 1
+        initial = "Open"
+        context.cents = { type = "int", default = 0 }
+        states.Open.on.pay = { guard = "ctx.cents > 0", error.code = "empty" }
+    """
+    client.apply("till", definition)
+    client.create("till", "1")
+    with pytest.raises(quorate.RejectedError) as raised:
+        client.propose("till", "1", "pay")
+    assert (raised.value.code, raised.value.error_code) == ("guard_failed", "empty")

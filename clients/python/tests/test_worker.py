@@ -11,6 +11,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from support import JOBS, TIMEOUT, fake_node, output, python, read_line, running, wait_until
 
 import quorate
@@ -486,3 +489,29 @@ def test_a_signal_stops_the_worker(server: Server, client: Client, jobs: str, nu
         child.send_signal(number)
         assert (read_line(child), child.wait()) == ("cancelled True", 0)
     assert "outcome_unknown" in str(list(client.history(jobs, "a")))
+
+
+def test_the_spans_of_a_handler_join_the_trace_that_caused_its_task(
+    client: Client, owner: Client | AsyncClient, jobs: str
+) -> None:
+    exporter, provider = InMemorySpanExporter(), TracerProvider()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    tracer = provider.get_tracer("test")
+
+    def work(task: Task) -> None:
+        tracer.start_span(task.instance).end()
+
+    async def work_async(task: Task) -> None:
+        await asyncio.sleep(0)
+        work(task)
+
+    with tracer.start_as_current_span("request") as request:
+        client.create(jobs, "traced")
+    client.create(jobs, "untraced")
+    worker = owner.worker(jobs, concurrency=1)
+    worker.task("work", work if isinstance(owner, Client) else work_async)
+    with running(worker):
+        last_record(client, jobs, "traced")
+        last_record(client, jobs, "untraced")
+    parents = {span.name: span.parent and span.parent[:2] for span in exporter.get_finished_spans()}
+    assert parents == {"request": None, "traced": request.get_span_context()[:2], "untraced": None}

@@ -38,7 +38,7 @@ export class QuorateError extends Error {
 /** The state machine has rejected a write, and nothing has changed. */
 export class RejectedError extends QuorateError {
   override name = "RejectedError";
-  /** The instance's `state` and `allowed` events, and the `step` of a transaction. */
+  /** The instance's `state` and `allowed` events, a guard's `error_code`, a transaction's `step`. */
   declare readonly rejection: Schemas["Rejected"];
 
   /** A `ConflictError` or a `NotFoundError` is also a `RejectedError` if it has a `rejection`. */

@@ -40,6 +40,7 @@ export type { StreamOptions, StreamPageOptions, StreamReader } from "./operation
 export type { PollOptions, Tasks } from "./operations/tasks.js";
 export type { Watch } from "./operations/watch.js";
 export { Outbox, type Queryable } from "./outbox.js";
+export { inState } from "./state.js";
 export type {
   Appended,
   CallOptions,

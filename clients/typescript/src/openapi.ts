@@ -1770,6 +1770,11 @@ export interface components {
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
             /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
+            /**
              * Format: int64
              * @description The log index of the command.
              */
@@ -2259,6 +2264,11 @@ export interface components {
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
             /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
+            /**
              * Format: int64
              * @description The log index of the command.
              */
@@ -2301,7 +2311,10 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
-            /** @description Deletes the instances. Without `force`, those that are not in a final state are rejected. */
+            /**
+             * @description Deletes the instances. Without `force`, those that are not in a final state or have spawned
+             *     work are rejected.
+             */
             delete?: boolean;
             /** @description Only finds out what would happen. This is a read, and starts no job. */
             dry_run?: boolean;
@@ -2540,6 +2553,11 @@ export interface components {
             code: components["schemas"]["RejectionCode"];
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
+            /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The log index of the command.
@@ -3001,6 +3019,11 @@ export interface components {
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
             /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
+            /**
              * Format: int64
              * @description The log index of the command.
              */
@@ -3063,6 +3086,11 @@ export interface components {
             code: components["schemas"]["RejectionCode"];
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
+            /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The log index of the command.
@@ -3235,8 +3263,22 @@ export interface components {
         EndedTask: {
             /** @description Its most recent attempts, oldest first. */
             attempts: components["schemas"]["Attempt"][];
+            /**
+             * Format: int64
+             * @description When the task was created, in milliseconds since the Unix epoch.
+             */
+            created_ms: number;
             /** @description The task id. */
             id: components["schemas"]["TaskId"];
+            /** @description Its input; absent if that exceeds 4 KiB, or could not be evaluated. */
+            input?: {
+                [key: string]: unknown;
+            } | null;
+            /**
+             * Format: int64
+             * @description The size of the input in bytes, if it was too large to be recorded.
+             */
+            omitted_bytes?: number | null;
             /** @description How it ended. */
             outcome: components["schemas"]["TaskOutcome"];
             /** @description The name of the task. */
@@ -3294,6 +3336,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
              *     for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
@@ -3325,7 +3369,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -3376,6 +3424,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -3399,7 +3449,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -3450,6 +3504,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -3473,7 +3529,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -3522,6 +3582,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The instance's state before the deletion. */
             from?: string;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3552,7 +3614,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -3601,6 +3667,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The state before the transition. */
             from: string;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3626,7 +3694,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -3681,6 +3753,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -3711,7 +3785,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -3762,6 +3840,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -3785,7 +3865,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -3838,6 +3922,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The proposed event. For a timer, `(timeout)` or `(after NAME)`. */
             event?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3863,7 +3949,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The instance's state when the proposal was rejected. */
             state: string;
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
@@ -3916,6 +4006,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The state before the transition. */
             from: string;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3941,7 +4033,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -4352,6 +4448,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
              *     for it. For tasks, `(done NAME)`, `(error NAME)`, `(undone)` or `(compensated)`.
@@ -4377,7 +4475,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -4428,6 +4530,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The index of the Raft log entry that produced this history record.
@@ -4445,7 +4549,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -4496,6 +4604,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The index of the Raft log entry that produced this history record.
@@ -4513,7 +4623,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -4562,6 +4676,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The instance's state before the deletion. */
             from?: string;
             /**
@@ -4586,7 +4702,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -4635,6 +4755,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The state before the transition. */
             from: string;
             /**
@@ -4654,7 +4776,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -4709,6 +4835,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The id of the incident.
@@ -4733,7 +4861,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -4784,6 +4916,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The index of the Raft log entry that produced this history record.
@@ -4801,7 +4935,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -4854,6 +4992,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The proposed event. For a timer, `(timeout)` or `(after NAME)`. */
             event?: string | null;
             /**
@@ -4873,7 +5013,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The instance's state when the proposal was rejected. */
             state: string;
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
@@ -4926,6 +5070,8 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
+            error_code?: string | null;
             /** @description The state before the transition. */
             from: string;
             /**
@@ -4945,7 +5091,11 @@ export interface components {
              * @description The instance's revision after the recorded change or rejection.
              */
             revision: number;
+            /** @description The messages that this change has sent; absent if there are none. */
+            sent?: components["schemas"]["SentMessage"][];
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks and children that this change has spawned; absent if there are none. */
+            spawned?: components["schemas"]["SpawnedWork"][];
             /** @description The tasks that this change has ended or cancelled; absent if there are none. */
             tasks?: components["schemas"]["EndedTask"][];
             /**
@@ -5173,6 +5323,8 @@ export interface components {
             /** @description The machine name. */
             machine: string;
             parent?: components["schemas"]["Parent"] | null;
+            /** @description In a parallel state, its regions, sorted by name; otherwise absent. */
+            regions?: components["schemas"]["Region"][];
             /**
              * Format: int64
              * @description The instance's revision. It starts at 1, and each transition increases it by 1.
@@ -5180,11 +5332,20 @@ export interface components {
             revision: number;
             /**
              * Format: int64
-             * @description The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
-             *     if unknown.
+             * @description The time at which the instance entered its leaf or parallel state, in milliseconds since the
+             *     Unix epoch, or 0 if unknown.
              */
             since_ms?: number;
-            /** @description The instance's current state: the dotted path of a state without children. */
+            /**
+             * Format: int64
+             * @description How many spawned tasks and children have not ended; absent if there are none. `invocations`
+             *     has only the first 100 of them.
+             */
+            spawned_count?: number | null;
+            /**
+             * @description The instance's current state: the dotted path of a state without children. In a parallel state,
+             *     it has one such path for each region, with commas between them.
+             */
             state: string;
             /**
              * @description The streams by name, including those that only an earlier version has declared; absent if
@@ -5242,8 +5403,8 @@ export interface components {
             revision: number;
             /**
              * Format: int64
-             * @description The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
-             *     if unknown.
+             * @description The time at which the instance entered its leaf or parallel state, in milliseconds since the
+             *     Unix epoch, or 0 if unknown. If the list is for a state in a region, it is that region's time.
              */
             since_ms?: number;
             /** @description The instance's current state. */
@@ -5318,6 +5479,8 @@ export interface components {
              * @description How many items have started and not ended.
              */
             running: number;
+            /** @description Whether it was spawned, so that it belongs to the instance instead of a state. */
+            spawned?: boolean;
             /** @description The state that has invoked it; empty at the top level. */
             state: string;
             /** @description Where it is in its life. */
@@ -5426,6 +5589,11 @@ export interface components {
              *     report within `lease_ms`.
              */
             timeout_ms: number;
+            /**
+             * @description The W3C `traceparent` of the request that caused the task, if that request was sampled. Use it
+             *     as the parent of the handler's spans.
+             */
+            traceparent?: string | null;
             /**
              * Format: int64
              * @description The version that started the task's run, and to which its input belongs. A migration of the
@@ -5655,6 +5823,11 @@ export interface components {
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
             /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
+            /**
              * Format: int64
              * @description The log index of the command.
              */
@@ -5876,6 +6049,11 @@ export interface components {
             code: components["schemas"]["RejectionCode"];
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
+            /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The log index of the command.
@@ -6550,7 +6728,7 @@ export interface components {
          * @description The open work of one page of instances, as counts by kind. No count is 0, and very large ones
          *     can be too low.
          *
-         *     The kinds are `tasks`, `children`, `unstarted_items`, `cancelled_items`, `outcomes`,
+         *     The kinds are `tasks`, `children`, `spawned`, `unstarted_items`, `cancelled_items`, `outcomes`,
          *     `undo_entries`, `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`,
          *     `waiting_work`, `incidents` and `unchecked_jobs`. Later versions may add others.
          */
@@ -6761,6 +6939,11 @@ export interface components {
             code: components["schemas"]["RejectionCode"];
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
+            /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The log index of the command.
@@ -7143,6 +7326,11 @@ export interface components {
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
             /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
+            /**
              * @description A trace of the proposal through the cluster (accepted, appended, committed and so on); only
              *     with `?explain=true`.
              */
@@ -7285,6 +7473,18 @@ export interface components {
             /** @description The latest refresh token of the session. */
             refresh_token: string;
         };
+        /** @description The state of an instance in one region of a parallel state. */
+        Region: {
+            /** @description The name of the region, such as `Rental`. */
+            name: string;
+            /**
+             * Format: int64
+             * @description When the instance entered that leaf, in milliseconds since the Unix epoch.
+             */
+            since_ms: number;
+            /** @description The path of its active leaf, such as `InService.Rental.Rented`. */
+            state: string;
+        };
         /**
          * @description The state machine has rejected the command. This is an outcome, not an error: a retry with the
          *     same idempotency key gets the same response.
@@ -7296,6 +7496,11 @@ export interface components {
             code: components["schemas"]["RejectionCode"];
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
+            /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The log index of the command.
@@ -7338,6 +7543,11 @@ export interface components {
             code: components["schemas"]["RejectionCode"];
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
+            /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The log index of the command.
@@ -7531,6 +7741,24 @@ export interface components {
             /** @description Selects only tasks with this name. */
             task?: string | null;
         };
+        /** @description A message that an instance has sent to another. */
+        SentMessage: {
+            /** @description The data of the event; absent if it has none, or if that exceeds 4 KiB. */
+            data?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description The name of the event. */
+            event: string;
+            /** @description The id of the receiver. */
+            id: string;
+            /** @description The machine of the receiver. */
+            machine: string;
+            /**
+             * Format: int64
+             * @description The size of the data in bytes, if it was too large to be recorded.
+             */
+            omitted_bytes?: number | null;
+        };
         /** @description The response to `POST /v1/sessions`. */
         SessionOpened: {
             /** @description The session id. */
@@ -7659,6 +7887,22 @@ export interface components {
             /** @description The task id. */
             id: components["schemas"]["TaskId"];
             status?: components["schemas"]["TaskStatus"] | null;
+        };
+        /** @description A task or a child that an instance has spawned. */
+        SpawnedWork: {
+            /** @description The id of the task or the child; absent if it was not known yet. */
+            id?: string | null;
+            /**
+             * Format: int64
+             * @description The number of its run.
+             */
+            invocation: number;
+            /** @description The machine of the child; absent for a task. */
+            machine?: string | null;
+            /** @description The name of the spawn. */
+            name: string;
+            /** @description The name of the task; absent for a child. */
+            task?: string | null;
         };
         /**
          * @description A checksum of the results of all commands up to an index. Nodes with different values at the
@@ -7799,7 +8043,7 @@ export interface components {
         };
         /** @description A step of a simulation that was rejected. */
         StepRejection: {
-            /** @description The code of the rejection, or of the error with which a repair has failed. */
+            /** @description The code of the rejection, or else that of a guard's `error` or of a repair that has failed. */
             code: string;
             /** @description The human-readable reason. */
             detail: string;
@@ -8214,6 +8458,11 @@ export interface components {
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
             /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
+            /**
              * Format: int64
              * @description The log index of the command.
              */
@@ -8267,6 +8516,11 @@ export interface components {
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
             /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
+            /**
              * Format: int64
              * @description The log index of the command.
              */
@@ -8312,6 +8566,11 @@ export interface components {
             code: components["schemas"]["RejectionCode"];
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
+            /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The log index of the command.
@@ -8359,6 +8618,11 @@ export interface components {
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
             /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
+            /**
              * Format: int64
              * @description The log index of the command.
              */
@@ -8402,6 +8666,11 @@ export interface components {
             code: components["schemas"]["RejectionCode"];
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
+            /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The log index of the command.
@@ -8526,6 +8795,11 @@ export interface components {
             code: components["schemas"]["RejectionCode"];
             /** @description The human-readable reason for the rejection, with the relevant values. */
             detail: string;
+            /**
+             * @description If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+             *     message, which is meant for the end user.
+             */
+            error_code?: string | null;
             /**
              * Format: int64
              * @description The log index of the command.
@@ -11005,7 +11279,8 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description Delete the instance even if its state is not final. Requires the operator role and a
+                 * @description Delete the instance even if its state is not final, or if it has spawned work.
+                 *     Requires the operator role and a
                  *     `reason`.
                  */
                 force?: boolean;

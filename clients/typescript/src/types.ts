@@ -10,7 +10,7 @@ export type JsonObject = Record<string, unknown>;
 
 /** What `quorate codegen` says about a machine. As it stands, it describes any machine. */
 export type MachineTypes = {
-  /** The states that an instance can be in. */
+  /** The states that an instance can be in. A leaf of a region appears as `${leaf},${string}`. */
   state: string;
   /** The states that contain other states. */
   parent: string;
@@ -74,8 +74,13 @@ export type EventName<T extends MachineTypes> = keyof T["events"] & string;
 /** The name of one of a machine's tasks. */
 export type TaskName<T extends MachineTypes> = keyof T["tasks"] & string;
 
+/** The paths of the leaves in the type `S` of an instance's `state`. */
+export type Leaf<S> = S extends `${infer First},${infer Rest}`
+  ? First | (string extends Rest ? never : Leaf<Rest>)
+  : S;
+
 /** A state in a filter, where a parent stands for its descendants. */
-export type StateName<T extends MachineTypes> = T["state"] | T["parent"];
+export type StateName<T extends MachineTypes> = Leaf<T["state"]> | T["parent"];
 
 /** Replaces the states and the context in each member of the union `W` with those of a machine. */
 type Typed<W, T extends MachineTypes> = {
@@ -109,7 +114,7 @@ export type InstanceSummary<T extends MachineTypes = MachineTypes> = Typed<
 
 /** The number of instances in each state. */
 export type Count<T extends MachineTypes = MachineTypes> = Omit<Schemas["Count"], "states"> & {
-  states: Record<T["state"], number>;
+  states: Record<Leaf<T["state"]>, number>;
 };
 
 /** A record in the history of an instance. Its `outcome` says which kind it is. */
@@ -132,7 +137,10 @@ type WithId<E> = E extends {
 export type WaitOutcome<T extends MachineTypes = MachineTypes> = Typed<Schemas["WaitOutcome"], T>;
 
 /** Conditions of a proposal. It is rejected unless the instance meets all of them. */
-export type Expect<T extends MachineTypes = MachineTypes> = Typed<Schemas["Expect"], T>;
+export type Expect<T extends MachineTypes = MachineTypes> = Omit<Schemas["Expect"], "state"> & {
+  /** A state that must be active. */
+  state?: StateName<T> | T["state"] | null | undefined;
+};
 
 /** The property `K`, which is optional if `V` has no required field. */
 export type Field<K extends string, V> =
@@ -190,7 +198,7 @@ export type CreationFields<T extends MachineTypes> = Field<"context", T["input"]
   /** Defaults to a random id. */
   id?: string | undefined;
   /** Operators only: the state in which an imported instance starts. */
-  state?: T["state"] | undefined;
+  state?: T["state"] | Leaf<T["state"]> | undefined;
   /** With `state`: when it was created, in Unix milliseconds. */
   created_ms?: number | undefined;
   /** With `state`: when it entered that state. Its timers count from then. */

@@ -7,7 +7,7 @@ import { subscribe } from "node:diagnostics_channel";
 import { copyFile, cp, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
-import { AccessDeniedError, Client } from "quorate";
+import { AccessDeniedError, Client, inState } from "quorate";
 import { BINARY, collect, ROOT, sharedServer, until } from "./support.js";
 
 const { client, endpoints, certs = "" } = await sharedServer({ tls: true });
@@ -259,4 +259,25 @@ test("every operation without a generated method has been called", async () => {
     "GET /v1/machines/{machine}/instances/{id}/streams/{stream}/events",
     "GET /v1/machines/{machine}/instances/{id}/wait",
   ]);
+});
+
+test("inState matches whole names in any region", () => {
+  const state: string = "On.Light.Dim,On.Link.Up";
+  const paths = ["On", "On.Li", "On.Link.Up", "Link.Up", state, "On.Light,Off"];
+  const active = paths.filter((path) => inState(state, path));
+  assert.deepEqual(active, ["On", "On.Link.Up", state]);
+});
+
+test("a rejection has the error of its guard", async () => {
+  await client.apply("till", {
+    format: 1,
+    machine: "till",
+    version: 1,
+    initial: "Open",
+    context: { cents: { type: "int", default: 0 } },
+    states: { Open: { on: { pay: { guard: "ctx.cents > 0", error: { code: "empty" } } } } },
+  });
+  const { id } = await client.create("till");
+  const error = await client.propose("till", id, "pay").catch((error) => error);
+  assert.deepEqual([error.code, error.rejection.error_code], ["guard_failed", "empty"]);
 });

@@ -3,6 +3,14 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
+import { context, propagation } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
+import { W3CTraceContextPropagator } from "@opentelemetry/core";
+import {
+  InMemorySpanExporter,
+  SimpleSpanProcessor,
+  TracerProvider,
+} from "@opentelemetry/sdk-trace";
 import {
   Client,
   type ClientOptions,
@@ -238,4 +246,41 @@ test("mistakes in the setup are errors", async (t) => {
   assert.throws(() => worker.task("work", () => {}), /already/);
   await worker.machine("other").run({ signal: AbortSignal.abort() });
   await assert.rejects(worker.run(), /only once/);
+});
+
+test("the spans of a handler join the trace that caused its task", async (t) => {
+  context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
+  propagation.setGlobalPropagator(new W3CTraceContextPropagator());
+  const exporter = new InMemorySpanExporter();
+  const spanProcessors = [new SimpleSpanProcessor({ exporter })];
+  const provider = new TracerProvider({ spanProcessors });
+  const tracer = provider.getTracer("test");
+  const { machine, start, drained } = await queue(t, 0);
+  const { traceId, spanId } = await tracer.startActiveSpan("request", async (span) => {
+    await client.create(machine, { id: "traced" });
+    return span.spanContext();
+  });
+  await client.create(machine, { id: "untraced" });
+
+  const sent = new Set<string | null>();
+  const spy: ClientOptions["fetch"] = (url, init) => {
+    sent.add(new Headers(init?.headers).get("traceparent"));
+    return fetch(url, init);
+  };
+  const handler: Handler = async (task) => {
+    task.progress("started");
+    await until(async () => (await client.tasks.get(machine, task.id)).progress);
+    tracer.startSpan(task.instance).end();
+  };
+  start(handler, { concurrency: 1, fetch: spy });
+  await drained();
+  await provider.forceFlush();
+  const parents = exporter
+    .getFinishedSpans()
+    .map(({ name, parentSpanContext: parent }) => [name, parent?.traceId, parent?.spanId]);
+  assert.deepEqual(parents, [
+    ["traced", traceId, spanId],
+    ["untraced", undefined, undefined],
+  ]);
+  assert.deepEqual([...sent], [null], "the worker's own requests are in no trace");
 });

@@ -37,7 +37,8 @@ fn run(definition: &Definition) {
     registry.apply(&context(index, now_ms), Command::force_define(definition));
     for state in definition.states().take(8) {
         let path = definition.state_name(state).to_owned();
-        let events = definition.allowed(state).take(4).map(|it| it.replace('*', "x"));
+        let configuration = definition.configuration(state);
+        let events = definition.allowed(&configuration).take(4).map(|it| it.replace('*', "x"));
         let triggers =
             [Trigger::State(path.clone()), Trigger::Force { state: path, skip_undo: true }];
         for trigger in
@@ -62,7 +63,8 @@ fn run(definition: &Definition) {
                 assert!(next_ms.is_none_or(|at_ms| at_ms > now_ms), "a loop of timers spins");
             }
             let Ok(instance) = registry.instance(machine, "1") else { continue };
-            assert!(definition.state(&instance.state).is_some_and(|it| definition.is_leaf(it)));
+            let configuration = definition.parse_configuration(&instance.state);
+            assert_eq!(configuration.expect("the states exist").name(), instance.state);
             assert!(instance.revision <= revision + 100 + 32 + 2);
             revision = instance.revision;
         }

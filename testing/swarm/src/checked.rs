@@ -17,7 +17,6 @@ use quorate_replica::state_machine::{Codec, Context, OnDisk, StateMachine};
 use quorate_sim::MemoryStore;
 use quorate_sim::check::Violation;
 
-use crate::clock;
 use crate::definitions::MACHINES;
 use crate::dry_run::Applied;
 use crate::ledger::Ledger;
@@ -25,6 +24,7 @@ use crate::model::Comparison;
 use crate::run::{Cost, Measure};
 use crate::setup::Setup;
 use crate::twin::{EarlyPauses, Twin, check_as_transaction};
+use crate::{census, clock};
 
 const ATOMIC: &str = "a transaction is applied wholly or not at all";
 const RECOUNT: &str = "counters and indexes equal a recount";
@@ -388,7 +388,11 @@ impl Checked {
         if let Some(ledger) = &mut self.ledger {
             ledger.check_all(&self.registry)?;
         }
-        self.query().map_err(|error| Violation::safety("valid queries succeed", error.to_string()))
+        self.query()
+            .map_err(|error| Violation::safety("valid queries succeed", error.to_string()))?;
+        let mut machines =
+            MACHINES.into_iter().filter(|it| self.registry.definition(it, None).is_ok());
+        machines.try_for_each(|machine| census::check(&self.registry, machine))
     }
 
     fn query(&self) -> Result<(), QueryError> {

@@ -26,6 +26,9 @@ enum Situation {
     InstanceMissing,
     Final,
     OldVersion,
+    InRegions,
+    WorkSpawned,
+    FinalWithSpawnedWork,
     TimerOverdue,
     EventDeferred,
     RecordsExpired,
@@ -76,6 +79,11 @@ impl Situation {
             Situation::MachineMissing => view.definition(machine, None).is_err(),
             Situation::InstanceMissing => subject.instance.is_none(),
             Situation::Final => instance(&|it| it.is_final),
+            Situation::InRegions => instance(&|it| !it.regions.is_empty()),
+            Situation::WorkSpawned => instance(&|it| it.spawned_count.is_some()),
+            Situation::FinalWithSpawnedWork => {
+                instance(&|it| it.is_final && it.spawned_count.is_some())
+            }
             Situation::OldVersion => instance(&|it| {
                 view.definition(machine, None).is_ok_and(|latest| latest.version() > it.version)
             }),

@@ -15,6 +15,7 @@
 //! | `checked` | a registry that checks the invariants as it applies entries |
 //! | `model` | predicts each reply and each change, in the runs whose features it knows |
 //! | `ledger` | checks what users want, whatever the rules are: no work is lost, repeated or stuck |
+//! | `census` | compares the counts and lists of states and regions with a scan |
 //! | `clock` | checks the commands of the test clock |
 //! | `dry_run` | compares deployments and bulk jobs with their dry runs |
 //! | `twin` | a second registry, which differs in a way that must not change any result |
@@ -35,6 +36,7 @@ macro_rules! ensure {
     };
 }
 
+mod census;
 mod checked;
 mod clock;
 pub mod cluster;
@@ -55,4 +57,18 @@ use quorate_sim::rng::Rng;
 /// Picks one of `items`, which must not be empty.
 fn pick<T: Clone>(rng: &mut Rng, items: &[T]) -> T {
     rng.pick(items).expect("the list is not empty").clone()
+}
+
+/// `read` returns a page and the next cursor, or `None` if its machine does not exist.
+fn all_pages<T>(read: impl Fn(Option<&str>) -> Option<(Vec<T>, Option<String>)>) -> Vec<T> {
+    let mut all = Vec::new();
+    let mut cursor = None;
+    while let Some((page, next)) = read(cursor.as_deref()) {
+        all.extend(page);
+        if next.is_none() {
+            break;
+        }
+        cursor = next;
+    }
+    all
 }

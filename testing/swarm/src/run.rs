@@ -14,6 +14,7 @@ use crate::checked::Checked;
 use crate::commands::{Clients, Intent, PRINCIPALS, Subject};
 use crate::coverage::Coverage;
 use crate::definitions::MACHINES;
+use crate::model::Comparison;
 use crate::pick;
 use crate::setup::{Scope, Setup};
 
@@ -122,7 +123,9 @@ impl Run<'_> {
     fn has_run_away(&self) -> bool {
         let registry = &self.checked.registry;
         let max_bytes = if self.setup.scope == Scope::Large { 200 << 20 } else { 1 << 20 };
-        self.checked.has_run_away() || registry.storage_usage().used_bytes > max_bytes
+        self.checked.model.as_ref().is_some_and(Comparison::has_run_away)
+            || self.checked.has_run_away()
+            || registry.storage_usage().used_bytes > max_bytes
     }
 }
 

@@ -35,9 +35,11 @@ pub(crate) enum Feature {
     Nesting,
     /// Arguments of commands that are malformed, extreme or rarely used.
     OddRequests,
+    Regions,
     Retention,
     Roles,
     ShortNotations,
+    Spawns,
     StateLimits,
     Streams,
     StreamSettings,
@@ -61,13 +63,16 @@ const UNMODELLED: [Feature; 8] = [
 
 /// The features of which a run can have much more than usual. With an even mix, few commands cause work,
 /// and two pieces of work hardly ever meet.
-const FOCUSES: [&[Feature]; 6] = [
+const FOCUSES: [&[Feature]; 9] = [
     &[Feature::Messages, Feature::Deferral, Feature::StateLimits],
     &[Feature::StateLimits, Feature::Invocations, Feature::Timers],
     &[Feature::Invocations, Feature::FanOuts, Feature::Streams],
     &[Feature::Invocations, Feature::Children, Feature::FanOuts, Feature::Messages],
     &[Feature::Compensation, Feature::Invocations],
     &[Feature::Compensation, Feature::Children, Feature::Invocations],
+    &[Feature::Regions, Feature::Invocations, Feature::Timers],
+    &[Feature::Spawns, Feature::Children, Feature::Retention],
+    &[Feature::Compensation, Feature::Regions, Feature::Spawns, Feature::Invocations],
 ];
 
 /// What a run may draw.
@@ -99,7 +104,8 @@ impl Scope {
 pub struct Setup {
     /// The versions that each machine can get, oldest first.
     pub machines: BTreeMap<&'static str, Vec<Version>>,
-    /// Whether the run is compared with the reference model. Switching this off changes no command.
+    /// Whether the run is compared with the reference model. Switching this off changes no command,
+    /// but can make the run longer.
     pub has_model: bool,
     pub(crate) catalog: Catalog,
     pub(crate) scope: Scope,

@@ -82,6 +82,7 @@ impl Variant {
             && invoke["task"].is_string()
             && invoke["input"].is_object()
             && invoke["forEach"].is_null()
+            && !invoke.to_string().contains(r#""spawn":"#)
         {
             let text = invoke.to_string().replace("event.output.", "event.outputs[0].");
             *invoke = text.parse().expect("it is still JSON");
@@ -240,7 +241,8 @@ impl Twin {
         let is_busy = registry.wake_at_ms().is_some_and(|at_ms| at_ms <= entry.timestamp_ms);
         // A migration is meant to try these steps again, which can succeed in the present context.
         let would_retry = |instance: Instance| {
-            let leaf = latest.state(&instance.state).expect("all versions are the same");
+            let states =
+                &latest.parse_configuration(&instance.state).expect("all versions are the same");
             let mut kinds = instance
                 .incidents
                 .iter()
@@ -251,9 +253,9 @@ impl Twin {
                     .timers
                     .iter()
                     .any(|it| it.deadline_ms == instance.changed_ms + LOOP_PAUSE_MS);
-            latest.may_continue(leaf)
+            latest.may_continue(states)
                 || is_paused_loop
-                || (latest.node(leaf).compensate.is_some()
+                || (latest.node(states.state()).compensate.is_some()
                     && instance.changed_ms + LOOP_PAUSE_MS >= entry.timestamp_ms)
                 || (instance.is_final && !instance.timers.is_empty())
                 || instance.incidents.len() >= 20
@@ -261,7 +263,7 @@ impl Twin {
                 || instance
                     .deferred
                     .iter()
-                    .any(|it| latest.transitions(leaf, &it.event).next().is_some())
+                    .any(|it| !latest.transitions(states, &it.event).is_empty())
                 // A child can defer a cancellation that it does not know, which blocks its migration.
                 || instance.deferred.iter().any(|it| !latest.knows_event(&it.event))
         };
@@ -327,7 +329,7 @@ fn essence(instance: Instance) -> impl PartialEq + std::fmt::Debug {
         incidents,
         waiting,
         runs,
-        (instance.streams, instance.undo_log),
+        (instance.streams, instance.undo_log, instance.regions, instance.spawned_count),
     )
 }
 

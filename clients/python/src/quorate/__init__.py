@@ -31,7 +31,7 @@ from ._errors import (
     UnavailableError,
     WorkerError,
 )
-from ._machine import Machine
+from ._machine import Machine, in_state
 from ._results import WriteAndWaitOutcome
 from ._stream import StreamType
 from ._task import PermanentError, Release, Task, TaskError, TaskInput, TaskType
@@ -68,5 +68,6 @@ __all__ = [
     "Worker",
     "WorkerError",
     "WriteAndWaitOutcome",
+    "in_state",
     "types",
 ]

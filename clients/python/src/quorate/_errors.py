@@ -41,6 +41,11 @@ class RejectedError(QuorateError):
     """The state machine rejected the command, which changed nothing."""
 
     @property
+    def error_code(self) -> str | None:
+        """The `error` that a false guard declares. `detail` is then a message for the end user."""
+        return self.body.get("error_code")
+
+    @property
     def state(self) -> str | None:
         """The state of the instance, if there is one."""
         return self.body.get("state")

@@ -7,6 +7,7 @@ from typing import Any, Generic, TypeAlias
 from typing_extensions import TypeVar
 
 from ._task import TaskType
+from ._typing import NoInfer
 
 # The defaults apply when a machine is given by its name.
 StateT = TypeVar("StateT", bound=str, default=str)
@@ -33,3 +34,15 @@ AnyMachine: TypeAlias = str | Machine[Any, Any, Any, Any, Any]
 
 def name_of(machine: AnyMachine) -> str:
     return machine if isinstance(machine, str) else machine.name
+
+
+def in_state(state: StateT, path: NoInfer[StateT]) -> bool:
+    """Whether the state with the full path `path` is active in `state`, the state of an instance.
+
+    Unlike `==`, this also matches parents, and the states in parallel regions.
+
+    >>> in_state("On.Light.Dim,On.Link.Up", "On.Link")
+    True
+    """
+    leaves = [f"{leaf}." for leaf in state.split(",")]
+    return all(any(leaf.startswith(f"{one}.") for leaf in leaves) for one in str(path).split(","))

@@ -100,6 +100,9 @@ class Task(Generic[TaskInputT]):
     lease: str = ""
     #: The last progress that an earlier attempt has reported, or `None`.
     last_progress: Any = None
+    #: The W3C trace context of the request that caused the task, if that was sampled. With
+    #: OpenTelemetry, the handler's spans already have it as their parent.
+    traceparent: str | None = None
     #: Set when the task is `cancelled`. `task.cancellation.wait(5)` is a sleep that ends early.
     cancellation: threading.Event = field(default_factory=lambda: threading.Event(), repr=False)
     #: In a task of your own, the items that the handler has appended to each stream.

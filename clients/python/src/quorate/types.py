@@ -221,7 +221,8 @@ class Bulk(TypedDict):
     """
     delete: NotRequired[bool]
     """
-    Deletes the instances. Without `force`, those that are not in a final state are rejected.
+    Deletes the instances. Without `force`, those that are not in a final state or have spawned
+    work are rejected.
     """
     dry_run: NotRequired[bool]
     """
@@ -1577,7 +1578,7 @@ class OpenWork(TypedDict):
     The open work of one page of instances, as counts by kind. No count is 0, and very large ones
     can be too low.
 
-    The kinds are `tasks`, `children`, `unstarted_items`, `cancelled_items`, `outcomes`,
+    The kinds are `tasks`, `children`, `spawned`, `unstarted_items`, `cancelled_items`, `outcomes`,
     `undo_entries`, `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`,
     `waiting_work`, `incidents` and `unchecked_jobs`. Later versions may add others.
     """
@@ -2011,6 +2012,25 @@ class RefreshSignIn(TypedDict):
     """
 
 
+class Region(TypedDict):
+    """
+    The state of an instance in one region of a parallel state.
+    """
+
+    name: str
+    """
+    The name of the region, such as `Rental`.
+    """
+    since_ms: int
+    """
+    When the instance entered that leaf, in milliseconds since the Unix epoch.
+    """
+    state: str
+    """
+    The path of its active leaf, such as `InService.Rental.Rented`.
+    """
+
+
 RejectionCode: TypeAlias = Literal[
     "machine_not_found",
     "instance_not_found",
@@ -2147,6 +2167,33 @@ class RetryAllTasks(TypedDict):
     task: NotRequired[str | None]
     """
     Selects only tasks with this name.
+    """
+
+
+class SentMessage(TypedDict):
+    """
+    A message that an instance has sent to another.
+    """
+
+    data: NotRequired[dict[str, Any]]
+    """
+    The data of the event; absent if it has none, or if that exceeds 4 KiB.
+    """
+    event: str
+    """
+    The name of the event.
+    """
+    id: str
+    """
+    The id of the receiver.
+    """
+    machine: str
+    """
+    The machine of the receiver.
+    """
+    omitted_bytes: NotRequired[int | None]
+    """
+    The size of the data in bytes, if it was too large to be recorded.
     """
 
 
@@ -2318,6 +2365,33 @@ class SimulationStep(TypedDict):
     """
 
 
+class SpawnedWork(TypedDict):
+    """
+    A task or a child that an instance has spawned.
+    """
+
+    id: NotRequired[str | None]
+    """
+    The id of the task or the child; absent if it was not known yet.
+    """
+    invocation: int
+    """
+    The number of its run.
+    """
+    machine: NotRequired[str | None]
+    """
+    The machine of the child; absent for a task.
+    """
+    name: str
+    """
+    The name of the spawn.
+    """
+    task: NotRequired[str | None]
+    """
+    The name of the task; absent for a child.
+    """
+
+
 class StateChecksum(TypedDict):
     """
     A checksum of the results of all commands up to an index. Nodes with different values at the
@@ -2465,7 +2539,7 @@ class StepRejection(TypedDict):
 
     code: str
     """
-    The code of the rejection, or of the error with which a repair has failed.
+    The code of the rejection, or else that of a guard's `error` or of a repair that has failed.
     """
     detail: str
     """
@@ -2815,6 +2889,11 @@ class TaskResponseCancellationsRejected(TypedDict):
     """
     The human-readable reason for the rejection, with the relevant values.
     """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
+    """
     index: NotRequired[int | None]
     """
     The log index of the command.
@@ -2850,6 +2929,11 @@ class TaskResponsePolledRejected(TypedDict):
     detail: str
     """
     The human-readable reason for the rejection, with the relevant values.
+    """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
     """
     index: NotRequired[int | None]
     """
@@ -2887,6 +2971,11 @@ class TaskResponseRenewedRejected(TypedDict):
     """
     The human-readable reason for the rejection, with the relevant values.
     """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
+    """
     index: NotRequired[int | None]
     """
     The log index of the command.
@@ -2922,6 +3011,11 @@ class TaskResponseReportedRejected(TypedDict):
     detail: str
     """
     The human-readable reason for the rejection, with the relevant values.
+    """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
     """
     index: NotRequired[int | None]
     """
@@ -2962,6 +3056,11 @@ class TaskResponseTaskQueueUpdatedRejected(TypedDict):
     detail: str
     """
     The human-readable reason for the rejection, with the relevant values.
+    """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
     """
     index: NotRequired[int | None]
     """
@@ -3086,6 +3185,11 @@ class TransactionOutcomeRejected(TypedDict):
     detail: str
     """
     The human-readable reason for the rejection, with the relevant values.
+    """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
     """
     index: NotRequired[int | None]
     """
@@ -3358,6 +3462,11 @@ class AbandonmentRejected(TypedDict):
     detail: str
     """
     The human-readable reason for the rejection, with the relevant values.
+    """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
     """
     index: NotRequired[int | None]
     """
@@ -3698,6 +3807,11 @@ class BatchResponseLineRejected(TypedDict):
     """
     The human-readable reason for the rejection, with the relevant values.
     """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
+    """
     index: NotRequired[int | None]
     """
     The log index of the command.
@@ -3752,6 +3866,11 @@ class BulkOutcomeRejected(TypedDict):
     detail: str
     """
     The human-readable reason for the rejection, with the relevant values.
+    """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
     """
     index: NotRequired[int | None]
     """
@@ -4026,6 +4145,11 @@ class DeletionDeletedMachineRejected(TypedDict):
     """
     The human-readable reason for the rejection, with the relevant values.
     """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
+    """
     index: NotRequired[int | None]
     """
     The log index of the command.
@@ -4061,6 +4185,11 @@ class DeletionDeletedRejected(TypedDict):
     detail: str
     """
     The human-readable reason for the rejection, with the relevant values.
+    """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
     """
     index: NotRequired[int | None]
     """
@@ -4195,9 +4324,21 @@ class EndedTask(TypedDict):
     """
     Its most recent attempts, oldest first.
     """
+    created_ms: int
+    """
+    When the task was created, in milliseconds since the Unix epoch.
+    """
     id: TaskId
     """
     The task id.
+    """
+    input: NotRequired[dict[str, Any]]
+    """
+    Its input; absent if that exceeds 4 KiB, or could not be evaluated.
+    """
+    omitted_bytes: NotRequired[int | None]
+    """
+    The size of the input in bytes, if it was too large to be recorded.
     """
     outcome: TaskOutcome
     """
@@ -4259,6 +4400,10 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     event: str
     """
     The name of the event. If the proposal named a target state, the event that was chosen
@@ -4290,7 +4435,15 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -4340,6 +4493,10 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     id: str
     """
     The instance id.
@@ -4365,7 +4522,15 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -4415,6 +4580,10 @@ class EventDefined(TypedDict):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     id: NotRequired[str | None]
     """
     The instance id. Absent if the event is about the machine itself.
@@ -4440,7 +4609,15 @@ class EventDefined(TypedDict):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -4486,6 +4663,10 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     id: NotRequired[str | None]
     """
     The instance id. Absent if the event is about the machine itself.
@@ -4516,7 +4697,15 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -4562,6 +4751,10 @@ class EventForced(_From, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     id: str
     """
     The instance id.
@@ -4587,7 +4780,15 @@ class EventForced(_From, Generic[StateT, ContextT]):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -4645,6 +4846,10 @@ class EventIncident(TypedDict, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     id: str
     """
     The instance id.
@@ -4678,7 +4883,15 @@ class EventIncident(TypedDict, Generic[StateT, ContextT]):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -4728,6 +4941,10 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     id: str
     """
     The instance id.
@@ -4753,7 +4970,15 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -4807,6 +5032,10 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     event: NotRequired[str | None]
     """
     The proposed event. For a timer, `(timeout)` or `(after NAME)`.
@@ -4836,7 +5065,15 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     state: StateT
     """
     The instance's state when the proposal was rejected.
@@ -4890,6 +5127,10 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     id: str
     """
     The instance id.
@@ -4915,7 +5156,15 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -5045,13 +5294,16 @@ HistoryRecordCommitted = TypedDict(
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
         "deferred_sequence": NotRequired[int | None],
+        "error_code": NotRequired[str | None],
         "event": str,
         "from": str,
         "index": int,
         "outcome": Literal["committed"],
         "request_id": NotRequired[str | None],
         "revision": int,
+        "sent": NotRequired[list[SentMessage]],
         "signed": NotRequired[Proof | None],
+        "spawned": NotRequired[list[SpawnedWork]],
         "tasks": NotRequired[list[EndedTask]],
         "term": int,
         "time_ms": int,
@@ -5088,6 +5340,10 @@ class HistoryRecordCreated(TypedDict):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     index: int
     """
     The index of the Raft log entry that produced this history record.
@@ -5101,7 +5357,15 @@ class HistoryRecordCreated(TypedDict):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -5151,6 +5415,10 @@ class HistoryRecordDefined(TypedDict):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     index: int
     """
     The index of the Raft log entry that produced this history record.
@@ -5164,7 +5432,15 @@ class HistoryRecordDefined(TypedDict):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -5193,13 +5469,16 @@ HistoryRecordDeleted = TypedDict(
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
         "deferred_sequence": NotRequired[int | None],
+        "error_code": NotRequired[str | None],
         "from": NotRequired[str],
         "index": int,
         "outcome": Literal["deleted"],
         "purged": NotRequired[bool],
         "request_id": NotRequired[str | None],
         "revision": int,
+        "sent": NotRequired[list[SentMessage]],
         "signed": NotRequired[Proof | None],
+        "spawned": NotRequired[list[SpawnedWork]],
         "tasks": NotRequired[list[EndedTask]],
         "term": int,
         "time_ms": int,
@@ -5216,12 +5495,15 @@ HistoryRecordForced = TypedDict(
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
         "deferred_sequence": NotRequired[int | None],
+        "error_code": NotRequired[str | None],
         "from": str,
         "index": int,
         "outcome": Literal["forced"],
         "request_id": NotRequired[str | None],
         "revision": int,
+        "sent": NotRequired[list[SentMessage]],
         "signed": NotRequired[Proof | None],
+        "spawned": NotRequired[list[SpawnedWork]],
         "tasks": NotRequired[list[EndedTask]],
         "term": int,
         "time_ms": int,
@@ -5266,6 +5548,10 @@ class HistoryRecordIncident(TypedDict):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     incident: int
     """
     The id of the incident.
@@ -5287,7 +5573,15 @@ class HistoryRecordIncident(TypedDict):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -5337,6 +5631,10 @@ class HistoryRecordMigrated(TypedDict):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     index: int
     """
     The index of the Raft log entry that produced this history record.
@@ -5350,7 +5648,15 @@ class HistoryRecordMigrated(TypedDict):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     tasks: NotRequired[list[EndedTask]]
     """
     The tasks that this change has ended or cancelled; absent if there are none.
@@ -5404,6 +5710,10 @@ class HistoryRecordRejected(TypedDict):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    error_code: NotRequired[str | None]
+    """
+    In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    """
     event: NotRequired[str | None]
     """
     The proposed event. For a timer, `(timeout)` or `(after NAME)`.
@@ -5421,7 +5731,15 @@ class HistoryRecordRejected(TypedDict):
     """
     The instance's revision after the recorded change or rejection.
     """
+    sent: NotRequired[list[SentMessage]]
+    """
+    The messages that this change has sent; absent if there are none.
+    """
     signed: NotRequired[Proof | None]
+    spawned: NotRequired[list[SpawnedWork]]
+    """
+    The tasks and children that this change has spawned; absent if there are none.
+    """
     state: str
     """
     The instance's state when the proposal was rejected.
@@ -5458,12 +5776,15 @@ HistoryRecordTimedOut = TypedDict(
         "data": NotRequired[dict[str, Any]],
         "deferred_ms": NotRequired[int | None],
         "deferred_sequence": NotRequired[int | None],
+        "error_code": NotRequired[str | None],
         "from": str,
         "index": int,
         "outcome": Literal["timed_out"],
         "request_id": NotRequired[str | None],
         "revision": int,
+        "sent": NotRequired[list[SentMessage]],
         "signed": NotRequired[Proof | None],
+        "spawned": NotRequired[list[SpawnedWork]],
         "tasks": NotRequired[list[EndedTask]],
         "term": int,
         "time_ms": int,
@@ -5668,8 +5989,8 @@ class InstanceSummary(TypedDict, Generic[StateT, ContextT]):
     """
     since_ms: NotRequired[int]
     """
-    The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
-    if unknown.
+    The time at which the instance entered its leaf or parallel state, in milliseconds since the
+    Unix epoch, or 0 if unknown. If the list is for a state in a region, it is that region's time.
     """
     state: StateT
     """
@@ -5733,6 +6054,10 @@ class Invocation(TypedDict):
     running: int
     """
     How many items have started and not ended.
+    """
+    spawned: NotRequired[bool]
+    """
+    Whether it was spawned, so that it belongs to the instance instead of a state.
     """
     state: str
     """
@@ -5857,6 +6182,11 @@ class LeasedTask(TypedDict):
     The milliseconds from this response until the attempt times out. Then stop the handler, and
     report within `lease_ms`.
     """
+    traceparent: NotRequired[str | None]
+    """
+    The W3C `traceparent` of the request that caused the task, if that request was sampled. Use it
+    as the parent of the handler's spans.
+    """
     version: int
     """
     The version that started the task's run, and to which its input belongs. A migration of the
@@ -5914,6 +6244,11 @@ class LineResponseRejected(TypedDict):
     detail: str
     """
     The human-readable reason for the rejection, with the relevant values.
+    """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
     """
     index: NotRequired[int | None]
     """
@@ -5993,6 +6328,11 @@ class LineResultRejected(TypedDict):
     detail: str
     """
     The human-readable reason for the rejection, with the relevant values.
+    """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
     """
     index: NotRequired[int | None]
     """
@@ -6278,6 +6618,11 @@ class OutcomeRejected(TypedDict):
     """
     The human-readable reason for the rejection, with the relevant values.
     """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
+    """
     index: NotRequired[int | None]
     """
     The log index of the command.
@@ -6534,6 +6879,11 @@ class ProposalResponseRejected(TypedDict):
     """
     The human-readable reason for the rejection, with the relevant values.
     """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
+    """
     explain: NotRequired[list[ExplainStep] | None]
     """
     A trace of the proposal through the cluster (accepted, appended, committed and so on); only
@@ -6591,6 +6941,11 @@ class Rejected(TypedDict):
     """
     The human-readable reason for the rejection, with the relevant values.
     """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
+    """
     index: NotRequired[int | None]
     """
     The log index of the command.
@@ -6636,6 +6991,11 @@ class Rejection(TypedDict):
     detail: str
     """
     The human-readable reason for the rejection, with the relevant values.
+    """
+    error_code: NotRequired[str | None]
+    """
+    If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    message, which is meant for the end user.
     """
     index: NotRequired[int | None]
     """
@@ -7515,18 +7875,28 @@ class Instance(TypedDict, Generic[StateT, ContextT]):
     The machine name.
     """
     parent: NotRequired[Parent | None]
+    regions: NotRequired[list[Region]]
+    """
+    In a parallel state, its regions, sorted by name; otherwise absent.
+    """
     revision: int
     """
     The instance's revision. It starts at 1, and each transition increases it by 1.
     """
     since_ms: NotRequired[int]
     """
-    The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
-    if unknown.
+    The time at which the instance entered its leaf or parallel state, in milliseconds since the
+    Unix epoch, or 0 if unknown.
+    """
+    spawned_count: NotRequired[int | None]
+    """
+    How many spawned tasks and children have not ended; absent if there are none. `invocations`
+    has only the first 100 of them.
     """
     state: StateT
     """
-    The instance's current state: the dotted path of a state without children.
+    The instance's current state: the dotted path of a state without children. In a parallel state,
+    it has one such path for each region, with commas between them.
     """
     streams: NotRequired[dict[str, StreamExtent]]
     """

@@ -5,6 +5,7 @@
 // task, so a busy worker needs one round trip for each task.
 
 import type { Writes } from "../sharing/writes.js";
+import { activeContext, inTrace } from "../transport/trace.js";
 import type { Transport } from "../transport/transport.js";
 import {
   afterMicrotasks,
@@ -51,6 +52,8 @@ export class Dispatcher {
   #isStartingHandlers = false;
 
   #run: Promise<void> | undefined;
+  /** The OpenTelemetry context of `run`. The active one may have leaked from another handler. */
+  #context: unknown;
   readonly #stopping = new AbortController();
   /** Ends all requests. */
   readonly #ended = new AbortController();
@@ -98,6 +101,7 @@ export class Dispatcher {
     if (this.#run) throw new TypeError("a worker runs only once");
     if (this.#machines.size === 0) throw new TypeError("add a handler with `task` before `run`");
     const unlisten = onAbort(signal, () => this.#stopping.abort());
+    this.#context = activeContext();
     this.#run = this.#work().finally(unlisten);
     return this.#run;
   }
@@ -233,7 +237,8 @@ export class Dispatcher {
     let report: Report;
     try {
       const handler = machine.handlers.get(task.name) as Handler;
-      report = completion(execution, await handler(task));
+      const output = await inTrace(this.#context, task.traceparent, () => handler(task));
+      report = completion(execution, output);
     } catch (error) {
       report = this.#reportOfError(execution, error);
     }

@@ -73,6 +73,7 @@ class HandlerTask implements Task {
   readonly maxAttempts: number;
   readonly lease: string;
   readonly lastProgress: unknown;
+  readonly traceparent: string | undefined;
   readonly progress: (value: unknown) => void;
   readonly append: Task["append"];
   readonly #execution: Execution;
@@ -95,6 +96,7 @@ class HandlerTask implements Task {
     this.maxAttempts = leased.max_attempts;
     this.lease = leased.lease;
     this.lastProgress = leased.progress;
+    this.traceparent = leased.traceparent ?? undefined;
     this.#execution = execution;
     // These are not methods, so that a handler can destructure its task.
     this.progress = (value) => {

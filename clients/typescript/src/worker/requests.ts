@@ -1,7 +1,7 @@
 // The requests of a worker. Unlike those of a client, they wait out an outage of any length.
 
 import { isTransient, QuorateError } from "../errors.js";
-import { NEVER, type Transport } from "../transport/transport.js";
+import { Call, NEVER, type Transport } from "../transport/transport.js";
 import type { Accepted } from "../types.js";
 import { newKey, sleep } from "../util.js";
 
@@ -55,7 +55,9 @@ export class Requests {
     const isRead = operation === "cancellations" || operation === "ready";
     for (;;) {
       const key = isRead ? undefined : request.key;
-      const call = this.#transport.begin({ signal, key }, waitMs);
+      // The request serves all tasks, so it stays out of the trace of a handler that prompts it.
+      const caller = { ...this.#transport.caller({ signal, key }), trace: undefined };
+      const call = new Call(caller, waitMs);
       call.since = request.since;
       try {
         return await this.#transport.json<R>(call, {

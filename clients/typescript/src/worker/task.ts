@@ -26,6 +26,11 @@ export interface Task<Input = JsonObject, Streams extends StreamTypes = StreamTy
   /** The last progress of an earlier attempt, from which this one can continue. */
   readonly lastProgress: unknown;
   /**
+   * The W3C trace context of the request that caused the task, if that was sampled. With
+   * OpenTelemetry, the handler's spans already have it as their parent.
+   */
+  readonly traceparent?: string | undefined;
+  /**
    * Whether the handler should give up: the instance has left the state, the lease is lost, the
    * attempt has timed out, or the worker's stop timeout has passed.
    */

@@ -84,6 +84,10 @@ pub(crate) fn export(fields: &[Member], report: &mut Report) -> (Table, Table) {
             let message = format!("XState does not validate the field {}", quoted(key));
             report.warning(*key_span, &place, message, None);
         }
+        if get_bool(members, "internal") == Some(true) {
+            let message = format!("XState does not treat the field {} as internal", quoted(key));
+            report.warning(*key_span, &place, message, None);
+        }
     }
     (values, declared)
 }

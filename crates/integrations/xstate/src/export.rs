@@ -1,6 +1,6 @@
 //! From a valid definition to an XState config.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_definition::Span;
 use quorate_definition::internal::{
@@ -55,10 +55,12 @@ const TRANSITION_KEYS: [&str; 12] = [
 /// name, because an invocation has no `meta` in XState.
 const SAVED_INVOCATION_KEYS: [&str; 2] = ["undo", "accumulate"];
 /// Saved keys that change what an instance does, and how XState differs.
-const DIFFERENCES: [(&str, &str); 10] = [
+const DIFFERENCES: [(&str, &str); 12] = [
     ("streams", "XState has no streams"),
     ("append", "XState does not append this item"),
     ("send", "XState does not send this message"),
+    ("spawn", "XState does not start this work"),
+    ("error", "XState drops the event without this error"),
     ("tasks", "XState does not retry, limit or time out an actor, and does not validate its data"),
     ("undo", "XState does not undo this task"),
     ("compensate", "XState undoes nothing here, and never takes the `onDone` of this state"),
@@ -87,6 +89,7 @@ pub(crate) fn config(root: &Item, report: &mut Report) -> Option<Item> {
         delays: Table::new(root.span),
         schedules: BTreeMap::new(),
         copies: BTreeMap::new(),
+        actor_ids: BTreeSet::new(),
         repeated_bytes: 0,
         report,
     };
@@ -103,6 +106,8 @@ struct Exporter<'a, 'r> {
     schedules: BTreeMap<String, String>,
     /// The transitions that ancestors have declared with `from`, by state and event.
     copies: BTreeMap<usize, BTreeMap<&'a str, Vec<Item>>>,
+    /// The names of invocations that have become ids, which XState shares among all states.
+    actor_ids: BTreeSet<String>,
     /// The size of the copies and of the targets. The conversion stops when they alone exceed the
     /// size of a config.
     repeated_bytes: usize,
@@ -117,7 +122,7 @@ impl<'a> Exporter<'a, '_> {
         let place = node.place.as_str();
         let span = node.item.span;
         let mut out = Table::new(span);
-        if tree.is_final(index) {
+        if tree.is_final(index) || tree.is_parallel(index) {
             out.copy(members, &["type"]);
         }
         out.copy(members, &["initial", "description", "tags"]);
@@ -154,6 +159,10 @@ impl<'a> Exporter<'a, '_> {
         for child in &node.children {
             states.put(&tree.nodes[*child].name, self.state(*child, Table::new(span)).item());
         }
+        if tree.is_parallel(index) {
+            // XState orders regions as they are written, and Quorate by name.
+            states.members.sort_by(|a, b| a.key.cmp(&b.key));
+        }
         out.nest("states", states);
         if index == ROOT {
             saved.nest("delays", std::mem::replace(&mut self.delays, Table::new(span)));
@@ -162,7 +171,7 @@ impl<'a> Exporter<'a, '_> {
         out
     }
 
-    /// Converts the assignments of `entry` or `exit`, and saves its `append` and `send`.
+    /// Converts the assignments of `entry` or `exit`, and saves its `append`, `send` and `spawn`.
     fn state_actions(
         &mut self,
         members: &[Member],
@@ -194,8 +203,13 @@ impl<'a> Exporter<'a, '_> {
         let place = join(&self.tree.nodes[index].place, "invoke");
         let task = get_str(members, "task").unwrap_or_default();
         let mut out = Table::new(invoke.span).with("src", text(task, invoke.span));
-        if let Some(name) = get(members, "name") {
-            out.put("id", name.clone());
+        if let Some(name) = get_str(members, "name") {
+            // If two running actors had one id, the result of either would complete both.
+            let id = match self.actor_ids.insert(name.to_owned()) {
+                true => name.to_owned(),
+                false => format!("{name}@{}", self.tree.nodes[index].path),
+            };
+            out.set("id", Value::String(id));
         }
         if let Some(input) = get(members, "input") {
             out.put("input", cel(input));
@@ -437,8 +451,8 @@ impl<'a> Exporter<'a, '_> {
         }
         let top =
             target.and_then(|target| tree.ancestors(target).filter(|state| *state != ROOT).last());
-        let shows_reentry =
-            |state| tree.declares(state, &["entry", "exit", "after", "timeout", "invoke"]);
+        let keys = ["entry", "exit", "after", "timeout", "invoke"];
+        let shows_reentry = |state| tree.is_parallel(state) || tree.declares(state, &keys);
         if imported && !written && top.is_some_and(|top| tree.subtree(top).any(shows_reentry)) {
             let message = "XState leaves the target and enters it again if it is already active";
             let hint = Some("add `reenter` to do the same in Quorate".to_owned());

@@ -12,6 +12,7 @@ use quorate_definition::internal::{
 use quorate_definition::{MAX_SOURCE_BYTES, Span, check_event, check_name, quoted};
 
 use crate::invoke::{actor_name, constant_input, unique_name};
+use crate::regions::{check_order, state_in_argument, state_test, wrap_parallel_root};
 use crate::table::{
     FUNCTION_MARKER, Table, as_list, as_object, as_str, get, get_bool, get_object, get_str,
     is_blank, text,
@@ -41,8 +42,8 @@ const STATE_KEYS: [&str; 16] = [
 /// The keys of a state's `meta.quorate` that cannot be copied to the state as they are.
 const SPECIAL_SAVED_KEYS: [&str; 9] =
     ["context", "delays", "after", "timeout", "on", "machines", "entry", "exit", "invocations"];
-const TRANSITION_KEYS: [&str; 8] =
-    ["target", "guard", "cond", "actions", "reenter", "internal", "description", "meta"];
+const TRANSITION_KEYS: [&str; 9] =
+    ["target", "guard", "cond", "in", "actions", "reenter", "internal", "description", "meta"];
 /// Options of XState 4 that select the behavior of XState 5.
 const V4_OPTIONS: [&str; 2] = ["predictableActionArguments", "preserveActionOrder"];
 /// Declarations of types, which have no effect in XState.
@@ -56,6 +57,7 @@ pub(crate) fn definition(
     report: &mut Report,
 ) -> Option<Item> {
     let had_timer_lists = key_timers_by_delay(&mut root);
+    let was_parallel = wrap_parallel_root(&mut root);
     let root = &root;
     let members = object(root, "", report)?;
     if let (Some(found), Some(_)) = (find(members, "transitions"), find(members, "order")) {
@@ -70,7 +72,10 @@ pub(crate) fn definition(
         report.error(found.key_span, "format", "this is already a Quorate definition", hint);
         return None;
     }
-    let tree = Tree::new(root, report)?;
+    let mut tree = Tree::new(root, report)?;
+    if was_parallel {
+        tree.expose_regions();
+    }
     let saved = saved(members);
     let (fields, field_names) =
         context::import(get_object(members, "context"), get_object(saved, "context"), report);
@@ -223,10 +228,15 @@ impl Importer<'_, '_> {
             match as_str(&kind.item) {
                 Some("atomic" | "compound") => {}
                 Some("final") if index != ROOT => out.put("type", kind.item.clone()),
+                Some("parallel") if index != ROOT => {
+                    check_order(tree, index, self.report);
+                    out.put("type", kind.item.clone());
+                }
                 _ => self.unsupported(kind, place, &mut todo),
             }
         }
-        if let Some(initial) = find(members, "initial") {
+        // XState ignores the `initial` of a parallel state.
+        if let Some(initial) = find(members, "initial").filter(|_| !tree.is_parallel(index)) {
             let long = as_object(&initial.item).filter(|members| members.len() == 1);
             let key = long.map_or(as_str(&initial.item), |members| get_str(members, "target"));
             match key.and_then(|key| node.by_key.get(key)) {
@@ -292,10 +302,6 @@ impl Importer<'_, '_> {
     /// Reports a member that has no equivalent, and keeps it under `TODO`.
     fn unsupported(&mut self, member: &Member, place: &str, todo: &mut Table) {
         let (message, hint) = match (member.key.as_str(), as_str(&member.item)) {
-            ("type", Some("parallel")) => (
-                "parallel states are not supported".to_owned(),
-                "make each region a machine, or a field of the context",
-            ),
             ("type", Some("history")) | ("history", _) => (
                 "history states are not supported".to_owned(),
                 "store the previous state in the context, and return to it with guards",
@@ -476,7 +482,9 @@ impl Importer<'_, '_> {
         let is_machine = machines.unwrap_or_default().iter().any(|it| as_str(it) == Some(name));
         out.put(if is_machine { "machine" } else { "task" }, text(&task, item.span));
         // The ids that XState and its editor generate are not valid names, and mean nothing.
-        let id = get_str(members, "id").filter(|id| check_name(id).is_ok());
+        // `export` appends `@` and the state to a name that several states use.
+        let id = get_str(members, "id").and_then(|id| id.split('@').next());
+        let id = id.filter(|id| check_name(id).is_ok());
         let name = unique_name(id.unwrap_or(&task), names);
         if name != task {
             out.put("name", text(&name, item.span));
@@ -669,15 +677,20 @@ impl Importer<'_, '_> {
             self.repeated_bytes += spelled.len();
             out.put("target", text(&spelled, written.span));
         }
-        if let Some(guard) = find(members, "guard").or(find(members, "cond")) {
-            let expression = cel(&guard.item).filter(|expr| as_str(expr).is_some()).cloned();
-            let expression = expression.unwrap_or_else(|| {
-                let hint = "replace its `TODO` by an expression";
-                let code = self.code("guard", &guard.item, &join(place, &guard.key), hint);
-                text(&format!("TODO: {code}"), guard.item.span)
-            });
-            out.put("guard", expression);
+        let guard = find(members, "guard").or(find(members, "cond"));
+        let mut guard = guard.map(|guard| self.guard(&guard.item, &join(place, &guard.key)));
+        if let Some(value) = get(members, "in") {
+            // XState 4 looks up a state value in the grandparent of the source.
+            let scope = self.tree.ancestors(source).nth(2).unwrap_or(ROOT);
+            let test = self.state_test(scope, value, &join(place, "in"));
+            let both = match guard.as_ref().and_then(as_str) {
+                Some(mark) if mark.starts_with("TODO:") => format!("{mark} && {test}"),
+                Some(condition) => format!("{test} && ({condition})"),
+                None => test,
+            };
+            guard = Some(text(&both, value.span));
         }
+        out.list("guard", guard.into_iter().collect());
         if let Some(actions) = find(members, "actions") {
             out.list("assign", self.actions(actions, place));
         }
@@ -720,6 +733,31 @@ impl Importer<'_, '_> {
         self.meta(members, place, special, &mut out);
         out.nest("TODO", todo);
         out
+    }
+
+    fn guard(&mut self, guard: &Item, place: &str) -> Item {
+        if let Some(value) = state_in_argument(guard) {
+            return text(&self.state_test(ROOT, value, place), guard.span);
+        }
+        cel(guard).filter(|expr| as_str(expr).is_some()).cloned().unwrap_or_else(|| {
+            let code = self.code("guard", guard, place, "replace its `TODO` by an expression");
+            text(&format!("TODO: {code}"), guard.span)
+        })
+    }
+
+    /// Converts the value of `in` or `stateIn` to an expression.
+    fn state_test(&mut self, scope: usize, value: &Item, place: &str) -> String {
+        if self.repeated_bytes > MAX_SOURCE_BYTES {
+            return String::new();
+        }
+        let test = state_test(self.tree, scope, value).unwrap_or_else(|| {
+            let message = format!("unknown state {}", quoted(&describe(value)));
+            let hint = "replace its `TODO` by an expression, such as `stateIn('Parent.Child')`";
+            self.report.todo(value.span, place, message, Some(hint.to_owned()));
+            format!("TODO: in {}", describe(value))
+        });
+        self.repeated_bytes += test.len();
+        test
     }
 
     /// Returns whether a transition needs `reenter`. Warns if that is a guess, or if no definition
@@ -791,7 +829,10 @@ impl Importer<'_, '_> {
                     "name a sibling, a `.child` or an `#id`",
                 ),
             },
-            _ => ("several targets need parallel states".to_owned(), "name one state"),
+            _ => (
+                "a transition cannot have several targets".to_owned(),
+                "let each region handle the event, or give it an `always` with a `stateIn` guard",
+            ),
         };
         self.report.error(written.span, place, message, Some(hint.to_owned()));
         None
@@ -809,7 +850,7 @@ impl Importer<'_, '_> {
                     table.members.extend(fields.iter().map(renamed));
                 }
                 None => {
-                    let hint = "replace its `TODO` by assignments, or invoke a task for an effect";
+                    let hint = "replace its `TODO` by assignments, or by a `spawn` for an effect";
                     table.set("TODO", Value::String(self.code("action", item, &place, hint)));
                 }
             }
@@ -942,7 +983,7 @@ fn detect_version(tree: &Tree<'_>) -> Option<Version> {
     if has(root, &V4_OPTIONS)
         || has(root, &["schema", "tsTypes"])
         || tree.nodes.iter().any(|node| has_v4_keys(node.members))
-        || a_transition_has(&["cond", "internal"])
+        || a_transition_has(&["cond", "in", "internal"])
     {
         return Some(Version::V4);
     }

@@ -26,6 +26,7 @@ mod context;
 mod export;
 mod import;
 mod invoke;
+mod regions;
 mod table;
 mod tree;
 

@@ -92,6 +92,12 @@ impl<'a> Tree<'a> {
         Some(index)
     }
 
+    /// Lets targets name the children of the first state as if they were children of the machine.
+    pub(crate) fn expose_regions(&mut self) {
+        let regions = self.nodes[ROOT + 1].by_key.clone();
+        self.nodes[ROOT].by_key.extend(regions);
+    }
+
     /// A state, its ancestors and the root.
     pub(crate) fn ancestors(&self, state: usize) -> impl Iterator<Item = usize> {
         std::iter::successors(Some(state), |state| self.nodes[*state].parent)
@@ -117,6 +123,10 @@ impl<'a> Tree<'a> {
 
     pub(crate) fn is_final(&self, state: usize) -> bool {
         get_str(self.nodes[state].members, "type") == Some("final")
+    }
+
+    pub(crate) fn is_parallel(&self, state: usize) -> bool {
+        get_str(self.nodes[state].members, "type") == Some("parallel")
     }
 
     /// Whether a state is final at the top level, so that no transition can start in it.
@@ -224,13 +234,15 @@ impl<'a> Tree<'a> {
     ) {
         let has_timer = |state| self.declares(state, &["after", "timeout"]);
         let is_done = |state| self.is_final(state) && !self.ends_the_instance(state);
+        // XState offers the events of one region to all others.
+        let scope = self.ancestors(state).find(|it| self.is_parallel(*it)).unwrap_or(state);
         let message = if self.ancestors(state).skip(1).any(has_timer) {
             "in XState, this `*` also swallows the timers of the enclosing states"
-        } else if self.subtree(state).any(|state| has_timer(state) || is_done(state)) {
+        } else if self.subtree(scope).any(|state| has_timer(state) || is_done(state)) {
             "in XState, this `*` also catches timers and done events that take no transition"
         } else if self
             .ancestors(state)
-            .chain(self.subtree(state))
+            .chain(self.subtree(scope))
             .any(|it| self.declares(it, &["invoke"]))
         {
             "in XState, this `*` can also catch the outcome of an `invoke`"

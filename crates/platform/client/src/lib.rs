@@ -32,7 +32,7 @@
 //! - `ring` (default): enables that cryptography provider of rustls. Turn it off if your
 //!   application has another.
 //! - `opentelemetry`: requests carry the trace context of the current `tracing` span, or else of
-//!   the current OpenTelemetry context.
+//!   the current OpenTelemetry context. Handlers run in the trace of their task.
 //!
 //! # Source layout
 //!
@@ -90,7 +90,7 @@ pub use client::Client;
 pub use config::ClientConfig;
 pub use endpoint::Endpoint;
 pub use error::{AttemptError, AttemptErrorKind, ClientError, ConfigError, ErrorKind};
-pub use machine::{AnyEvent, Machine, TaskType};
+pub use machine::{AnyEvent, Machine, TaskType, in_state};
 pub use operations::admin::backup::Download;
 pub use operations::admin::test_clock::{AdvanceError, TestClock};
 pub use operations::draft::random_id;

@@ -32,7 +32,8 @@ use serde_json::{Map, Value};
 /// # Ok(()) }
 /// ```
 pub trait Machine {
-    /// A state, as a JSON string with its dotted path.
+    /// A state, as a JSON string with its dotted path. The state of an instance in parallel regions
+    /// has several paths, with commas between them; test it with [`in_state`].
     type State: Serialize + DeserializeOwned + Send + 'static;
     /// An event with its data, as `{"event": NAME}` or `{"event": NAME, "data": {…}}`.
     type Event: Serialize;
@@ -43,6 +44,29 @@ pub trait Machine {
 
     /// The name of the machine.
     fn name(&self) -> &str;
+}
+
+/// Returns whether the state with the full path `path` is active in `state`, the state of an
+/// instance. Unlike `==`, this also matches parents, and the states in parallel regions.
+///
+/// `S` is a string or a [`Machine::State`].
+///
+/// # Examples
+///
+/// ```
+/// let state = String::from("On.Light.Dim,On.Link.Up");
+/// assert!(quorate_client::in_state(&state, "On.Link"));
+/// ```
+pub fn in_state<S: Serialize>(state: &S, path: impl Into<S>) -> bool {
+    let (Ok(Value::String(state)), Ok(Value::String(path))) =
+        (serde_json::to_value(state), serde_json::to_value(path.into()))
+    else {
+        return false;
+    };
+    path.split(',').all(|path| {
+        let mut rests = state.split(',').filter_map(|leaf| leaf.strip_prefix(path));
+        rests.any(|rest| rest.is_empty() || rest.starts_with('.'))
+    })
 }
 
 /// A task of a machine, with the types of its input and output; see

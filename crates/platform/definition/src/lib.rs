@@ -18,7 +18,7 @@
 //!     states.Open.on.close = "Closed"
 //! "#;
 //! let door = parse(source, Format::Toml).definition.ok_or("invalid definition")?;
-//! assert!(door.allowed(door.initial()).eq(["open"]));
+//! assert!(door.allowed(&door.configuration(door.initial())).eq(["open"]));
 //! # Ok::<(), &str>(())
 //! ```
 //!
@@ -49,20 +49,21 @@ pub use check::schema::JSON_SCHEMA;
 pub use expr::{field, object};
 pub use foundation::hash::Hash;
 pub use foundation::limits::{
-    MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_RUNNING_TIMERS, MAX_STATE_DEPTH, MAX_STATES, MAX_TAGS,
-    MAX_TIMEOUT_MS, MAX_TRANSITIONS, MAX_WILDCARDS,
+    MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_REGIONS, MAX_RUNNING_TIMERS, MAX_STATE_DEPTH,
+    MAX_STATES, MAX_TAGS, MAX_TIMEOUT_MS, MAX_TRANSITIONS, MAX_WILDCARDS,
 };
 pub use foundation::meter;
 pub use foundation::names::{
-    MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PATH_BYTES, NameError, check_event, check_id, check_name,
-    check_path, is_built_in_event, is_wildcard, is_within_path,
+    LEAF_SEPARATOR, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PATH_BYTES, NameError, check_event, check_id,
+    check_name, check_path, is_built_in_event, is_wildcard, is_within_path,
 };
 pub use foundation::quote::quoted;
 pub use foundation::suggest::did_you_mean;
 pub use model::chart::{
-    Actions, Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerId,
-    TimerKind, Transition,
+    Actions, Assignments, GuardError, Handler, Repeat, Schedule, Setting, State, StateId, Timer,
+    TimerId, TimerKind, Transition,
 };
+pub use model::configuration::Configuration;
 pub use model::cron::{Cron, CronError, MAX_CRON_BYTES};
 pub use model::definition::{Definition, Migration};
 pub use model::paths::ancestor_paths;

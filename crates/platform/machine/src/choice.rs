@@ -95,6 +95,8 @@ pub enum RunChoice {
     SkipItems,
     /// Asks the child instance with this item index to stop.
     CancelChild(u32),
+    /// Cancels a spawned run, because its instance was deleted.
+    CancelSpawned,
     /// Resumes an operator's retry of the item with this index, after the retry had to wait.
     RetryItem(u32),
     /// Applies the queued outcome of the child instance with this item index.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::blocked::{BlockHandle, Blocked, Status};
 use crate::choice::{Choice, RunChoice};
 use crate::instance::Apply;
-use crate::invocation::{RepairAction, drop_logged_runs};
+use crate::invocation::{RepairAction, cancel_spawned, drop_logged_runs};
 use crate::job::{Channel, Job};
 use crate::messaging::{deliver_message, return_message};
 use crate::transition::{
@@ -59,6 +59,7 @@ fn attempt_job(
         Job::DropDeferred(address) => drop_deferred(apply, &address),
         Job::DropUndoLog(key) => drop_logged_runs(apply, key),
         Job::ServeQueue(limit) => serve_queue(apply, machine, limit),
+        Job::CancelSpawned(first) => cancel_spawned(apply, machine, first),
         Job::Drain(channel) => drain_channel(apply, machine, channel),
         Job::EraseIncidents { id, last } => erase_incidents(apply, machine, id, last),
     }

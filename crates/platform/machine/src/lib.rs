@@ -134,10 +134,10 @@ pub use quorate_definition::field::{Field, FieldError, FieldErrorKind};
 pub use quorate_definition::meter::Meter;
 pub use quorate_definition::task::Task as TaskDefinition;
 pub use quorate_definition::{
-    BUILT_IN, Checked, Definition, Diagnostic, Format, Hash, JSON_SCHEMA, MAX_ID_BYTES,
-    MAX_NAME_BYTES, MAX_SOURCE_BYTES, NameError, Severity, Span, StateId, check_event, check_id,
-    check_name, check_path, diagram, did_you_mean, is_built_in_event, is_wildcard, is_within_path,
-    link, parse, parse_bytes,
+    BUILT_IN, Checked, Configuration, Definition, Diagnostic, Format, Hash, JSON_SCHEMA,
+    LEAF_SEPARATOR, MAX_ID_BYTES, MAX_NAME_BYTES, MAX_SOURCE_BYTES, NameError, Severity, Span,
+    StateId, check_event, check_id, check_name, check_path, diagram, did_you_mean,
+    is_built_in_event, is_wildcard, is_within_path, link, parse, parse_bytes,
 };
 pub use quorate_store::Tuning;
 pub use repair::RepairCommand;

@@ -9,11 +9,11 @@ use quorate_definition::message::{RejectedMessage, SEND_REJECTED_EVENT};
 
 use crate::blocked::{BlockHandle, Subject};
 use crate::catalog::Machine;
-use crate::chart::{Cause, Outgoing, Trigger};
+use crate::chart::{Cause, Decision, Outgoing, Payload, Trigger, fire_event};
 use crate::choice::Choice;
 use crate::error::{Failure, Reason};
 use crate::instance::{Apply, Demand, ProposeCommand};
-use crate::invocation::{check_children_created, decide_transition, is_unhandled};
+use crate::invocation::{Decided, check_children_created, is_unhandled};
 use crate::job::{Job, Message, Sender};
 use crate::transition::{
     Source, check_caught_up, load_current, load_current_at, not_found, propose_or_create,
@@ -31,6 +31,7 @@ pub(crate) fn deliver_message(
     let entry = apply.anonymous_entry().with_actor(message.actor());
     let result = apply
         .with_entry(&entry)
+        .with_trace(message.trace)
         .in_machine(&message.event.machine, |apply| propose_message(apply, &message));
     match result {
         Ok(()) => apply.blocked_mut().unblock(&message.owner().machine, block),
@@ -89,7 +90,7 @@ pub(crate) fn return_message(
     block: Option<BlockHandle>,
 ) {
     let owner = message.owner();
-    let handled = tell_sender(apply, &message, &rejection);
+    let handled = tell_sender(&mut apply.with_trace(message.trace), &message, &rejection);
     let is_erased = apply.db.catalog.get(&owner.machine).is_none()
         || apply.db.events.was_purged(&apply.db.storage, owner);
     if handled == Ok(true) || is_erased {
@@ -124,26 +125,23 @@ fn tell_sender(
     let Some(key) = definition.event(SEND_REJECTED_EVENT) else { return Ok(false) };
     let Outgoing { machine, id, event, .. } = &message.event;
     let event = RejectedMessage { machine, id, event, code: rejection.code().as_str() }.to_event();
-    let transitions = definition.transitions(sender.record.state, SEND_REJECTED_EVENT);
-    match decide_transition(apply, &sender, Cause::SendRejected, transitions, &event) {
-        Ok(decided) => {
-            apply.db.admit(Demand::Step(&sender, decided.change.to))?;
+    let data = event.to_json();
+    // An instance that has ended takes no events, but an unconditional `ignore` still applies.
+    if sender.is_final() {
+        return Ok(definition.root().handler(key) == Some(&Handler::Ignore));
+    }
+    apply.meter.start_instance();
+    let eval = apply.db.eval_context(&sender, apply.entry, None, apply.meter);
+    match fire_event(&definition, &eval, SEND_REJECTED_EVENT, &Payload::new(Some(&data))) {
+        Ok(Decision::Transition { change, .. }) => {
+            sender.check_not_timed_out(Some(&change))?;
+            apply.db.admit(Demand::Step(&sender, change.to.state()))?;
+            let decided = Decided { cause: Cause::SendRejected, change, data, task: None };
             write_decided(apply, &mut sender, decided);
             Ok(true)
         }
-        // No transition matched, but an `ignore` also counts as handling `send.rejected`.
-        Err(reason) if is_unhandled(&reason) => {
-            // In a final state no guards are evaluated, so only an unconditional `ignore`
-            // counts.
-            let ignores = |handler: &Handler| {
-                *handler == Handler::Ignore || (handler.ignores_rest() && !sender.is_final())
-            };
-            let states =
-                definition.ancestors(sender.record.state).map(|state| definition.node(state));
-            Ok(states
-                .chain([definition.root()])
-                .any(|state| state.handler(key).is_some_and(ignores)))
-        }
+        Ok(_) => Ok(true),
+        Err(reason) if is_unhandled(&reason) => Ok(false),
         Err(reason) => Err(reason),
     }
 }

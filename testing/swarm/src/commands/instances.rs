@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{CLIENT_IDS, Draft, Kind, Subject};
 use crate::checked::encode;
-use crate::definitions::chart::{EVENTS, FINISH, lineage};
+use crate::definitions::chart::{EVENTS, FINISH, is_within, lineage};
 use crate::definitions::data::{self, CONDITIONS, Context, MAX_TRIES};
 use crate::definitions::generate::{DONE, FAILED};
 use crate::definitions::{MACHINES, ROLE};
@@ -138,8 +138,10 @@ impl Draft<'_> {
         if let Some(instance) = self.subject.instance.as_ref().filter(|_| self.rng.chance(850)) {
             let definition = self.view.definition(&instance.machine, Some(instance.version));
             let definition = definition.expect("it is in use");
-            let leaf = definition.state(&instance.state).expect("the state exists");
-            events.retain(|event| definition.matching(leaf, event).next().is_some());
+            let leaves = definition.parse_states(&instance.state).expect("the states exist");
+            events.retain(|event| {
+                leaves.iter().any(|it| definition.matching(*it, event).next().is_some())
+            });
         }
         let event = self.rng.pick(&events).copied().unwrap_or(any);
         let reserved = self.odd(30, |it| it.one_of(&["(compensated)", "send.rejected", ""]));
@@ -150,7 +152,9 @@ impl Draft<'_> {
     pub(super) fn state(&mut self) -> String {
         let instance = self.subject.instance.as_ref();
         if let Some(instance) = instance.filter(|_| self.rng.chance(300)) {
-            return self.one_of(&lineage(&instance.state).collect::<Vec<_>>()).to_owned();
+            return self
+                .one_of(&instance.state.split(',').flat_map(lineage).collect::<Vec<_>>())
+                .to_owned();
         }
         let version = instance.map(|it| it.version).filter(|_| self.rng.chance(700));
         let definition = self.view.definition(self.subject.machine, version).ok();
@@ -161,8 +165,19 @@ impl Draft<'_> {
         }
     }
 
+    /// Like [`state`](Self::state), or a list with a second state, which is often in the same parallel state.
+    fn states(&mut self) -> String {
+        let first = self.state();
+        if !self.setup.has(Feature::Regions) || self.rng.chance(600) {
+            return first;
+        }
+        let top = lineage(&first).last().unwrap_or_default();
+        let second = (0..4).map(|_| self.state()).find(|it| is_within(it, top));
+        second.map_or_else(|| first.clone(), |second| format!("{first},{second}"))
+    }
+
     pub(super) fn force(&mut self) -> Trigger {
-        Trigger::Force { state: self.state(), skip_undo: self.skip_undo() }
+        Trigger::Force { state: self.states(), skip_undo: self.skip_undo() }
     }
 
     pub(super) fn skip_undo(&mut self) -> bool {
@@ -199,7 +214,7 @@ impl Draft<'_> {
             expect: Expect {
                 revision: self
                     .maybe(self.precondition_per_mille(), |it| revision + it.rng.below(2)),
-                state: self.maybe(50, Self::state),
+                state: self.maybe(50, Self::states),
                 etag: self.etag(),
             },
             roles: self.roles(),
@@ -215,7 +230,7 @@ impl Draft<'_> {
     pub(super) fn import_instance(&mut self) -> Command {
         let entered_ms = self.maybe(500, Self::imported_time_ms);
         let import = Import {
-            state: self.state(),
+            state: self.states(),
             created_ms: None,
             entered_ms,
             allow_overdue: self.rng.chance(500),

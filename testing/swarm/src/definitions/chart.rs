@@ -33,6 +33,9 @@ pub(crate) const UNDO_TASKS: [&str; 2] = ["refund", "recall"];
 pub(crate) const TASKS: [&str; 4] =
     [INVOKED_TASKS[0], INVOKED_TASKS[1], UNDO_TASKS[0], UNDO_TASKS[1]];
 
+/// The most regions of a parallel state.
+pub(crate) const MAX_REGIONS: usize = 3;
+
 /// One version of a machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Chart {
@@ -57,8 +60,9 @@ pub(crate) struct Chart {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct State {
-    /// `None` for a leaf.
+    /// `None` for a leaf, and for a parallel state.
     pub(crate) initial: Option<String>,
+    pub(crate) is_parallel: bool,
     pub(crate) is_final: bool,
     pub(crate) entry: Actions,
     pub(crate) exit: Actions,
@@ -69,6 +73,8 @@ pub(crate) struct State {
     pub(crate) timers: Vec<Timer>,
     pub(crate) limit: Option<Limit>,
     pub(crate) invoke: Vec<Invoke>,
+    /// At the top level, the work that actions spawn. Its handlers are top-level transitions.
+    pub(crate) spawns: Vec<Invoke>,
     pub(crate) result: Option<FinalResult>,
     pub(crate) commit: bool,
     pub(crate) compensate: Option<Compensate>,
@@ -152,14 +158,20 @@ pub(crate) struct Actions {
     /// The number of items.
     pub(crate) append: u64,
     pub(crate) send: Vec<SendAction>,
+    /// Copies of some [`State::spawns`], each with its position there.
+    pub(crate) spawn: Vec<(usize, Invoke)>,
 }
 
 impl Actions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.assign.is_empty() && self.effects_table().is_null()
+    }
+
     fn assignment_tables(&self) -> Vec<Value> {
         self.assign.iter().map(|it| it.to_json()).collect()
     }
 
-    /// A table with `append` and `send`, or null if there are neither.
+    /// A table with `append`, `send` and `spawn`, or null if there are none.
     fn effects_table(&self) -> Value {
         let mut json = Value::Null;
         if self.append > 0 {
@@ -167,6 +179,9 @@ impl Actions {
         }
         if !self.send.is_empty() {
             json["send"] = self.send.iter().map(|it| it.to_json()).collect();
+        }
+        if !self.spawn.is_empty() {
+            json["spawn"] = self.spawn.iter().map(|(_, it)| it.to_json(ROOT)).collect();
         }
         json
     }
@@ -239,6 +254,14 @@ impl Invoked {
 }
 
 impl Invoke {
+    pub(crate) fn transitions(&self) -> impl Iterator<Item = &Transition> {
+        self.on_done.iter().chain(&self.on_error)
+    }
+
+    pub(crate) fn has_handlers(&self) -> bool {
+        self.transitions().next().is_some()
+    }
+
     pub(crate) fn undo_task(&self) -> Option<&'static str> {
         self.has_undo.then(|| UNDO_TASKS[usize::from(matches!(self.work, Invoked::Machine(_)))])
     }
@@ -338,8 +361,8 @@ impl TaskSettings {
 pub(crate) struct Migration {
     /// Whether `migrate.context` has the field `label`.
     pub(crate) declares_label: bool,
-    /// An old path and its new one.
-    pub(crate) rename: Option<(String, String)>,
+    /// Old paths, each with its new one.
+    pub(crate) states: Vec<(String, String)>,
     /// The new names of invocations, by their old ones.
     pub(crate) invocations: BTreeMap<&'static str, &'static str>,
     pub(crate) assign: Option<Assignment>,
@@ -361,7 +384,25 @@ pub(crate) fn is_within(path: &str, ancestor: &str) -> bool {
         || path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-fn last_name(path: &str) -> &str {
+/// Whether `path` is a descendant of `ancestor`.
+pub(crate) fn is_below(path: &str, ancestor: &str) -> bool {
+    path != ancestor && is_within(path, ancestor)
+}
+
+/// The innermost state that a transition neither exits nor enters.
+pub(crate) fn kept_state<'a>(source: &'a str, target: &str, reenter: bool) -> &'a str {
+    if !reenter && is_within(target, source) {
+        return source;
+    }
+    lineage(source).skip(1).find(|path| is_below(target, path)).unwrap_or(ROOT)
+}
+
+/// The last name of a drawn state. No two states of a chart have the same number.
+pub(crate) fn state_name(number: u64) -> String {
+    format!("S{number}")
+}
+
+pub(crate) fn last_name(path: &str) -> &str {
     path.rsplit_once('.').map_or(path, |(_, name)| name)
 }
 
@@ -380,7 +421,7 @@ impl Chart {
     }
 
     pub(crate) fn is_leaf(&self, path: &str) -> bool {
-        self.states[path].initial.is_none()
+        self.states[path].initial.is_none() && !self.states[path].is_parallel
     }
 
     /// Whether an instance in this state has ended.
@@ -388,8 +429,57 @@ impl Chart {
         self.states[path].is_final && parent(path) == ROOT
     }
 
+    /// Follows `initial` down to a leaf or a parallel state.
     pub(crate) fn initial_leaf<'a>(&'a self, path: &'a str) -> &'a str {
         self.states[path].initial.as_ref().map_or(path, |child| self.initial_leaf(child))
+    }
+
+    /// The parallel state that is or contains `path`.
+    pub(crate) fn parallel_of<'a>(&self, path: &'a str) -> Option<&'a str> {
+        lineage(path).find(|it| self.states[*it].is_parallel)
+    }
+
+    /// The region that is or contains `path`.
+    pub(crate) fn region_of<'a>(&self, path: &'a str) -> Option<&'a str> {
+        lineage(path).find(|it| self.states[parent(it)].is_parallel)
+    }
+
+    /// Whether `path` can be active together with `other`, but outside the region of that.
+    pub(crate) fn is_beside(&self, path: &str, other: &str) -> bool {
+        let regions = self.region_of(path).zip(self.region_of(other));
+        regions.is_some_and(|(own, other)| own != other && parent(own) == parent(other))
+    }
+
+    /// Whether `source` is in a region, and its `transition` exits that.
+    pub(crate) fn leaves_region(&self, source: &str, transition: &Transition) -> bool {
+        let kept = transition.target.as_ref().map(|it| kept_state(source, it, transition.reenter));
+        self.region_of(source).is_some() && kept.is_some_and(|it| self.region_of(it).is_none())
+    }
+
+    /// Whether `leaf` is a final state directly below its region.
+    pub(crate) fn completes_region(&self, leaf: &str) -> bool {
+        self.states[leaf].is_final && self.region_of(leaf) == Some(parent(leaf))
+    }
+
+    /// The leaves of an instance in which all `paths` are active, with initial states for the rest.
+    /// `None` if a path does not exist, or excludes another.
+    pub(crate) fn leaves<'a>(&'a self, paths: &[&'a str]) -> Option<Vec<&'a str>> {
+        paths.iter().all(|it| self.has_state(it)).then_some(())?;
+        let descend = |from: &'a str| {
+            let inner = paths.iter().filter(|it| is_within(it, from)).max_by_key(|it| it.len());
+            self.initial_leaf(inner.unwrap_or(&from))
+        };
+        let leaves = match self.parallel_of(descend(ROOT)) {
+            Some(parallel) => self.children(parallel).map(descend).collect(),
+            None => vec![descend(ROOT)],
+        };
+        paths.iter().all(|path| leaves.iter().any(|it| is_within(it, path))).then_some(leaves)
+    }
+
+    /// The states below `kept` that a transition to `target` enters.
+    pub(crate) fn entered<'a>(&'a self, kept: &str, target: &'a str) -> BTreeSet<&'a str> {
+        let leaves = self.leaves(&[target]).expect("the target exists");
+        leaves.into_iter().flat_map(lineage).filter(|it| is_below(it, kept)).collect()
     }
 
     /// The innermost state with a limit that `transition` enters, and that does not contain `source`.
@@ -442,13 +532,13 @@ impl Chart {
         self.states.values().flat_map(|state| &state.invoke)
     }
 
+    pub(crate) fn spawns(&self) -> &[Invoke] {
+        &self.states[ROOT].spawns
+    }
+
     pub(crate) fn names_with_undo(&self) -> Vec<&'static str> {
         let names = self.invocations().filter(|it| it.has_undo).map(|it| it.name);
         names.collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
-    pub(crate) fn has_invocation(&self, name: &str) -> bool {
-        self.invocations().any(|it| it.name == name)
     }
 
     /// All transitions, each with its source.
@@ -462,7 +552,7 @@ impl Chart {
             let of_events =
                 state.on.values().chain(cancel).filter_map(Handler::transitions).flatten();
             let of_timers = state.timers.iter().flat_map(|timer| &timer.transitions);
-            let of_runs = state.invoke.iter().flat_map(|it| it.on_done.iter().chain(&it.on_error));
+            let of_runs = state.invoke.iter().chain(&state.spawns).flat_map(Invoke::transitions);
             let all = of_events
                 .chain(of_timers)
                 .chain(of_runs)
@@ -475,7 +565,7 @@ impl Chart {
     /// The tasks that an invocation runs, or names as its `undo`.
     pub(crate) fn used_tasks(&self) -> impl Iterator<Item = (&&'static str, &TaskSettings)> {
         self.tasks.iter().filter(|(name, _)| {
-            self.invocations()
+            (self.invocations().chain(self.spawns()))
                 .any(|it| it.work == Invoked::Task(name) || it.undo_task() == Some(name))
         })
     }
@@ -513,7 +603,7 @@ impl Chart {
         if let Some(history) = self.history {
             json["history"] = json!(history);
         }
-        if let Some((old, new)) = &self.migration.rename {
+        for (old, new) in &self.migration.states {
             json["migrate"]["states"][old] = json!(new);
         }
         for (old, new) in &self.migration.invocations {
@@ -534,6 +624,8 @@ impl Chart {
         let mut json = Value::Object(Map::new());
         if state.is_final {
             json["type"] = json!("final");
+        } else if state.is_parallel {
+            json["type"] = json!("parallel");
         }
         if let Some(initial) = &state.initial {
             json["initial"] = json!(last_name(initial));
@@ -640,9 +732,14 @@ impl State {
     pub(crate) fn triggered_transitions(&mut self) -> impl Iterator<Item = &mut Transition> {
         let of_events = self.on.values_mut().flat_map(Handler::transitions_mut);
         let of_timers = self.timers.iter_mut().flat_map(|timer| &mut timer.transitions);
-        let of_runs =
-            self.invoke.iter_mut().flat_map(|it| it.on_done.iter_mut().chain(&mut it.on_error));
+        let runs = self.invoke.iter_mut().chain(&mut self.spawns);
+        let of_runs = runs.flat_map(|it| it.on_done.iter_mut().chain(&mut it.on_error));
         of_events.chain(of_timers).chain(of_runs)
+    }
+
+    pub(crate) fn for_each_transition(&mut self, mut visit: impl FnMut(&mut Transition)) {
+        self.triggered_transitions().for_each(&mut visit);
+        self.always.iter_mut().chain(&mut self.on_done).for_each(visit);
     }
 
     /// Its lists of transitions that have no caller whom a full state could reject.
@@ -653,15 +750,15 @@ impl State {
             Handler::TakeOrIgnore(_) | Handler::Ignore | Handler::Defer => None,
         });
         let of_timers = self.timers.iter_mut().map(|timer| &mut timer.transitions);
-        let of_runs = self.invoke.iter_mut().flat_map(|it| [&mut it.on_done, &mut it.on_error]);
+        let runs = self.invoke.iter_mut().chain(&mut self.spawns);
+        let of_runs = runs.flat_map(|it| [&mut it.on_done, &mut it.on_error]);
         of_timers.chain(of_runs).chain(of_rejections).chain([&mut self.on_done])
     }
 
     /// Visits the path of the initial child and those of all targets.
     pub(crate) fn for_each_reference(&mut self, mut visit: impl FnMut(&mut String)) {
-        self.triggered_transitions().flat_map(|it| &mut it.target).for_each(&mut visit);
-        let eventless = self.always.iter_mut().chain(&mut self.on_done);
-        eventless.flat_map(|it| &mut it.target).chain(&mut self.initial).for_each(visit);
+        self.for_each_transition(|it| it.target.iter_mut().for_each(&mut visit));
+        self.initial.iter_mut().for_each(visit);
     }
 }
 
@@ -737,9 +834,7 @@ impl Migration {
 
     /// Translates a path of the previous version.
     pub(crate) fn translate(&self, path: &str) -> String {
-        match &self.rename {
-            Some((old, new)) if is_within(path, old) => format!("{new}{}", &path[old.len()..]),
-            Some(_) | None => path.to_owned(),
-        }
+        let found = self.states.iter().find(|(old, _)| is_within(path, old));
+        found.map_or_else(|| path.to_owned(), |(old, new)| format!("{new}{}", &path[old.len()..]))
     }
 }

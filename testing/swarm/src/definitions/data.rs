@@ -7,7 +7,7 @@ use quorate_machine::RejectionCode;
 use serde_json::{Map, Value, json};
 
 use super::IDS;
-use super::chart::STREAM;
+use super::chart::{STREAM, state_name};
 
 /// A field of the context.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -225,6 +225,8 @@ pub(crate) enum Guard {
     Below(Field, u64),
     /// The trail is a multiple of this number, which is as good as a random choice.
     TrailDivides(u64),
+    /// The state with this [number](super::chart::state_name) is active.
+    In(u64),
     /// The `value` in the payload of the event is above this number.
     PayloadAbove(u64),
     /// The same for the output of a task.
@@ -257,6 +259,7 @@ impl Guard {
             }
             Guard::Below(field, bound) => format!("{} < {bound}", field.reference()),
             Guard::TrailDivides(divisor) => format!("ctx.trail % {divisor} == 0"),
+            Guard::In(number) => format!("stateIn('{}')", state_name(number)),
             Guard::PayloadAbove(bound) => format!("event.value > {bound}"),
             Guard::OutputAbove(bound) => format!("event.output.value > {bound}"),
             Guard::Declined => format!("event.error.code == '{DECLINED}'"),
@@ -267,8 +270,9 @@ impl Guard {
         matches!(self, Guard::Below(field, _) if context[field].is_none())
     }
 
-    pub(crate) fn holds(self, context: &Context, payload: Option<u64>) -> bool {
+    pub(crate) fn holds(self, state: &str, context: &Context, payload: Option<u64>) -> bool {
         match self {
+            Guard::In(number) => state.split([',', '.']).any(|it| it == state_name(number)),
             Guard::Equals(field, value) => context[field] == Some(value),
             Guard::Below(field, bound) => context[field].is_some_and(|value| value < bound),
             Guard::TrailDivides(divisor) => {
@@ -304,6 +308,19 @@ pub(crate) enum Assignment {
 }
 
 impl Assignment {
+    pub(crate) fn fields(self) -> Vec<Field> {
+        match self {
+            Assignment::Mark(_) | Assignment::CopyScheduled => vec![Field::Trail],
+            Assignment::CountTry => vec![Field::Tries],
+            Assignment::Set(field, _) => vec![field],
+            Assignment::Swap => vec![Field::Priority, Field::Tries],
+            Assignment::CopyPayload | Assignment::CopyOutput | Assignment::CopyCompleted => {
+                vec![Field::Priority]
+            }
+            Assignment::Spend => vec![Field::Spent],
+        }
+    }
+
     pub(crate) fn to_json(self) -> Value {
         match self {
             Assignment::Mark(digit) => {

@@ -94,7 +94,18 @@ fn annotate(source: &mut Value, _: &Chart, rng: &mut Rng) {
         set(state, "description", 100, "Some text.", rng);
         set(state, "meta", 100, meta.clone(), rng);
         set(state, "tags", 100, ["busy"], rng);
+        let handlers = state.get_mut("on").and_then(Value::as_object_mut).into_iter().flatten();
+        let lists = handlers
+            .filter(|(event, _)| *event != REJECTED)
+            .filter_map(|(_, it)| it.as_array_mut());
+        for transition in lists.flatten().filter(|it| it.get("guard").is_some()) {
+            let message =
+                pick(rng, &[None, Some("'No: ' + ctx.text"), Some("string(ctx.account)")]);
+            set(transition, "error", 400, json!({ "code": "refused", "message": message }), rng);
+        }
     });
+    // Only an odd request sets this field.
+    set(&mut source["context"]["tries"], "internal", 500, true, rng);
     for key in ["context", "streams", "tasks"] {
         members(source, key).for_each(|it| set(it, "description", 100, "Some text.", rng));
     }
@@ -110,7 +121,9 @@ fn shorten(source: &mut Value, _: &Chart, rng: &mut Rng) {
                 *item = item["target"].take();
             }
         }
-        for key in ["always", "assign", "entry", "exit", "onDone", "onError", "onTimeout", "send"] {
+        for key in
+            ["always", "assign", "entry", "exit", "onDone", "onError", "onTimeout", "send", "spawn"]
+        {
             table.get_mut(key).into_iter().for_each(|list| unwrap_single(list, rng));
         }
         for key in ["after", "append", "on"] {
@@ -263,7 +276,16 @@ fn add_variants(source: &mut Value, chart: &Chart, rng: &mut Rng) {
         }
         replace(table, "zone", 300, Value::Null, rng);
         replace(table, "retain", 200, "1ms", rng);
+        table.get_mut("spawn").into_iter().flat_map(as_list).for_each(|it| read_input(it, rng));
+        let transitions = table.pointer_mut(&format!("/on/{FINISH}")).and_then(Value::as_array_mut);
+        for spawn in
+            transitions.into_iter().flatten().filter_map(|it| it.get_mut("spawn")).flat_map(as_list)
+        {
+            let key = if spawn["task"].is_string() { "value" } else { "trail" };
+            spawn["input"][key] = json!("event.value");
+        }
     });
+    set(&mut source["context"]["account"], "internal", 100, true, rng);
     declare_task_inputs(source);
     if let Some(failed) = source["states"].get_mut(FAILED) {
         set(failed, "error", 500, json!({ "code": "broken", "message": "ctx.text" }), rng);
@@ -274,6 +296,22 @@ fn add_variants(source: &mut Value, chart: &Chart, rng: &mut Rng) {
         source["on"][FINISH] = json!("Set");
         source["states"]["Set"] =
             json!({ "entry": { "priority": "event.value" }, "on": { "next": initial } });
+    }
+}
+
+/// Lets the handlers of a spawn read `event.input`.
+fn read_input(spawn: &mut Value, rng: &mut Rng) {
+    let Some(name) = ["value", "trail"].into_iter().find(|it| spawn["input"][it].is_string())
+    else {
+        return;
+    };
+    for key in ["onDone", "onError"] {
+        for transition in
+            spawn.get_mut(key).into_iter().flat_map(as_list).filter(|_| rng.chance(500))
+        {
+            as_list(&mut transition["assign"])
+                .push(json!({ "trail": format!("event.input.{name}") }));
+        }
     }
 }
 

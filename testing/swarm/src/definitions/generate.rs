@@ -9,11 +9,12 @@ use quorate_sim::rng::Rng;
 
 use super::chart::{
     Actions, CANCEL, Chart, Compensate, FINISH, FinalResult, Handler, INVOKED_TASKS, Invoke,
-    Invoked, Limit, Migration, REJECTED, RETAIN, ROOT, Schedule, SendAction, State, TASKS, TIMEOUT,
-    TaskSettings, Timer, Transition, is_within, lineage, parent,
+    Invoked, Limit, MAX_REGIONS, Migration, REJECTED, RETAIN, ROOT, Schedule, SendAction, State,
+    TASKS, TIMEOUT, TaskSettings, Timer, Transition, is_below, is_within, lineage, parent,
+    state_name,
 };
 use super::data::{Assignment, DECLINED, Field, Guard, MAX_TRIES};
-use super::{IDS, MACHINES};
+use super::{IDS, MACHINES, regions};
 use crate::pick;
 use crate::setup::{Feature, Setup};
 
@@ -38,7 +39,10 @@ const KEYS: [(&str, u64); 8] = [
 const SENT_EVENTS: [&str; 3] = ["start", "next", FINISH];
 
 /// The names of invocations that a new version may exchange.
-const NAME_PAIRS: [[&str; 2]; 3] = [INVOKED_TASKS, ["each", "every"], [MACHINES[1], "part"]];
+const NAME_PAIRS: [[&str; 2]; 4] =
+    [INVOKED_TASKS, ["each", "every"], [MACHINES[1], "part"], [SPAWN_NAMES[0], SPAWN_NAMES[1]]];
+
+const SPAWN_NAMES: [&str; 4] = ["notify", "scan", "audit", "relay"];
 
 /// Draws limits for a queue, so small that a few tasks reach them.
 pub(crate) fn flow_limits(rng: &mut Rng, has_keys: bool) -> FlowLimits {
@@ -84,6 +88,12 @@ pub(super) struct Generator<'a> {
     undos_per_mille: u64,
     /// The chance that a state has `commit`. With 0, not even the final states have it.
     commits_per_mille: u64,
+    /// The chance that a state outside all regions is parallel.
+    regions_per_mille: u64,
+    /// The chance that a version declares each of the [`SPAWN_NAMES`].
+    spawns_per_mille: u64,
+    /// The state whose behavior is being drawn.
+    source: String,
     /// How many states have been named.
     names: u64,
 }
@@ -111,6 +121,9 @@ impl<'a> Generator<'a> {
             defers_per_mille: rate(Feature::Deferral, &[200, 400]),
             limits_per_mille: rate(Feature::StateLimits, &[300, 300, 800]),
             undos_per_mille: rate(Feature::Compensation, &[500, 900]),
+            regions_per_mille: rate(Feature::Regions, &[200, 500]),
+            spawns_per_mille: rate(Feature::Spawns, &[300, 700]),
+            source: String::new(),
             commits_per_mille: pick(rng, &[0, 200]),
             setup,
             rng,
@@ -154,22 +167,34 @@ impl Generator<'_> {
         let is_replaceable = previous
             .children(parent(&path))
             .any(|sibling| sibling != path && !previous.states[sibling].is_final);
-        match self.rng.below(6) {
+        match self.rng.below(if self.regions_per_mille > 0 { 10 } else { 6 }) {
             0 => self.rename(&mut chart, &path),
             1 if is_replaceable => {
                 chart.states.retain(|other, _| !is_within(other, &path));
                 // Without this entry, the instances in the state cannot migrate.
-                if self.rng.chance(800) {
-                    chart.migration.rename = Some((path, self.target(&chart)));
+                if previous.region_of(&path) == Some(&path) && self.rng.chance(800) {
+                    let inside = previous.paths().filter(|it| is_within(it, &path));
+                    let leaves = inside.filter(|it| previous.is_leaf(it));
+                    chart.migration.states =
+                        leaves.map(|it| (it.into(), parent(&path).into())).collect();
+                } else if self.rng.chance(800) {
+                    chart.migration.states = vec![(path, self.any_state(&chart))];
                 }
             }
             1 | 2 if previous.is_leaf(&path) => self.add_children(&mut chart, &path),
-            1 | 2 => chart.states.retain(|other, _| *other == path || !is_within(other, &path)),
+            1 | 2 => chart.states.retain(|other, _| !is_below(other, &path)),
             3 => self.move_invocations(&mut chart, &path),
-            4 if self.rng.chance(400) => chart.migration.rename = Some((path, self.target(&chart))),
+            4 if self.rng.chance(400) => {
+                chart.migration.states = vec![(path, self.any_state(&chart))]
+            }
+            6.. => {
+                // Most instances are in the initial state.
+                let path = pick(self.rng, &[&path, previous.initial_leaf(ROOT)]);
+                self.edit_regions(&mut chart, previous.parallel_of(path).unwrap_or(path));
+            }
             _ => {}
         }
-        for invoke in chart.states.values_mut().flat_map(|state| &mut state.invoke) {
+        for invoke in runs(&mut chart) {
             self.edit_invocation(invoke);
         }
         let mut renames = self.rename_invocations(&mut chart);
@@ -182,7 +207,7 @@ impl Generator<'_> {
         }
         self.draw_behavior(&mut chart, 200);
         // Sometimes the author forgets to declare a new name.
-        renames.retain(|_, new| chart.has_invocation(new) && self.rng.chance(650));
+        renames.retain(|_, new| has_run(&chart, new) && self.rng.chance(650));
         chart.migration.invocations = renames;
         chart
     }
@@ -190,14 +215,60 @@ impl Generator<'_> {
     fn new_path(&mut self, parent: &str) -> String {
         self.names += 1;
         let separator = if parent == ROOT { "" } else { "." };
-        format!("{parent}{separator}S{}", self.names)
+        format!("{parent}{separator}{}", state_name(self.names))
     }
 
     fn add_child(&mut self, chart: &mut Chart, parent: &str) {
         let path = self.new_path(parent);
         chart.states.insert(path.clone(), State::default());
-        if (lineage(&path).count() as u64) < self.max_depth && self.rng.chance(450) {
+        let is_in_region = chart.region_of(&path).is_some();
+        let max_depth = self.max_depth + u64::from(is_in_region);
+        if !is_in_region && self.rng.chance(self.regions_per_mille) {
+            self.make_parallel(chart, &path);
+        } else if (lineage(&path).count() as u64) < max_depth
+            && self.rng.chance(if is_in_region { 200 } else { 450 })
+        {
             self.add_children(chart, &path);
+        }
+    }
+
+    /// Turns the children of `path` into regions, and adds new ones until there are two or three.
+    fn make_parallel(&mut self, chart: &mut Chart, path: &str) {
+        chart.states.retain(|other, it| !(it.is_final && parent(other) == path));
+        chart.states.insert(path.to_owned(), State { is_parallel: true, ..State::default() });
+        let finals_per_mille = pick(self.rng, &[300, 1_000]);
+        for _ in chart.children(path).count()..pick(self.rng, &[2, 2, MAX_REGIONS]) {
+            self.add_region(chart, path, finals_per_mille);
+        }
+    }
+
+    fn add_region(&mut self, chart: &mut Chart, parallel: &str, finals_per_mille: u64) {
+        let path = self.new_path(parallel);
+        chart.states.insert(path.clone(), State::default());
+        let len = pick(self.rng, &[0, 1, 1, 2, 2, 2, 2]);
+        (0..len).for_each(|_| self.add_child(chart, &path));
+        if len > 0 && self.rng.chance(finals_per_mille) {
+            chart.states.insert(self.new_path(&path), State { is_final: true, ..State::default() });
+        }
+    }
+
+    /// Makes a state outside all regions parallel, or adds a region to it, or makes it a leaf or
+    /// compound.
+    fn edit_regions(&mut self, chart: &mut Chart, path: &str) {
+        let len = chart.children(path).count();
+        if !chart.states[path].is_parallel {
+            let is_nested =
+                chart.paths().any(|it| is_within(it, path) && chart.states[it].is_parallel);
+            if !is_nested && len <= MAX_REGIONS {
+                self.make_parallel(chart, path);
+            }
+        } else if len < MAX_REGIONS && self.rng.chance(500) {
+            self.add_region(chart, path, 500);
+        } else {
+            if self.rng.chance(750) {
+                chart.states.retain(|other, _| !is_below(other, path));
+            }
+            chart.states.insert(path.to_owned(), State::default());
         }
     }
 
@@ -213,7 +284,7 @@ impl Generator<'_> {
     }
 
     fn rename(&mut self, chart: &mut Chart, path: &str) {
-        chart.migration.rename = Some((path.to_owned(), self.new_path(parent(path))));
+        chart.migration.states = vec![(path.to_owned(), self.new_path(parent(path)))];
         for (path, mut state) in std::mem::take(&mut chart.states) {
             state.for_each_reference(|path| *path = chart.migration.translate(path));
             chart.states.insert(chart.migration.translate(&path), state);
@@ -247,8 +318,18 @@ impl Generator<'_> {
         paths
     }
 
-    fn target(&mut self, chart: &Chart) -> String {
+    fn any_state(&mut self, chart: &Chart) -> String {
         pick(self.rng, &chart.paths().collect::<Vec<_>>()).to_owned()
+    }
+
+    /// Most transitions in a region stay there, and none leads into another.
+    fn target(&mut self, chart: &Chart) -> String {
+        let region = chart.region_of(&self.source).filter(|_| self.rng.chance(900));
+        let mut targets: Vec<_> = chart.paths().collect();
+        targets.retain(|it| {
+            region.is_none_or(|region| is_below(it, region)) && !chart.is_beside(it, &self.source)
+        });
+        self.rng.pick(&targets).map_or_else(|| self.source.clone(), |it| (*it).to_owned())
     }
 }
 
@@ -259,16 +340,22 @@ impl Generator<'_> {
     fn draw_behavior(&mut self, chart: &mut Chart, per_mille: u64) {
         for (path, mut state) in chart.states.clone() {
             let has_children = chart.children(&path).next().is_some();
-            let mut fits = has_children == state.initial.is_some();
+            let mut fits = has_children != chart.is_leaf(&path)
+                && (state.compensate.is_none() || chart.region_of(&path).is_none());
             state.for_each_reference(|path| fits &= chart.has_state(path));
-            let is_new = !state.is_final && !has_children && state.on.is_empty();
+            let is_new = !state.is_final && state.initial.is_none() && state.on.is_empty();
             if is_new || !fits || self.rng.chance(per_mille) {
+                self.source.clone_from(&path);
                 let state = self.state(chart, &path);
                 chart.states.insert(path, state);
             }
         }
+        self.source.clear();
+        regions::confine(chart);
         let mut sources = self.live_states(chart);
-        sources.retain(|path| !chart.states[path].on.contains_key(CANCEL));
+        sources.retain(|path| {
+            !chart.states[path].on.contains_key(CANCEL) && chart.region_of(path).is_none()
+        });
         chart.cancel = (!sources.is_empty() && self.rng.chance(600))
             .then(|| (sources, Handler::Take(vec![self.transition(chart, None)])));
         self.draw_queues(chart);
@@ -276,6 +363,8 @@ impl Generator<'_> {
             remove_namesakes(chart);
         }
         self.draw_compensation(chart);
+        regions::separate(chart, self.rng);
+        self.place_spawns(chart);
         let indexed = [Field::Owner, Field::Priority, Field::Account, Field::Tries];
         chart.indexes = indexed.into_iter().filter(|_| self.uses(Feature::Indexes, 700)).collect();
         for name in TASKS {
@@ -309,7 +398,7 @@ impl Generator<'_> {
         }
     }
 
-    fn invoke(&mut self, chart: &Chart) -> Invoke {
+    fn invoke(&mut self, chart: &Chart, fan_outs_per_mille: u64) -> Invoke {
         let work = if self.rng.chance(self.children_per_mille) {
             Invoked::Machine(MACHINES[usize::from(chart.machine == MACHINES[0])])
         } else {
@@ -317,7 +406,7 @@ impl Generator<'_> {
             Invoked::Task(INVOKED_TASKS[usize::from(self.rng.chance(250))])
         };
         let counts = [Field::Priority, Field::Priority, Field::Trail, Field::Account];
-        let for_each = self.rng.chance(self.fan_outs_per_mille).then(|| pick(self.rng, &counts));
+        let for_each = self.rng.chance(fan_outs_per_mille).then(|| pick(self.rng, &counts));
         let fail_fast = for_each.is_none() || self.rng.chance(650);
         let mut on_done =
             if self.rng.chance(900) { self.transitions(chart, None) } else { Vec::new() };
@@ -387,11 +476,9 @@ impl Generator<'_> {
         let pairs = NAME_PAIRS.into_iter().filter(|_| self.rng.chance(400));
         let mut renames: BTreeMap<_, _> =
             pairs.flat_map(|[one, other]| [(one, other), (other, one)]).collect();
-        renames.retain(|old, _| chart.has_invocation(old));
+        renames.retain(|old, _| has_run(chart, old));
         let rename = |name: &mut &'static str| *name = renames.get(name).copied().unwrap_or(*name);
-        for invoke in chart.states.values_mut().flat_map(|state| &mut state.invoke) {
-            rename(&mut invoke.name);
-        }
+        runs(chart).for_each(|it| rename(&mut it.name));
         for state in chart.states.values_mut() {
             if let Some(Compensate::Only(first, second)) = &mut state.compensate {
                 [first].into_iter().chain(second).for_each(rename);
@@ -401,9 +488,9 @@ impl Generator<'_> {
     }
 
     fn invocations(&mut self, chart: &Chart) -> Vec<Invoke> {
-        let mut all = vec![self.invoke(chart)];
+        let mut all = vec![self.invoke(chart, self.fan_outs_per_mille)];
         if self.rng.chance(self.fan_outs_per_mille / 2) {
-            all.push(self.invoke(chart));
+            all.push(self.invoke(chart, self.fan_outs_per_mille));
             all.dedup_by_key(|it| it.name);
             // Otherwise the first to end would almost always leave the state.
             for invoke in all.iter_mut().filter(|_| self.rng.chance(700)) {
@@ -452,6 +539,7 @@ impl Generator<'_> {
     fn state(&mut self, chart: &Chart, path: &str) -> State {
         let mut state = State {
             is_final: chart.states[path].is_final,
+            is_parallel: chart.states[path].is_parallel && chart.children(path).next().is_some(),
             entry: self.state_actions(),
             exit: self.state_actions(),
             commit: path != ROOT && self.rng.chance(self.commits_per_mille),
@@ -471,7 +559,8 @@ impl Generator<'_> {
         }
         let (finals, live): (Vec<&str>, Vec<&str>) =
             chart.children(path).partition(|child| chart.states[*child].is_final);
-        state.initial = self.rng.pick(&live).map(|child| (*child).to_owned());
+        state.initial =
+            self.rng.pick(&live).filter(|_| !state.is_parallel).map(|child| (*child).to_owned());
         // At the top level, `Chart::cancel` takes the place of that event.
         for (key, per_mille) in KEYS.into_iter().filter(|(key, _)| path != ROOT || *key != CANCEL) {
             // The handlers of a parent apply in many leaves, so it needs fewer.
@@ -487,7 +576,10 @@ impl Generator<'_> {
             };
             state.on.insert(REJECTED, handler);
         }
-        if live.is_empty() && self.rng.chance(self.invokes_per_mille / 6) {
+        if live.is_empty()
+            && chart.region_of(path).is_none()
+            && self.rng.chance(self.invokes_per_mille / 6)
+        {
             self.make_compensating(chart, &mut state);
         } else if self.rng.chance(self.invokes_per_mille / if path == ROOT { 6 } else { 1 }) {
             state.invoke = self.invocations(chart);
@@ -506,8 +598,10 @@ impl Generator<'_> {
             state.always.retain(|it| it.target.as_ref().is_some_and(|to| !is_within(to, path)));
         }
         state.timers = self.timers(chart, path);
-        if path != ROOT {
-            if !finals.is_empty() && self.rng.chance(800) {
+        if path == ROOT {
+            state.spawns = self.spawns(chart);
+        } else {
+            if (state.is_parallel || !finals.is_empty()) && self.rng.chance(800) {
                 state.on_done = self.transitions(chart, None);
             }
             state.limit = self.limit(chart, path);
@@ -597,7 +691,7 @@ impl Generator<'_> {
     fn transitions(&mut self, chart: &Chart, key: Option<&str>) -> Vec<Transition> {
         let mut transitions = Vec::new();
         if self.rng.chance(300) {
-            let guard = Some(self.guard(key));
+            let guard = Some(self.guard(chart, key));
             transitions.push(Transition { guard, ..self.transition(chart, key) });
         }
         transitions.push(self.transition(chart, key));
@@ -611,7 +705,7 @@ impl Generator<'_> {
             assign.push(Assignment::CopyPayload);
         }
         let reenter = self.rng.chance(300);
-        let guard = self.rng.chance(300).then(|| self.guard(key));
+        let guard = self.rng.chance(300).then(|| self.guard(chart, key));
         Transition { target, reenter, guard, actions: self.actions(assign) }
     }
 
@@ -633,14 +727,18 @@ impl Generator<'_> {
             send = self.sends();
             assign.push(Assignment::Spend);
         }
-        Actions { assign, append, send }
+        Actions { assign, append, send, spawn: Vec::new() }
     }
 
     fn reads_length(&mut self) -> bool {
         self.rng.chance(self.appends_per_mille / 2)
     }
 
-    fn guard(&mut self, key: Option<&str>) -> Guard {
+    fn guard(&mut self, chart: &Chart, key: Option<&str>) -> Guard {
+        let watched = regions::watched_states(chart, &self.source);
+        if let Some(number) = self.rng.pick(&watched).filter(|_| self.rng.chance(400)) {
+            return Guard::In(*number);
+        }
         match self.rng.below(6) {
             0 | 1 if key == Some(FINISH) => Guard::PayloadAbove(1),
             0 => Guard::Equals(Field::Owner, self.rng.below(2)),
@@ -668,6 +766,73 @@ impl Generator<'_> {
             _ => Assignment::Mark(self.rng.between(1, 9)),
         }
     }
+}
+
+/// # Spawned work
+impl Generator<'_> {
+    fn spawns(&mut self, chart: &Chart) -> Vec<Invoke> {
+        let mut spawns = Vec::new();
+        for name in SPAWN_NAMES {
+            if !self.rng.chance(self.spawns_per_mille) {
+                continue;
+            }
+            let mut spawn = Invoke { name, ..self.invoke(chart, 0) };
+            if self.rng.chance(400) {
+                (spawn.on_done, spawn.on_error) = (Vec::new(), Vec::new());
+                // The ledger could not tell it from an invocation with the same name.
+                if !chart.has_journal && self.rng.chance(500) {
+                    spawn.name = spawn.work.name();
+                }
+            }
+            spawns.push(spawn);
+        }
+        spawns
+    }
+
+    /// Adds each spawn to random actions, in place of those of the previous version. None is in its own
+    /// handlers. If handlers or the ledger need its name to be unique, it is in only one action.
+    fn place_spawns(&mut self, chart: &mut Chart) {
+        // Spawned work has no `undo`.
+        chart.states.values_mut().flat_map(|it| &mut it.spawns).for_each(|it| it.has_undo = false);
+        for_each_action(chart, usize::MAX, |actions, _| actions.spawn.clear());
+        for position in (0..chart.spawns().len()).rev() {
+            let spawn = chart.spawns()[position].clone();
+            let mut total = 0;
+            for_each_action(chart, position, |_, weight| total += weight);
+            for _ in 0..if spawn.has_handlers() || chart.has_journal { 1 } else { 3 } {
+                let mut rest = Some(self.rng.below(total));
+                for_each_action(chart, position, |actions, weight| {
+                    actions
+                        .spawn
+                        .extend(rest.filter(|it| *it < weight).map(|_| (position, spawn.clone())));
+                    rest = rest.and_then(|it| it.checked_sub(weight));
+                });
+            }
+        }
+    }
+}
+
+/// Visits the actions of all states and transitions, each with its chance to get the spawn at `position`.
+/// It leaves out the handlers of that spawn and of the later ones.
+fn for_each_action(chart: &mut Chart, position: usize, mut visit: impl FnMut(&mut Actions, u64)) {
+    let has_handlers = chart.spawns().get(position).is_some_and(Invoke::has_handlers);
+    for (path, state) in &mut chart.states {
+        let later = state.spawns.split_off(position.min(state.spawns.len()));
+        let ends = state.is_final && parent(path) == ROOT;
+        visit(&mut state.entry, if ends && has_handlers { 0 } else { 6 });
+        visit(&mut state.exit, 3);
+        state.for_each_transition(|it| visit(&mut it.actions, 1));
+        state.spawns.extend(later);
+    }
+}
+
+/// All invocations and spawns.
+fn runs(chart: &mut Chart) -> impl Iterator<Item = &mut Invoke> {
+    chart.states.values_mut().flat_map(|state| state.invoke.iter_mut().chain(&mut state.spawns))
+}
+
+fn has_run(chart: &Chart, name: &str) -> bool {
+    chart.invocations().chain(chart.spawns()).any(|it| it.name == name)
 }
 
 /// # Limits
@@ -707,7 +872,7 @@ impl Generator<'_> {
     /// Returns a top-level state whose `always` has the target of `limited`, and adds one if needed.
     fn queue_state(&mut self, chart: &mut Chart, limited: &Transition) -> String {
         let is_queue = |state: &State| {
-            let is_plain = state.limit.is_none() && state.initial.is_none();
+            let is_plain = state.limit.is_none() && state.initial.is_none() && !state.is_parallel;
             is_plain && state.always.iter().any(|it| it.target == limited.target)
         };
         if let Some(path) = paths_where(chart, is_queue).into_iter().find(|it| parent(it) == ROOT) {
@@ -719,7 +884,7 @@ impl Generator<'_> {
         for target in
             [limited.target.clone()].into_iter().chain(has_other_pool.then_some(Some(other_pool)))
         {
-            let guard = self.rng.chance(250).then(|| self.guard(None));
+            let guard = self.rng.chance(250).then(|| self.guard(chart, None));
             let assign = self.assignments(250);
             state.always.push(Transition {
                 target,
@@ -813,15 +978,27 @@ impl Generator<'_> {
     }
 }
 
-/// Removes the timers and invocations whose name an outer state uses too. The feed gives only the
-/// name, so the ledger could not tell them apart.
+/// Removes the timers and invocations whose name an outer state or another region uses too. The feed
+/// gives only the name, so the ledger could not tell them apart.
 fn remove_namesakes(chart: &mut Chart) {
     for (path, mut state) in chart.states.clone().into_iter().skip(1) {
-        let outer = || chart.active(&path).skip(1).map(|it| &chart.states[it]);
+        // Otherwise the first region would have almost all the work.
+        let region = chart.region_of(&path);
+        let position = region.and_then(|own| chart.children(parent(own)).position(|it| it == own));
+        if let Some(name) = position.and_then(|it| [None, Some("middle"), Some("last")][it]) {
+            if let [only] = &mut state.invoke[..] {
+                only.name = name;
+            }
+            if let Some(first) = state.timers.first_mut().filter(|it| it.name != TIMEOUT) {
+                first.name = name;
+            }
+        }
+        let beside = || chart.paths().filter(|it| chart.is_beside(it, &path) && **it < *path);
+        let outer = || chart.active(&path).skip(1).chain(beside()).map(|it| &chart.states[it]);
         let had_invocations = !state.invoke.is_empty();
         state.timers.retain(|own| outer().flat_map(|it| &it.timers).all(|it| it.name != own.name));
         state.invoke.retain(|own| outer().flat_map(|it| &it.invoke).all(|it| it.name != own.name));
-        if had_invocations && state.invoke.is_empty() && state.initial.is_none() {
+        if had_invocations && state.invoke.is_empty() && chart.is_leaf(&path) {
             state.on_done.clear();
         }
         chart.states.insert(path, state);

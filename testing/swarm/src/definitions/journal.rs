@@ -3,20 +3,27 @@
 //! The feed has the context of each revision. So the ledger learns what work a transition has caused
 //! without an interpreter of its own, and without asking the code that must do that work.
 //!
-//! The field `journal` has the notes of the log time in the field `stamp`. Each note ends with `;`.
+//! No event may assign a field from two regions, so there is a journal for each position of a region.
+//! The states outside use the first. `journalN` has the notes of the log time in `stampN`, and `notesN`
+//! counts all that it has had. Each note is written as `NUMBER:NOTE;`, and the numbers order them.
 //!
 //! | note | meaning |
 //! |---|---|
 //! | `A.B` | The state was entered. |
-//! | `second 1 start,second 2 next,+` | One transition, entry or exit has sent these messages, and appended an item. |
+//! | `second 1 start,second 2 next,+,!scan` | One transition, entry or exit has sent these messages, appended an item, and spawned `scan`. |
+
+use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::chart::STREAM;
-use super::{as_list, for_each_table};
+use super::chart::{MAX_REGIONS, STREAM};
+use super::{as_list, for_each_table, name_of};
 
 /// The keys of an `entry` or an `exit` that are not assignments.
-const EFFECTS: [&str; 2] = ["append", "send"];
+const EFFECTS: [&str; 3] = ["append", "send", "spawn"];
+
+/// The number of the latest note, as an expression.
+const LATEST: &str = "ctx.notes0 + ctx.notes1 + ctx.notes2";
 
 /// What one revision has added to the journal.
 #[derive(Debug, Default)]
@@ -25,6 +32,7 @@ pub(crate) struct Notes<'a> {
     pub(crate) sent: Vec<Sent<'a>>,
     /// The `text` of each item, which is like the tag of a message.
     pub(crate) appended: Vec<String>,
+    pub(crate) spawned: Vec<&'a str>,
 }
 
 #[derive(Debug)]
@@ -36,29 +44,32 @@ pub(crate) struct Sent<'a> {
     pub(crate) tag: String,
 }
 
-/// How far the journal of an instance has been read.
+/// The number of the last note of an instance that has been read.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Cursor {
-    stamp: String,
-    offset: usize,
-}
+pub(crate) struct Cursor(u64);
 
 impl Cursor {
     /// Reads the context of the next revision.
     pub(crate) fn read<'a>(&mut self, context: &'a Map<String, Value>) -> Notes<'a> {
-        let field = |name: &str| context[name].as_str().expect("it is a string");
-        if self.stamp != field("stamp") {
-            *self = Cursor { stamp: field("stamp").to_owned(), offset: 0 };
+        let mut unread = BTreeMap::new();
+        for journal in 0..MAX_REGIONS {
+            let field =
+                |name| context[&format!("{name}{journal}")].as_str().expect("it is a string");
+            for (number, note) in field("journal").split(';').filter_map(|it| it.split_once(':')) {
+                unread.insert(number.parse().expect("it is a number"), (field("stamp"), note));
+            }
         }
         let mut notes = Notes::default();
-        for note in field("journal")[self.offset..].split_terminator(';') {
-            self.offset += note.len() + 1;
+        for (number, (stamp, note)) in unread.split_off(&(self.0 + 1)) {
+            self.0 = number;
             for (position, part) in note.split(',').enumerate() {
-                let tag = || format!("{}{}/{position}", self.stamp, self.offset);
+                let tag = || format!("{stamp}{number}/{position}");
                 if let [machine, id, event] = part.split(' ').collect::<Vec<_>>()[..] {
                     notes.sent.push(Sent { machine, id, event, tag: tag() });
                 } else if part == "+" {
                     notes.appended.push(tag());
+                } else if let Some(name) = part.strip_prefix('!') {
+                    notes.spawned.push(name);
                 } else {
                     notes.entered.push(part);
                 }
@@ -69,12 +80,15 @@ impl Cursor {
 }
 
 pub(super) fn add_to(definition: &mut Value) {
-    for name in ["journal", "stamp"] {
-        definition["context"][name] = json!({ "type": "string", "default": "" });
+    for journal in 0..MAX_REGIONS {
+        for name in ["journal", "stamp"] {
+            definition["context"][format!("{name}{journal}")] =
+                json!({ "type": "string", "default": "" });
+        }
+        definition["context"][format!("notes{journal}")] = json!({ "type": "int", "default": 0 });
     }
     convert_state_actions(definition, to_transition);
-    note_entries(definition, "");
-    for_each_table(definition, &mut note_effects);
+    note_state(definition, "", 0);
     convert_state_actions(definition, from_transition);
 }
 
@@ -116,17 +130,30 @@ fn move_effects(from: &mut Value, to: &mut Value) {
     }
 }
 
-fn note_entries(parent: &mut Value, prefix: &str) {
-    for (name, state) in
-        parent.get_mut("states").and_then(Value::as_object_mut).into_iter().flatten()
-    {
-        add_note(&mut state["entry"]["assign"], &format!("{prefix}{name}"));
-        note_entries(state, &format!("{prefix}{name}."));
+/// Adds the notes to the top level or a state, and to its descendants.
+fn note_state(state: &mut Value, path: &str, journal: usize) {
+    if !path.is_empty() {
+        add_note(&mut state["entry"]["assign"], path, journal);
+    }
+    let is_parallel = state["type"] == "parallel";
+    for (key, member) in state.as_object_mut().into_iter().flatten() {
+        if key != "states" {
+            for_each_table(member, &mut |table| note_effects(table, journal));
+            continue;
+        }
+        for (position, (name, child)) in member.as_object_mut().into_iter().flatten().enumerate() {
+            let path = format!("{path}.{name}");
+            note_state(
+                child,
+                path.trim_start_matches('.'),
+                if is_parallel { position } else { journal },
+            );
+        }
     }
 }
 
-fn note_effects(transition: &mut Value) {
-    let tag = |position: usize| format!("ctx.stamp + string(size(ctx.journal)) + '/{position}'");
+fn note_effects(transition: &mut Value, journal: usize) {
+    let tag = |position: usize| format!("ctx.stamp{journal} + string({LATEST}) + '/{position}'");
     let mut parts = Vec::new();
     for message in transition.get_mut("send").into_iter().flat_map(as_list) {
         message["data"]["text"] = json!(tag(parts.len()));
@@ -138,12 +165,18 @@ fn note_effects(transition: &mut Value) {
         *item = json!(item.as_str().unwrap_or_default().replace("ctx.text", &tag(parts.len())));
         parts.push("+".to_owned());
     }
+    let spawns = transition.get_mut("spawn").into_iter().flat_map(as_list);
+    parts.extend(spawns.map(|it| format!("!{}", name_of(it))));
     if !parts.is_empty() {
-        add_note(&mut transition["assign"], &parts.join(","));
+        add_note(&mut transition["assign"], &parts.join(","), journal);
     }
 }
 
-fn add_note(assignments: &mut Value, note: &str) {
-    let journal = format!("(ctx.stamp == string(time) ? ctx.journal : '') + '{note};'");
-    as_list(assignments).push(json!({ "journal": journal, "stamp": "string(time)" }));
+fn add_note(assignments: &mut Value, note: &str, journal: usize) {
+    let kept = format!("(ctx.stamp{journal} == string(time) ? ctx.journal{journal} : '')");
+    as_list(assignments).push(json!({
+        format!("journal{journal}"): format!("{kept} + string({LATEST} + 1) + ':{note};'"),
+        format!("stamp{journal}"): "string(time)",
+        format!("notes{journal}"): format!("ctx.notes{journal} + 1"),
+    }));
 }

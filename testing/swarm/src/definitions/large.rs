@@ -34,6 +34,9 @@ pub(super) fn enlarge(source: &mut Value, chart: &Chart) {
             table["input"]["text"] = json!("ctx.text");
         }
         table.get_mut("send").into_iter().for_each(fill);
+        let has_handlers = |it: &Value| it.get("onDone").or(it.get("onError")).is_some();
+        let spawns = table.get_mut("spawn").map(as_list).filter(|it| !it.iter().any(has_handlers));
+        spawns.into_iter().for_each(|it| *it = vec![it[0].clone(); MAX_ITEMS]);
         members(table, "append").for_each(fill);
     });
 
@@ -41,7 +44,7 @@ pub(super) fn enlarge(source: &mut Value, chart: &Chart) {
     let names: Vec<_> = leaf.split('.').collect();
     let state = names.iter().fold(source, |state, name| &mut state["states"][name]);
     // These keys would be invalid in a state with children.
-    if state.get("compensate").is_none() && state.get("onDone").is_none() {
+    if ["compensate", "onDone", "type"].iter().all(|key| state.get(key).is_none()) {
         (lineage(leaf).count()..MAX_DEPTH).fold(state, |state, depth| {
             state["initial"] = json!("Deep");
             state["states"]["Deep"] = deep_state(depth, invocation.as_ref());

@@ -3,7 +3,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `chart`, `data`, `zones` | a definition as plain data, which the reference model interprets |
-//! | `generate` | draws a chart, and edits it from one version to the next |
+//! | `generate`, `regions` | draws a chart, and edits it from one version to the next |
 //! | `extras`, `large` | add to the JSON of a chart what the model ignores or does not know |
 //! | `journal` | makes a definition record what the ledger needs to know |
 //!
@@ -16,6 +16,7 @@ pub(crate) mod extras;
 pub(crate) mod generate;
 pub(crate) mod journal;
 mod large;
+mod regions;
 pub(crate) mod zones;
 
 use std::sync::Arc;
@@ -37,7 +38,14 @@ pub(crate) const ROLE: &str = "support";
 
 /// Parts of the errors that a drawn definition may have. It is then drawn again, which is simpler
 /// than avoiding them.
-const EXPECTED_ERRORS: [&str; 3] = ["never end", "has no fallback", "unreachable transition"];
+const EXPECTED_ERRORS: [&str; 6] = [
+    "never end",
+    "has no fallback",
+    "unreachable transition",
+    "`ctx.list` in both",
+    "`ctx.renewal` in both",
+    "`ctx.text` in both",
+];
 
 /// A valid version of a machine.
 #[derive(Clone, Debug)]

@@ -73,8 +73,8 @@ pub(crate) fn prepare(version: &Version) -> Version {
     let mut source = version.source.clone();
     EVENTS.into_iter().for_each(|event| events::declare_event(&mut source, event));
     for_each_table(&mut source, &mut |table| {
-        if let Some(invoke) = table.get_mut("invoke") {
-            as_list(invoke);
+        for key in ["invoke", "spawn"] {
+            table.get_mut(key).map(as_list);
         }
     });
     source["states"][DONE]["output"]["value"] = json!("ctx.priority");

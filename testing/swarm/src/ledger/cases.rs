@@ -39,6 +39,12 @@ pub(crate) enum Case {
     RefusedDeferredEvent,
     RefusedDeferredPayload,
     RefusedMessages,
+    RefusedSpawnHandlers,
+    RefusedSkippedEntry,
+    /// A migration has moved an instance into a parallel state, out of one, or to other regions.
+    RegionsEntered,
+    RegionsLeft,
+    RegionsChanged,
 }
 
 impl Case {
@@ -75,6 +81,8 @@ impl Case {
             }
             Hazard::DeferredPayload { .. } => Case::RefusedDeferredPayload,
             Hazard::Messages { .. } => Case::RefusedMessages,
+            Hazard::SkippedEntry { .. } => Case::RefusedSkippedEntry,
+            Hazard::SpawnHandlers { .. } => Case::RefusedSpawnHandlers,
         })
     }
 }

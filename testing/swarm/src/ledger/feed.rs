@@ -1,19 +1,21 @@
 //! Follows instances through their revisions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::incident::{IncidentAction, WorkKind};
 use quorate_api::relations::EventCauseKind;
+use quorate_definition::Configuration;
 use quorate_definition::invocation::{COMPENSATED_EVENT, UNDONE_EVENT};
 use quorate_definition::message::SEND_REJECTED_EVENT;
 use quorate_machine::{
     BulkAction, BulkCommand, Command, Definition, EventFilter, Import, ImportCommand, LogPosition,
-    StateId, Trigger, View,
+    StateId, Trigger, View, is_within_path,
 };
 
 use super::queues::ALWAYS;
-use super::{Account, Address, Check, Counter, Ledger, address, skips_undo};
+use super::{Account, Address, Case, Check, Counter, Ledger, address, skips_undo};
 use crate::definitions::MACHINES;
 use crate::definitions::chart::STREAM;
 
@@ -23,7 +25,7 @@ pub(super) type Record = HistoryRecord<String>;
 pub(super) struct Change<'a> {
     pub(super) record: &'a Record,
     pub(super) old_definition: Arc<Definition>,
-    pub(super) old_leaf: StateId,
+    pub(super) old_states: Configuration,
     /// The active states that it has entered. `None` stands for the top level.
     pub(super) entered: Vec<Option<StateId>>,
     /// Whether it has entered a state with `commit`, or passed through one.
@@ -55,6 +57,27 @@ fn forced_state(step: &Command) -> Option<&str> {
     if let Trigger::Force { state, .. } = trigger { Some(state) } else { None }
 }
 
+fn forces_deletion(step: &Command) -> bool {
+    let is_forced = |it: &BulkAction| {
+        matches!(it, BulkAction::Delete { force: true, .. } | BulkAction::Purge { force: true, .. })
+    };
+    matches!(step, Command::Delete { force: true, .. } | Command::Purge { force: true, .. })
+        || matches!(step, Command::Bulk(it) if is_forced(&it.action))
+}
+
+/// The states below which forcing `target` exits and enters everything. `None` is the top level.
+fn forced_domain(
+    definition: &Definition,
+    from: &Configuration,
+    target: StateId,
+) -> Option<StateId> {
+    let region = definition.region(target);
+    match from.regions().iter().find(|leaf| definition.region(**leaf) == region) {
+        Some(_) if region == Some(target) => region,
+        leaf => definition.domain(Some(*leaf.unwrap_or(&from.state())), target, true),
+    }
+}
+
 fn imports_of<'a>(steps: &'a [Command], address: &Address) -> impl Iterator<Item = &'a Import> {
     steps.iter().filter_map(move |step| {
         let Command::Import(ImportCommand::Instance { machine, id, import, .. }) = step else {
@@ -76,6 +99,7 @@ impl Ledger {
         let job = self.job.as_ref().map(|job| job.command.clone());
         let mut forced = steps.iter().chain(&job).filter_map(forced_state).cycle();
         self.skips_undo = steps.iter().chain(&job).any(skips_undo);
+        self.forces_deletion = steps.iter().chain(&job).any(forces_deletion);
         while position < end.log {
             let page =
                 view.feed_after(position, all, 1_000).expect("the feed keeps its newest events");
@@ -115,7 +139,8 @@ impl Ledger {
                 self.follow_revision(view, address, record, target)?;
                 // A transaction can create an id again after the retention of its import has ended.
                 if let HistoryKind::Created { to } = &record.kind {
-                    let imports = imports_of(steps, address).filter(|it| to.starts_with(&it.state));
+                    let imports =
+                        imports_of(steps, address).filter(|it| is_within_path(to, &it.state));
                     imports.for_each(|it| self.note_import(address, it));
                 }
             }
@@ -140,12 +165,13 @@ impl Ledger {
         let is_child = record.cause.as_ref().is_some_and(|it| it.kind == EventCauseKind::Parent);
         let account = Account {
             created,
-            leaf: definition.state(state).expect("the state exists"),
+            states: definition.parse_configuration(state).expect("the states exist"),
             definition,
             revision: 0,
             journal: Default::default(),
             parent: if is_child { self.check_new_child(view, address)? } else { None },
             active: Vec::new(),
+            spawned: Vec::new(),
             cancelled: Vec::new(),
             log: Vec::new(),
             is_proof_waived: false,
@@ -198,6 +224,7 @@ impl Ledger {
             None if event == COMPENSATED_EVENT => {
                 (Counter::Compensated, self.check_compensated(view, address))
             }
+            None if self.end_spawned(view, address, event) => (Counter::SpawnEnded, Ok(())),
             None if event.starts_with('(') => {
                 (Counter::ParentTold, self.check_outcome(view, address, event, record))
             }
@@ -237,38 +264,42 @@ impl Ledger {
             "another was due: {address:?} has {record:?}"
         );
         let definition = view.definition(address.0, Some(record.version)).expect("it is in use");
-        let leaf = definition.state(to).expect("the state exists");
+        let states = definition.parse_configuration(to).expect("the states exist");
         let notes = account.journal.read(record.context.as_ref().expect("it has the journal"));
         account.streams.note_revision(&definition, &notes.appended);
         // Forcing enters states without their assignments.
-        let forced = forced.and_then(|target| definition.state(target));
-        let domain = forced.map(|target| definition.domain(Some(account.leaf), target, true));
-        let is_new = record.revision == 1 || account.definition.is_final(account.leaf);
+        let forced = forced.and_then(|paths| definition.parse_states(paths)).unwrap_or_default();
+        let is_new = record.revision == 1 || account.is_final();
         let is_entered = |state: &StateId| {
             let is_below = |domain: Option<StateId>| {
                 domain.is_none_or(|it| it != *state && definition.is_within(*state, it))
             };
             is_new
                 || notes.entered.contains(&definition.state_name(*state))
-                || domain.is_some_and(is_below)
+                || forced
+                    .iter()
+                    .any(|it| is_below(forced_domain(&definition, &account.states, *it)))
         };
-        let entered = definition
-            .ancestors(leaf)
+        let entered: Vec<_> = definition
+            .active_states(&states)
             .filter(is_entered)
             .map(Some)
             .chain(is_new.then_some(None))
             .collect();
-        // An `always` can leave the forced state, or any other, within the same revision.
-        let forced_leaf = forced.map(|target| definition.initial_leaf(target));
-        let forced_path = forced_leaf.into_iter().flat_map(|it| definition.ancestors(it));
+        // An `always` can leave a state within the same revision.
         let noted = notes.entered.iter().filter_map(|path| definition.state(path));
-        let commits =
-            forced_path.filter(is_entered).chain(noted).any(|it| definition.node(it).commit);
-        let is_final = definition.is_final(leaf);
+        let commits = entered
+            .iter()
+            .flatten()
+            .copied()
+            .filter(|_| !forced.is_empty())
+            .chain(noted)
+            .any(|it| definition.node(it).commit);
+        let is_final = definition.is_final(states.state());
         let change = Change {
             record,
             old_definition: std::mem::replace(&mut account.definition, definition),
-            old_leaf: std::mem::replace(&mut account.leaf, leaf),
+            old_states: std::mem::replace(&mut account.states, states),
             entered,
             commits,
         };
@@ -280,6 +311,8 @@ impl Ledger {
         let first_new = self.runs.len();
         self.follow_runs(view, address, &change)?;
         self.update_log(view, address, &change, first_new)?;
+        self.add_spawned(address, record, &notes.spawned)?;
+        self.count_regions(address, &change);
         if is_final {
             self.note_child(address, |child| child.has_finished = true);
         }
@@ -292,6 +325,43 @@ impl Ledger {
         Ok(())
     }
 
+    /// Counts the revisions in which the checks of runs and timers protect one region from another.
+    fn count_regions(&mut self, address: &Address, change: &Change<'_>) {
+        let account @ Account { definition, states, active, .. } = &self.instances[address];
+        let region = |state: Option<StateId>| definition.region(state?);
+        let moved: BTreeSet<_> = change.entered.iter().filter_map(|it| region(*it)).collect();
+        let is_sibling =
+            |state| !moved.is_empty() && region(state).is_some_and(|it| !moved.contains(&it));
+        let counters = [
+            (
+                Counter::SiblingRunKept,
+                active
+                    .iter()
+                    .map(|id| &self.runs[*id])
+                    .any(|it| it.is_wanted() && is_sibling(it.declared().state)),
+            ),
+            (
+                Counter::SiblingTimerKept,
+                definition
+                    .timers(states)
+                    .map(|id| definition.timer(id))
+                    .any(|it| account.timers.must_fire(&it.name) && is_sibling(it.state)),
+            ),
+            (
+                Counter::RegionsMovedTogether,
+                moved.len() > 1 && !change.entered.contains(&Some(states.state())),
+            ),
+        ];
+        let case = match (change.old_states.regions().len(), states.regions().len()) {
+            (old, new) if old == new || !change.is_migration() => None,
+            (0, _) => Some(Case::RegionsEntered),
+            (_, 0) => Some(Case::RegionsLeft),
+            _ => Some(Case::RegionsChanged),
+        };
+        counters.into_iter().filter(|it| it.1).for_each(|(counter, _)| self.count(counter));
+        case.into_iter().for_each(|case| self.count_case(case));
+    }
+
     fn follow_runs(&mut self, view: &View, address: &Address, change: &Change<'_>) -> Check {
         if change.is_migration() {
             return self.migrate_runs(view, address, change);
@@ -301,7 +371,7 @@ impl Ledger {
             let is_old = view
                 .definition(address.0, None)
                 .is_ok_and(|it| it.version() > change.record.version);
-            self.may_misfit |= is_old && change.old_definition.is_final(change.old_leaf);
+            self.may_misfit |= is_old && change.old_definition.is_final(change.old_states.state());
         }
         self.update_runs(address, change);
         Ok(())
@@ -326,7 +396,13 @@ impl Ledger {
         } else {
             self.check_log_may_be_deleted(view, address)?;
         }
-        for id in self.instances.remove(address).into_iter().flat_map(|it| it.active) {
+        self.check_spawned_may_be_cancelled(address)?;
+        for id in self
+            .instances
+            .remove(address)
+            .into_iter()
+            .flat_map(|it| [it.active, it.spawned].concat())
+        {
             self.runs[id].closed_at = Some(self.step);
             self.runs[id].is_closed_by_operator = true;
         }
@@ -372,7 +448,9 @@ impl Ledger {
                     account.timers.discard(name);
                 }
             }
-            WorkKind::Task | WorkKind::Child | WorkKind::Transition => {}
+            WorkKind::Task | WorkKind::Child | WorkKind::Transition => {
+                self.discard_spawned(view, address, name)
+            }
         }
         Ok(())
     }

@@ -171,7 +171,7 @@ impl Messages {
     pub(super) fn note_state(&mut self, address: &Address, account: &Account) {
         let definition = &account.definition;
         // These handlers apply even after the instance has ended.
-        let states = definition.ancestors(account.leaf).map(|it| definition.node(it));
+        let states = definition.active_states(&account.states).map(|it| definition.node(it));
         let mut handlers = states
             .chain([definition.root()])
             .filter_map(|state| state.handler(definition.event(SEND_REJECTED_EVENT)?));

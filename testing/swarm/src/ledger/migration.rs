@@ -82,9 +82,9 @@ impl Ledger {
         let account = self.account(address);
         let new = Arc::clone(&account.definition);
         let renames = Renames::between(view, &change.old_definition, &new);
-        let has_moved_on = !change.entered.is_empty() || new.is_final(account.leaf);
+        let has_moved_on = !change.entered.is_empty() || account.is_final();
         let before = account.active.clone();
-        let candidates = new.active_invocations(account.leaf);
+        let candidates = new.active_invocations(&account.states);
         for run in self.runs.iter_mut().filter(|it| it.parent == *address) {
             let name = renames.apply(run.name()).unwrap_or_default();
             run.names.push(name);
@@ -100,6 +100,21 @@ impl Ledger {
             if let Some(successor) = successor {
                 self.continue_run(id, &new, *successor);
             }
+        }
+        for run in self.instances[address].spawned.iter().map(|id| &self.runs[*id]) {
+            let has_handlers = |definition: &Definition, name: &str| {
+                definition
+                    .spawns()
+                    .any(|(_, it)| *it.name == *name && it.transitions().next().is_some())
+            };
+            let had_handlers = run.origin.0.version() == change.old_definition.version()
+                && has_handlers(&run.origin.0, &run.opened().name);
+            let is_kept = !had_handlers || has_handlers(&new, run.name());
+            ensure!(
+                is_kept || self.migration.force,
+                KEEPS_WORK,
+                "a spawn has lost its handlers: {run:?}"
+            );
         }
         let first_new = self.runs.len();
         self.update_runs(address, change);

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `feed` | follows instances through their revisions |
 //! | `runs`, `items` | invocations, and their tasks and children |
+//! | `spawns` | spawned work |
 //! | `undo` | compensation |
 //! | `timers` | timers |
 //! | `messages`, `deferred` | messages, and the deferred events of callers |
@@ -33,6 +34,7 @@ mod migration;
 mod queues;
 mod rest;
 mod runs;
+mod spawns;
 mod streams;
 mod timers;
 mod types;
@@ -45,7 +47,7 @@ use quorate_api::incident::{Incident, IncidentFilter, WaitingWork};
 use quorate_api::instance::Instance;
 use quorate_api::stream::StreamCursor;
 use quorate_api::task::Lease;
-use quorate_definition::Handler;
+use quorate_definition::{Configuration, Handler};
 use quorate_machine::{Command, Definition, LogPosition, Reply, StateId, View};
 use quorate_replica::state_machine::Context;
 use quorate_sim::check::Violation;
@@ -53,6 +55,7 @@ use strum::{IntoStaticStr, VariantArray};
 
 pub(crate) use self::cases::Case;
 pub(crate) use self::undo::skips_undo;
+use crate::all_pages;
 use crate::checked::starts_job;
 use crate::definitions::{MACHINES, journal, machine_named};
 
@@ -91,6 +94,18 @@ pub(crate) enum Counter {
     ItemRead,
     AttemptEnded,
     RecordExpired,
+    /// A state in one region is entered, and a run or a timer of another region continues.
+    SiblingRunKept,
+    SiblingTimerKept,
+    RegionsMovedTogether,
+    SpawnEnded,
+    SpawnEndedAfterInstance,
+    SpawnEndedAfterMigration,
+    SpawnDiscarded,
+    SpawnCancelled,
+    RetainWaitedForSpawn,
+    GuardErrorReported,
+    InternalFieldRefused,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -109,6 +124,8 @@ pub(crate) struct Ledger {
     repairable: Vec<Incident>,
     /// Whether the current step may lose effects; see [`skips_undo`].
     skips_undo: bool,
+    /// Whether the command or the job of the current step deletes instances by force.
+    forces_deletion: bool,
     /// The machine and the name of each undo task that some run has had.
     undo_queues: BTreeSet<(&'static str, Arc<str>)>,
     /// The running bulk job.
@@ -139,13 +156,15 @@ struct Account {
     /// Tells it from earlier instances with the same id.
     created: LogPosition,
     definition: Arc<Definition>,
-    leaf: StateId,
+    states: Configuration,
     revision: u64,
     journal: journal::Cursor,
     /// The run that has created it, and its index there.
     parent: Option<(RunId, u32)>,
     /// The runs of its active states.
     active: Vec<RunId>,
+    /// Its spawned runs that have not ended.
+    spawned: Vec<RunId>,
     /// The runs that it has cancelled since its last compensation has finished.
     cancelled: Vec<RunId>,
     /// The runs with `undo` that may have effects which are neither kept nor undone, oldest first.
@@ -161,9 +180,17 @@ struct Account {
 }
 
 impl Account {
-    /// Whether the event can get to `handler`, which is `ignore` or `defer`, in the present state.
+    /// Whether the event can get to `handler`, which is `ignore` or `defer`, in the present states.
     fn may(&self, handler: &Handler, event: &str) -> bool {
-        for (_, found) in self.definition.matching(self.leaf, event) {
+        self.states.leaves().iter().any(|leaf| self.may_in(*leaf, handler, event))
+    }
+
+    fn is_final(&self) -> bool {
+        self.definition.is_final(self.states.state())
+    }
+
+    fn may_in(&self, leaf: StateId, handler: &Handler, event: &str) -> bool {
+        for (_, found) in self.definition.matching(leaf, event) {
             if found.ignores_rest() {
                 return *handler == Handler::Ignore;
             }
@@ -217,20 +244,6 @@ impl Backlog {
     }
 }
 
-/// `read` returns a page and the next cursor, or `None` if its machine does not exist.
-fn all_pages<T>(read: impl Fn(Option<&str>) -> Option<(Vec<T>, Option<String>)>) -> Vec<T> {
-    let mut all = Vec::new();
-    let mut cursor = None;
-    while let Some((page, next)) = read(cursor.as_deref()) {
-        all.extend(page);
-        if next.is_none() {
-            break;
-        }
-        cursor = next;
-    }
-    all
-}
-
 fn incidents(view: &View, machine: &str, filter: &IncidentFilter) -> Vec<Incident> {
     all_pages(|cursor| {
         view.incidents(machine, filter, 1_000, cursor).ok().map(|it| (it.incidents, it.cursor))
@@ -266,6 +279,7 @@ impl Ledger {
     ) -> Check {
         self.begin(entry);
         self.check_leases_of_appends(command, reply)?;
+        self.check_rejection(view, command, reply)?;
         self.note_reports(command, reply)?;
         self.deferred.note_reply(command, reply);
         self.note_job_start(command, reply);
@@ -324,12 +338,13 @@ impl Ledger {
 
     fn check_touched(&mut self, view: &View) -> Check {
         for address in std::mem::take(&mut self.touched) {
-            let Some(account) = self.instances.get(&address).filter(|it| !it.active.is_empty())
+            let Some(account) =
+                self.instances.get(&address).filter(|it| it.active.len() + it.spawned.len() > 0)
             else {
                 continue;
             };
             // An instance in a loop can keep hundreds of older runs, which are left to `check_all`.
-            let active = account.active.clone();
+            let active = [&account.active[..], &account.spawned].concat();
             let instance = describe(view, &address);
             self.identify_runs(&address, &instance)?;
             let first = active.iter().filter_map(|id| self.runs[*id].number).min().unwrap_or(0);

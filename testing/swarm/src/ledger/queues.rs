@@ -53,7 +53,7 @@ impl Queues {
 
 impl Account {
     fn always(&self) -> impl Iterator<Item = &Transition> {
-        self.definition.active(self.leaf).flat_map(|state| &state.always)
+        self.definition.active(&self.states).flat_map(|state| &state.always)
     }
 
     fn pool(&self, state: StateId, context: &serde_json::Map<String, Value>) -> Option<Pool> {
@@ -77,9 +77,11 @@ impl Account {
         let assigns =
             |actions: &Actions| actions.assign.iter().flatten().any(|(it, _)| Some(*it) == per);
         let targets = self.always().filter_map(|it| it.target);
-        let mut entered = targets.flat_map(|it| definition.ancestors(definition.initial_leaf(it)));
+        let mut entered = targets.flat_map(|it| {
+            definition.active_states(&definition.configuration(it)).collect::<Vec<_>>()
+        });
         let may_change = self.always().any(|it| assigns(&it.actions))
-            || definition.active(self.leaf).any(|it| assigns(&it.exit))
+            || definition.active(&self.states).any(|it| assigns(&it.exit))
             || entered.any(|it| assigns(&definition.node(it).entry));
         self.pool(state, &instance.context).filter(|_| !may_change)
     }
@@ -94,12 +96,12 @@ impl Account {
     ) -> Check {
         let definition = &self.definition;
         let enters_limit = |leaf| {
-            definition.limits(leaf).any(|(state, ..)| !definition.is_within(self.leaf, state))
+            definition.limits(leaf).any(|(state, ..)| !definition.is_active(&self.states, state))
         };
         // A transition that changes nothing hides the later ones.
         let mut exits = self.always().map_while(|it| {
             let next = definition.initial_leaf(it.target?);
-            (next != self.leaf).then_some((it, next))
+            (!definition.is_active(&self.states, next)).then_some((it, next))
         });
         // Forcing and importing take no `always`, but they do queue an instance.
         let must_leave = !instance.is_final
@@ -119,7 +121,7 @@ impl Ledger {
     pub(super) fn update_slots(&mut self, address: &Address, change: &Change<'_>) {
         let account = self.account(address);
         let context = change.record.context.as_ref().expect("it has the journal");
-        let states = account.definition.ancestors(account.leaf);
+        let states = account.definition.ancestors(account.states.state());
         let pools: Vec<Pool> = states.filter_map(|state| account.pool(state, context)).collect();
         let before = std::mem::replace(&mut account.pools, pools.clone());
         let taken = pools.into_iter().filter(|it| !before.contains(it) && !change.is_by_operator());
@@ -180,7 +182,7 @@ impl Ledger {
             let pool = account.awaited_pool(state, &described[address]).filter(|it| it.1.is_some());
             let occupants = self.instances.iter().filter(|(other, it)| {
                 other.0 == address.0
-                    && is_within_path(it.definition.state_name(it.leaf), path)
+                    && is_within_path(it.states.name(), path)
                     && pool.as_ref().is_none_or(|pool| it.pools.contains(pool))
             });
             ensure!(

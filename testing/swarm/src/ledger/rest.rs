@@ -9,6 +9,7 @@ use quorate_replica::state_machine::{Context, StateMachine};
 use super::types::MISFIT_CODES;
 use super::{Account, Address, Backlog, Check, Counter, Described, Ledger, address};
 use crate::definitions::MACHINES;
+use crate::definitions::chart::TIMEOUT;
 
 const TRUE_REASON: &str = "at rest, each reason for waiting is true";
 
@@ -49,8 +50,11 @@ impl Ledger {
                 "a timer is overdue: {instance:?}"
             );
             let cancellation = self.deferred_cancellation(instance).map(|(_, event)| event);
-            let may_stay =
-                |event| account.may(&Handler::Defer, event) || cancellation == Some(event);
+            let may_stay = |event| {
+                account.may(&Handler::Defer, event)
+                    || cancellation == Some(event)
+                    || backlog.has(address, TIMEOUT)
+            };
             ensure!(
                 instance.deferred.iter().all(|it| may_stay(&it.event)),
                 TRUE_REASON,
@@ -86,11 +90,14 @@ impl Ledger {
         };
         let reply = registry.clone().apply(entry, Command::Propose(proposal));
         let address = &address(&child.machine, &child.id);
-        let Account { definition, leaf, .. } = &self.instances[address];
+        let Account { definition, states, .. } = &self.instances[address];
         // An append makes no revision, so it does not offer the event again.
         let is_excused = backlog.has(address, event)
-            || (definition.transitions(*leaf, event).filter_map(|it| it.guard.as_ref()))
-                .any(|guard| guard.text().contains("streams."));
+            || (definition
+                .transitions(states, event)
+                .into_iter()
+                .filter_map(|it| it.guard.as_ref()))
+            .any(|guard| guard.text().contains("streams."));
         ensure!(
             is_excused || !matches!(reply, Reply::Committed(_)),
             TRUE_REASON,

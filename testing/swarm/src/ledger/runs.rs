@@ -15,7 +15,7 @@ use quorate_sim::check::Violation;
 use super::feed::{Change, Record};
 use super::items::Item;
 
-use super::{Address, Backlog, Check, Described, Ledger, address, all_pages};
+use super::{Account, Address, Backlog, Check, Described, Ledger, address, all_pages};
 
 pub(super) const TOLD_ONCE: &str = "each parent is told once that its items have ended";
 const ONE_RUN: &str = "each stay in a state runs its invocations once";
@@ -24,7 +24,7 @@ const NO_WAIT: &str = "no parent waits without a reason";
 #[derive(Clone)]
 pub(super) struct Run {
     pub(super) parent: Address,
-    /// See [`Account::created`](super::Account::created).
+    /// See [`Account::created`].
     pub(super) parent_created: LogPosition,
     /// Its present declaration.
     pub(super) definition: Arc<Definition>,
@@ -75,6 +75,29 @@ fn cancel_event_of(declared: &Invocation) -> Option<Arc<str>> {
 }
 
 impl Run {
+    pub(super) fn new(address: &Address, account: &Account, id: InvocationId) -> Run {
+        let declared = account.definition.invocation(id);
+        Run {
+            parent: address.clone(),
+            parent_created: account.created,
+            definition: Arc::clone(&account.definition),
+            id,
+            names: vec![declared.name.clone()],
+            cancel_event: cancel_event_of(declared),
+            origin: (Arc::clone(&account.definition), id),
+            number: None,
+            items: BTreeMap::new(),
+            is_told: false,
+            closed_at: None,
+            is_closed_by_operator: false,
+            is_stopping: false,
+            is_repaired: false,
+            may_be_resolved: false,
+            undo_requests: BTreeSet::new(),
+            is_committed: false,
+        }
+    }
+
     pub(super) fn declared(&self) -> &Invocation {
         self.definition.invocation(self.id)
     }
@@ -91,7 +114,7 @@ impl Run {
         self.names.last().expect("it has had a name since it was opened")
     }
 
-    fn was_called(&self, name: &str) -> bool {
+    pub(super) fn was_called(&self, name: &str) -> bool {
         self.names.iter().any(|it| **it == *name)
     }
 
@@ -129,7 +152,7 @@ impl Ledger {
         let account = self.instances.get_mut(address).expect("it has just moved");
         let definition = Arc::clone(&account.definition);
         let mut closed = std::mem::take(&mut account.active);
-        for id in definition.active_invocations(account.leaf) {
+        for id in definition.active_invocations(&account.states) {
             let declared = definition.invocation(id);
             let is_declared =
                 |run: &Run| run.id == id && run.definition.version() == definition.version();
@@ -139,27 +162,7 @@ impl Ledger {
                 continue;
             }
             account.active.push(self.runs.len());
-            self.runs.push(Run {
-                parent: address.clone(),
-                parent_created: account.created,
-                definition: Arc::clone(&definition),
-                id,
-                names: vec![declared.name.clone()],
-                cancel_event: cancel_event_of(declared),
-                origin: (Arc::clone(&definition), id),
-                number: None,
-                items: BTreeMap::new(),
-                is_told: false,
-                closed_at: None,
-                is_closed_by_operator: false,
-                is_stopping: false,
-
-                is_repaired: false,
-                may_be_resolved: false,
-
-                undo_requests: BTreeSet::new(),
-                is_committed: false,
-            });
+            self.runs.push(Run::new(address, account, id));
         }
         for id in &closed {
             self.runs[*id].closed_at = Some(self.step);
@@ -236,6 +239,7 @@ impl Ledger {
         instance: &Instance,
         first: u64,
     ) -> Check {
+        self.check_spawned(address, instance)?;
         let active = self.instances[address].active.clone();
         let start = format!("{first}.0");
         for item in all_pages(|cursor| {
@@ -251,6 +255,7 @@ impl Ledger {
             let id = self.runs_by_number.get(&listed.number).copied();
             ensure!(
                 listed.status != InvocationStatus::Running
+                    || listed.spawned
                     || id.is_some_and(|id| active.contains(&id)),
                 ONE_RUN,
                 "a run has outlived its state: {listed:?} in {instance:?}"

@@ -381,8 +381,8 @@ impl Ledger {
 
     fn check_end(&self, address: &Address, stream: &Stream, page: &StreamPage) -> Check {
         let account = &self.instances[address];
-        let has_ended = stream.attempts.is_empty() && account.definition.is_final(account.leaf);
-        let expected = has_ended.then(|| account.definition.state_name(account.leaf));
+        let has_ended = stream.attempts.is_empty() && account.is_final();
+        let expected = has_ended.then(|| account.states.name());
         ensure!(
             page.end.as_ref().map(|it| it.state.as_str()) == expected,
             TRUE_END,

@@ -34,6 +34,10 @@ impl Timers {
         }
     }
 
+    pub(super) fn must_fire(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|it| !it.is_excused)
+    }
+
     /// Forgets the deadlines of repeating timers, which continue from the time of a restore.
     pub(super) fn note_time_reset(&mut self) {
         self.0.values_mut().filter(|it| it.repeats).for_each(|timer| timer.earliest_ms = 0);
@@ -75,7 +79,8 @@ impl Account {
         let Some(armed) = self.timers.0.get_mut(name) else { return Ok(()) };
         ensure!(armed.earliest_ms <= latest_ms, NOT_EARLY, "it is early: {armed:?} in {record:?}");
         if armed.repeats {
-            let mut timers = self.definition.timers(self.leaf).map(|id| self.definition.timer(id));
+            let mut timers =
+                self.definition.timers(&self.states).map(|id| self.definition.timer(id));
             let timer = timers.find(|it| *it.name == *name).expect("it is armed");
             armed.earliest_ms += period_ms(&timer.schedule).unwrap_or(0);
         } else {
@@ -88,7 +93,8 @@ impl Account {
     fn first_deadline_ms(&self, timer: &Timer, change: &Change<'_>) -> Option<u64> {
         let start_ms = change.record.time_ms;
         // The feed has the context at rest, which a later microstep may have changed.
-        let is_last = timer.state == Some(self.leaf) && !self.definition.may_continue(self.leaf);
+        let is_last = timer.state == self.states.leaves().last().copied()
+            && !self.definition.may_continue(&self.states);
         let context = change.record.context.as_ref().filter(|_| is_last);
         match &timer.schedule {
             Schedule::Fixed(delay_ms) => Some(start_ms + delay_ms),
@@ -110,7 +116,7 @@ impl Account {
         let definition = &self.definition;
         let old = &change.old_definition;
         for timer in definition
-            .timers(self.leaf)
+            .timers(&self.states)
             .map(|id| definition.timer(id))
             .filter(|it| it.kind != TimerKind::Retain)
         {
@@ -124,8 +130,8 @@ impl Account {
             // A migration through several versions can lose a timer, and start it again.
             let previous = || {
                 let is_continued = definition.version() == old.version() + 1
-                    && old.state_name(change.old_leaf) == definition.state_name(self.leaf);
-                let mut timers = old.timers(change.old_leaf).map(|id| old.timer(id));
+                    && change.old_states.name() == self.states.name();
+                let mut timers = old.timers(&change.old_states).map(|id| old.timer(id));
                 timers.find(|it| {
                     is_continued && it.name == timer.name && arm(it).repeats == new.repeats
                 })
@@ -154,7 +160,7 @@ impl Account {
     ) -> Check {
         for timer in self
             .definition
-            .timers(self.leaf)
+            .timers(&self.states)
             .map(|id| self.definition.timer(id))
             .filter(|it| it.kind != TimerKind::Retain)
         {

@@ -4,11 +4,12 @@ use std::fmt::Debug;
 
 use quorate_api::deployment::Deployment;
 use quorate_api::incident::{Incident, WorkKind};
-use quorate_machine::{DefineOutcome, Defined};
+use quorate_machine::{Command, DefineOutcome, Defined, Reason, Reply, View};
+use serde_json::Value;
 
 use super::feed::Record;
 use super::messages::data_of;
-use super::{Address, Case, Check, Ledger};
+use super::{Address, Case, Check, Counter, Ledger, address};
 use crate::definitions::data::Field;
 use crate::edits::warns_of_machines;
 
@@ -67,11 +68,54 @@ impl Ledger {
             WorkKind::Child => {
                 message.contains("field \"") || MISFIT_CODES.contains(&&*incident.error.code)
             }
+            // An operator can resolve a spawn whose input has failed, but its handlers cannot read that.
+            WorkKind::Transition
+                if message.contains("field \"input.") && self.is_resolved(incident) =>
+            {
+                false
+            }
             // Workers may send anything, but stored items and outputs must stay readable.
             WorkKind::Task | WorkKind::Transition => message.contains(": field \""),
             WorkKind::Timer => false,
         };
         if is_misfit { self.note_misfit(incident.kind, incident) } else { Ok(()) }
+    }
+
+    fn is_resolved(&self, incident: &Incident) -> bool {
+        let parent = address(&incident.machine, &incident.instance);
+        self.runs
+            .iter()
+            .any(|it| it.may_be_resolved && it.parent == parent && it.was_called(&incident.name))
+    }
+
+    /// Checks that no creation sets an `internal` field, and counts the errors of guards.
+    pub(super) fn check_rejection(
+        &mut self,
+        view: &View,
+        command: &Command,
+        reply: &Reply,
+    ) -> Check {
+        if let Some(Reason::GuardFalse { error: Some(_), .. }) =
+            reply.rejection().map(|it| &it.reason)
+        {
+            self.count(Counter::GuardErrorReported);
+        }
+        let Command::Create { machine, context: Some(context), .. } = command else {
+            return Ok(());
+        };
+        let (Ok(latest), Ok(given)) = (view.definition(machine, None), context.parse::<Value>())
+        else {
+            return Ok(());
+        };
+        if latest.context().iter().any(|it| it.is_internal && given.get(&it.name).is_some()) {
+            ensure!(
+                reply.rejection().is_some(),
+                "no creation sets an `internal` field",
+                "one does: {command:?}"
+            );
+            self.count(Counter::InternalFieldRefused);
+        }
+        Ok(())
     }
 
     /// Checks the `send.rejected` that a sender has handled.

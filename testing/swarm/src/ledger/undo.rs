@@ -47,7 +47,7 @@ pub(crate) fn skips_undo(command: &Command) -> bool {
 
 impl Account {
     fn compensation(&self) -> Option<&Compensate> {
-        self.definition.node(self.leaf).compensate.as_ref()
+        self.definition.node(self.states.state()).compensate.as_ref()
     }
 }
 
@@ -121,7 +121,7 @@ impl Ledger {
                 }
             }
         }
-        if account.definition.is_final(account.leaf) && !account.is_proof_waived {
+        if account.is_final() && !account.is_proof_waived {
             let left = self.find_effects(view, account, |_, _| true);
             ensure!(left.is_none(), KEPT_OR_UNDONE, "an instance has ended with effects: {left:?}");
         }

@@ -11,7 +11,7 @@ use super::scheduler::{Chore, ONLY_ACCEPTED_WORK};
 use super::text::{self, MigrationGroup};
 use super::{Instance, Model, Outcome, Selected, Source};
 use crate::definitions::IDS;
-use crate::definitions::chart::{Chart, is_within};
+use crate::definitions::chart::Chart;
 use crate::definitions::data::Guard;
 use crate::model::Key;
 use crate::model::observe::{JobPosition, Step};
@@ -182,7 +182,7 @@ impl Model {
         let is_selected = |it: &&Instance| {
             it.created <= job.changes
                 && accepts(it)
-                && condition.is_none_or(|condition| condition.holds(&it.context, None))
+                && condition.is_none_or(|condition| condition.holds(&it.state(), &it.context, None))
         };
         self.instances.get(&key).filter(is_selected)?;
         self.fire_timers(key);
@@ -191,9 +191,15 @@ impl Model {
 
     fn change_instances(&mut self, bulk: &BulkCommand, job: &mut Job, pause: Option<JobPosition>) {
         let started_ms = job.started_ms;
+        let since_ms = |it: &Instance| {
+            let state = bulk.state.as_deref().filter(|state| it.chart.has_state(state));
+            let region = state.and_then(|state| it.chart.region_of(state));
+            let leaf = it.regions.iter().find(|(leaf, _)| it.chart.region_of(leaf) == region);
+            leaf.map_or(it.since_ms, |(_, since_ms)| *since_ms)
+        };
         let accepts = |it: &Instance| {
-            bulk.state.as_ref().is_none_or(|state| is_within(&it.leaf, state))
-                && (bulk.min_age_ms == 0 || it.since_ms + bulk.min_age_ms <= started_ms)
+            bulk.state.as_ref().is_none_or(|state| it.is_in(state))
+                && (bulk.min_age_ms == 0 || since_ms(it) + bulk.min_age_ms <= started_ms)
         };
         for key in job.keys(pause) {
             if let Some(instance) = self.visit(job, key, bulk.condition.as_deref(), accepts) {
@@ -246,7 +252,7 @@ impl Model {
             BulkAction::Propose { trigger: Trigger::Event(event), .. } => {
                 self.check_not_timed_out(instance)?;
                 match self.select(instance, event, None)? {
-                    Selected::Take(step) => _ = self.commit(*step),
+                    Selected::Take(step) => _ = self.commit(self.check_step(instance, *step)?),
                     Selected::Ignore => {
                         counts.ignored += 1;
                         return Ok(());

@@ -9,9 +9,11 @@ use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
 
 use super::observe::{Audit, Change, Entry, FeedPart, Step, Timing, observe_steps};
-use super::{BrokenRule, Catalog, Model, text};
+use super::{BrokenRule, Catalog, Instance, Model, text};
 use crate::cluster::lifecycle;
 use crate::definitions::MACHINES;
+
+const MAX_SPAWNED_RUNS: usize = 80;
 
 /// Describes how what an entry has left differs from what the model expects.
 fn difference<T: PartialEq + Debug>(found: &[T], expected: &[T]) -> Option<String> {
@@ -59,6 +61,12 @@ impl Comparison {
     /// Follows `registry`, which has the state of the previous one.
     pub(crate) fn continue_with(&mut self, registry: &mut Registry) {
         self.steps = observe_steps(registry);
+    }
+
+    /// Whether so much spawned work has piled up that comparing it after each entry would be slow.
+    pub(crate) fn has_run_away(&self) -> bool {
+        let spawned = |it: &Instance| self.model.spawned_runs(it.address()).count();
+        self.model.instances.values().map(spawned).sum::<usize>() > MAX_SPAWNED_RUNS
     }
 
     pub(crate) fn counters(&self) -> &BTreeMap<&'static str, u64> {

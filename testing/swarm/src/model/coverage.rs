@@ -100,6 +100,8 @@ counters! {
     QUEUED_BY_OPERATOR = "forced instance queued";
     QUEUED_TWICE = "instance waited in several queues";
     QUEUE_CHANGED = "instance took its ticket to another queue";
+    REGION_FORCED = "forced only some regions";
+    REGION_MIGRATED = "region kept by a migration";
     REJECTION_HANDLED = "`send.rejected` taken";
     REPAIR_FAILED = "incident outlasted a remedy";
     REPORT_UNPROCESSED = "report left for a later entry";
@@ -111,6 +113,10 @@ counters! {
     RUN_MIGRATED = "run kept by a migration";
     RUN_RENAMED = "run renamed by a migration";
     SEVERAL_TIMERS = "several timers overdue at once";
+    SPAWN_CANCELLED = "deletion cancelled spawned work";
+    SPAWN_HANDLED = "handler of spawned work taken";
+    SPAWN_ORPHANED = "spawned work lost its handlers";
+    SPAWN_RECORDED = "outcome of spawned work only recorded";
     STALE_LEASE = "lease of an earlier attempt";
     TASK_COMPLETED = "task completed";
     TASK_INCIDENT = "task became an incident";
@@ -138,10 +144,12 @@ counters! {
     WOULD_DROP_DEFERRED = "migration would drop a deferred event";
     WOULD_DROP_MESSAGE = "migration might drop a message";
     WOULD_FIRE = "migration would fire a timer";
+    WOULD_LOSE_HANDLERS = "migration would lose the handlers of a spawn";
     WOULD_LOSE_VALUE = "migration would lose a value";
     WOULD_MISS_UNDO = "migration would pass an unlogged step";
     WOULD_REPEAT = "migration would repeat an invocation";
     WOULD_REPLACE = "migration would replace a run";
+    WOULD_SKIP_ENTRY = "migration would skip an `entry` in a new region";
     WRITER_CANCELLED = "attempt with items cancelled";
     WRITER_COMPLETED = "attempt with items completed";
     WRITER_FAILED = "attempt with items failed";
@@ -160,6 +168,8 @@ pub(super) fn of_hazard(hazard: Hazard) -> &'static str {
         Hazard::Unlogged => WOULD_MISS_UNDO,
         Hazard::DeferredEvent => WOULD_DROP_DEFERRED,
         Hazard::Message => WOULD_DROP_MESSAGE,
+        Hazard::SkippedEntry => WOULD_SKIP_ENTRY,
+        Hazard::SpawnHandlers => WOULD_LOSE_HANDLERS,
     }
 }
 

@@ -59,10 +59,10 @@ impl Deferred {
 impl Instance {
     /// Releases a cancellation, and the other events that the present state does not defer.
     pub(super) fn release_deferred(&mut self, now_ms: u64) {
-        for event in &mut self.deferred.events {
-            let handlers = self.chart.handlers(&self.leaf, event.name());
-            event.is_released =
-                event.message.is_none() || !matches!(handlers.first(), Some((_, Handler::Defer)));
+        for index in 0..self.deferred.events.len() {
+            let event = &self.deferred.events[index];
+            self.deferred.events[index].is_released =
+                event.message.is_none() || !self.always_defers(event.name());
             self.deferred.due_ms = Some(now_ms);
         }
     }
@@ -70,12 +70,8 @@ impl Instance {
     /// Whether it has deferred an event for which it has no use once it has migrated to `new`.
     pub(super) fn would_drop_deferred(&self, new: &Instance) -> bool {
         self.deferred.names().iter().any(|event| {
-            let defers = self
-                .chart
-                .handlers(&self.leaf, event)
-                .iter()
-                .any(|(_, it)| matches!(it, Handler::Defer));
-            !new.chart.knows(event) || (defers && new.chart.handlers(&new.leaf, event).is_empty())
+            let defers = self.handlers(event).iter().any(|it| matches!(it, Handler::Defer));
+            !new.chart.knows(event) || (defers && new.handlers(event).is_empty())
         })
     }
 }
@@ -138,10 +134,12 @@ impl Model {
         let Some(message) = event.message else { return self.offer_cancellation(key, rest) };
         let Envelope { event, payload, .. } = &message.envelope;
         match self.select(&self.instances[&key], event, *payload) {
-            Ok(Selected::Take(mut step)) => {
+            Ok(Selected::Take(step)) => {
+                // A blocked timeout lets the event stay deferred.
+                let Ok(mut step) = self.check_step(&self.instances[&key], *step) else { return };
                 self.count(DEFERRED_RELEASED, true);
                 step.instance.deferred = rest;
-                self.commit(*step);
+                self.commit(step);
             }
             Ok(Selected::Ignore) => self.instance_mut(key).deferred = rest,
             Ok(Selected::Defer) => {}
@@ -156,13 +154,14 @@ impl Model {
     fn offer_cancellation(&mut self, key: Key, rest: Deferred) {
         let child = self.instances[&key].clone();
         let owner = child.address();
-        let has_timed_out = self.check_not_timed_out(&child).is_err();
         match self.select_handler(&child, CANCEL, None) {
             _ if child.awaited_by().is_none() => {
                 self.count(CANCEL_DROPPED, true);
                 self.instance_mut(key).deferred = rest;
             }
-            Ok(Some(Selected::Take(mut step))) if !has_timed_out => {
+            Ok(Some(Selected::Take(mut step)))
+                if self.check_step(&child, (*step).clone()).is_ok() =>
+            {
                 self.count(CHILD_CANCELLED, true);
                 step.instance.deferred = rest;
                 step.instance.parent.iter_mut().for_each(|link| link.has_accepted_cancel = true);

@@ -9,7 +9,7 @@ use super::coverage::{
 };
 use super::macrostep::Macrostep;
 use super::{Instance, Model};
-use crate::definitions::chart::{is_within, lineage};
+use crate::definitions::chart::lineage;
 use crate::definitions::data::Field;
 use crate::model::Key;
 use crate::model::observe::{Cause, Subject};
@@ -83,7 +83,7 @@ impl Instance {
 impl Model {
     fn occupants(&self, machine: &str, pool: &Pool) -> usize {
         let counts = |it: &&Instance| match pool.group {
-            None => is_within(&it.leaf, &pool.state),
+            None => it.is_in(&pool.state),
             Some(_) => it.pools().iter().any(|own| own.is_shared_with(pool)),
         };
         self.instances_of(machine).filter(counts).count()
@@ -156,7 +156,8 @@ impl Model {
         let mut instance = self.instances[&key].clone();
         let owner = instance.address();
         let result = self.check_not_timed_out(&instance);
-        match result.and_then(|()| Macrostep::new(&instance, self.now_ms).settle(self)) {
+        let result = result.and_then(|()| Macrostep::new(&instance, self.now_ms).settle(self));
+        match result.and_then(|step| self.check_step(&instance, step)) {
             // Each generated `always` exits a state.
             Ok(step) if step.has_exited => {
                 self.count(DEQUEUED, true);

@@ -9,7 +9,7 @@ use super::limit::{Awaited, Pool};
 use super::message::Outgoing;
 use super::{Instance, Model, RunningTimer};
 use crate::definitions::chart::{
-    Actions, FINISH, ROOT, SendAction, Transition, is_within, lineage, parent,
+    Actions, FINISH, ROOT, SendAction, State, Transition, is_below, is_within, kept_state, parent,
 };
 use crate::definitions::data::Context;
 use crate::definitions::data::Field;
@@ -20,41 +20,49 @@ const MAX_MICROSTEPS: usize = 100;
 
 /// A top-level transition for an event acts as if its target declared it, if that is active.
 pub(super) fn acting_source<'a>(
-    leaf: &str,
+    leaves: &[&str],
     source: &'a str,
     transition: &'a Transition,
 ) -> &'a str {
-    let active = transition.target.as_deref().filter(|target| is_within(leaf, target));
+    let active =
+        transition.target.as_deref().filter(|target| leaves.iter().any(|it| is_within(it, target)));
     active.filter(|_| source == ROOT && !transition.reenter).unwrap_or(source)
 }
 
-/// The innermost state that a transition neither exits nor enters.
-pub(super) fn kept_state<'a>(source: &'a str, target: &str, reenter: bool) -> &'a str {
-    if !reenter && is_within(target, source) {
-        return source;
-    }
-    lineage(source).skip(1).find(|path| *path != target && is_within(target, path)).unwrap_or(ROOT)
+/// A transition, and the state that acts as its source.
+pub(super) type Enabled<'a> = (&'a str, &'a Transition);
+
+/// The state below which a transition exits and enters everything, and its target.
+fn domain<'a>((source, transition): Enabled<'a>) -> Option<(&'a str, &'a str)> {
+    let target = transition.target.as_deref()?;
+    Some((kept_state(source, target, transition.reenter), target))
+}
+
+fn is_in_domains(path: &str, domains: &[(&str, &str)]) -> bool {
+    domains.iter().any(|(kept, _)| is_below(path, kept))
 }
 
 /// Evaluates the guard of a transition. One that fails is neither true nor false.
 pub(super) fn is_enabled(
     transition: &Transition,
-    context: &Context,
+    instance: &Instance,
     payload: Option<u64>,
 ) -> Result<bool, RejectionCode> {
     match transition.guard {
-        Some(guard) if guard.fails(context) => Err(RejectionCode::GuardFailed),
-        guard => Ok(guard.is_none_or(|guard| guard.holds(context, payload))),
+        Some(guard) if guard.fails(&instance.context) => Err(RejectionCode::GuardFailed),
+        guard => {
+            Ok(guard.is_none_or(|guard| guard.holds(&instance.state(), &instance.context, payload)))
+        }
     }
 }
 
 pub(super) fn first_enabled<'a>(
     transitions: &'a [Transition],
-    context: &Context,
+    instance: &Instance,
     payload: Option<u64>,
 ) -> Result<Option<&'a Transition>, RejectionCode> {
     for transition in transitions {
-        if is_enabled(transition, context, payload)? {
+        if is_enabled(transition, instance, payload)? {
             return Ok(Some(transition));
         }
     }
@@ -65,10 +73,14 @@ pub(super) fn first_enabled<'a>(
 #[derive(Clone)]
 pub(super) struct Macrostep {
     pub(super) instance: Instance,
-    /// Whether a state was exited, which restarts the age of the instance.
+    /// Whether a state was exited.
     pub(super) has_exited: bool,
     /// All states that were entered, even if they were exited again.
     pub(super) entered: BTreeSet<String>,
+    /// The regions that have taken a transition, or were exited.
+    pub(super) regions: BTreeSet<String>,
+    /// The position of each spawn in its chart, with the context that it reads.
+    pub(super) spawns: Vec<(usize, Context)>,
     pub(super) messages: Vec<Outgoing>,
     pub(super) items: Vec<u64>,
     /// `None` until it has come to rest.
@@ -92,6 +104,8 @@ impl Macrostep {
             instance: instance.clone(),
             has_exited: false,
             entered: BTreeSet::new(),
+            regions: BTreeSet::new(),
+            spawns: Vec::new(),
             messages: Vec::new(),
             items: Vec::new(),
             awaited: None,
@@ -109,54 +123,59 @@ impl Macrostep {
         Macrostep { is_forced: true, ..self }
     }
 
-    /// With `is_done`, the `onDone` of the leaf follows, because its invocations have all ended.
-    pub(super) fn with_leaf_done(mut self, is_done: bool) -> Macrostep {
-        self.done.extend(is_done.then(|| self.instance.leaf.clone()));
+    /// Lets the `onDone` of these states follow.
+    pub(super) fn with_done(mut self, states: impl IntoIterator<Item = String>) -> Macrostep {
+        self.done.extend(states);
         self
     }
 
-    /// Enters the root and the states down to `target`, for a new instance.
-    pub(super) fn start(mut self, model: &Model, target: &str) -> Result<Macrostep, RejectionCode> {
+    /// Enters the root and the states down to `targets`, for a new instance.
+    pub(super) fn start(
+        mut self,
+        model: &Model,
+        targets: &str,
+    ) -> Result<Macrostep, RejectionCode> {
         self.enter(ROOT)?;
-        self.enter_below(ROOT, target)?;
+        self.enter_below(&Vec::from_iter(targets.split(',').map(|it| (ROOT, it))))?;
         self.settle(model)
     }
 
-    /// Takes a transition that `source` declares.
+    /// Takes one transition, or one in each of several regions.
     pub(super) fn take(
         mut self,
         model: &Model,
-        source: &str,
-        transition: &Transition,
+        enabled: &[Enabled<'_>],
         payload: Option<u64>,
     ) -> Result<Macrostep, RejectionCode> {
-        self.microstep(source, transition, payload)?;
+        self.microstep(enabled, payload)?;
         self.settle(model)
     }
 
-    /// Moves the instance to `target`, even if it has ended.
-    pub(super) fn force(mut self, model: &Model, target: &str) -> Macrostep {
-        self.is_forced = true;
-        let leaf = self.instance.leaf.clone();
-        if self.instance.has_ended() {
-            self.start_timers(ROOT);
-        }
-        let target = Some(target.to_owned());
-        let transition = Transition { target, reenter: true, ..Transition::default() };
-        self.take(model, &leaf, &transition, None).expect("only assignments and chains fail")
-    }
-
-    /// Goes on as if the leaf had just been entered, after a migration.
-    pub(super) fn resume(
+    /// Moves the instance to `targets`, even if it has ended. Other active regions stay as they are.
+    pub(super) fn force(
         mut self,
         model: &Model,
-        has_handled_done: bool,
+        targets: &str,
     ) -> Result<Macrostep, RejectionCode> {
-        let Instance { chart, leaf, .. } = &self.instance;
-        if has_handled_done {
-            self.done.clear();
-        } else if chart.states[leaf].is_final {
-            self.done.push_back(parent(leaf).to_owned());
+        self.is_forced = true;
+        let old = self.instance.clone();
+        old.chart.leaves(&Vec::from_iter(targets.split(','))).ok_or(RejectionCode::NoTransition)?;
+        if old.has_ended() {
+            self.start_timers(ROOT);
+        }
+        let domains = targets.split(',').map(|target| {
+            let region = old.chart.region_of(target).filter(|it| old.is_in(it));
+            let leaf =
+                region.and_then(|region| old.regions.keys().find(|it| is_within(it, region)));
+            let kept = kept_state(leaf.unwrap_or(&old.leaf), target, true);
+            (region.filter(|it| *it == target).unwrap_or(kept), target)
+        });
+        let domains: Vec<_> = domains.collect();
+        self.exit_below(&domains)?;
+        self.enter_below(&domains)?;
+        let new = &self.instance;
+        if new.are_regions_done() && !new.chart.states[&new.leaf].on_done.is_empty() {
+            return Err(RejectionCode::Conflict);
         }
         self.settle(model)
     }
@@ -170,10 +189,10 @@ impl Macrostep {
                 awaited = self.limited_targets();
                 break;
             }
-            let (leaf, tables) = (self.instance.leaf.clone(), self.tables);
+            let (state, tables) = (self.instance.state(), self.tables);
             if tries_always && self.take_always(model, &mut awaited)? {
                 // An `always` that changes nothing is not taken again.
-                tries_always = self.instance.leaf != leaf || self.tables != tables;
+                tries_always = self.instance.state() != state || self.tables != tables;
             } else if self.take_done(model)? {
                 tries_always = true;
             } else {
@@ -187,34 +206,58 @@ impl Macrostep {
 
     /// Returns whether an `always` was enabled. Leaves the pools that have disabled one in `awaited`.
     fn take_always(&mut self, model: &Model, awaited: &mut Awaited) -> Result<bool, RejectionCode> {
-        let Instance { chart, leaf, context, .. } = self.instance.clone();
+        let old = self.instance.clone();
         *awaited = Awaited::default();
-        for path in chart.active(&leaf) {
-            for transition in &chart.states[path].always {
-                if is_enabled(transition, &context, None)? {
-                    match self.take_unless_full(model, path, transition)? {
-                        Some(pool) => awaited.add(pool, !self.entered.contains(path)),
-                        None => return Ok(true),
-                    }
+        let mut selected: Vec<Enabled<'_>> = Vec::new();
+        for leaf in old.leaves() {
+            let all = old
+                .chart
+                .active(leaf)
+                .flat_map(|path| old.chart.states[path].always.iter().map(move |it| (path, it)));
+            for (path, transition) in all {
+                if !is_enabled(transition, &old, None)? {
+                    continue;
                 }
+                let Some(pool) = self.full_pool(model, (path, transition))? else {
+                    selected.push((path, transition));
+                    break;
+                };
+                awaited.add(pool, !self.entered.contains(path));
             }
         }
-        Ok(false)
+        // Of two that exit a common state, the inner one wins, or else the first.
+        let mut kept: Vec<Enabled<'_>> = Vec::new();
+        for later in selected {
+            let conflicts = |earlier: &Enabled<'_>| {
+                let exits = |it, path| domain(it).is_some_and(|(kept, _)| is_below(path, kept));
+                std::ptr::eq(earlier.1, later.1)
+                    || old.leaves().iter().any(|it| exits(*earlier, it) && exits(later, it))
+            };
+            if kept.iter().filter(|it| conflicts(it)).all(|it| is_below(later.0, it.0)) {
+                kept.retain(|it| !conflicts(it));
+                kept.push(later);
+            }
+        }
+        self.steps += usize::from(!kept.is_empty());
+        self.microstep(&kept, None)?;
+        Ok(!kept.is_empty())
     }
 
     /// Takes the `onDone` of the first active state that is done and has one, if there is any.
     fn take_done(&mut self, model: &Model) -> Result<bool, RejectionCode> {
-        let Instance { chart, leaf, context, .. } = self.instance.clone();
+        let old = self.instance.clone();
         while let Some(path) = self.done.pop_front() {
-            let on_done = &chart.states[&path].on_done;
-            if on_done.is_empty() || !is_within(&leaf, &path) {
+            let State { on_done, is_parallel, .. } = &old.chart.states[&path];
+            if on_done.is_empty() || !old.is_in(&path) || (*is_parallel && !old.are_regions_done())
+            {
                 continue;
             }
             let mut code = RejectionCode::GuardFailed;
             for transition in on_done {
-                if is_enabled(transition, &context, None)? {
-                    if self.take_unless_full(model, &path, transition)?.is_none() {
-                        return Ok(true);
+                if is_enabled(transition, &old, None)? {
+                    if self.full_pool(model, (&path, transition))?.is_none() {
+                        self.steps += 1;
+                        return self.microstep(&[(&path, transition)], None).map(|()| true);
                     }
                     code = RejectionCode::LimitReached;
                 }
@@ -224,25 +267,21 @@ impl Macrostep {
         Ok(false)
     }
 
-    /// Takes a transition without an event, or returns the innermost full pool that it would enter.
-    fn take_unless_full(
-        &mut self,
+    /// The innermost full pool that a transition without an event would enter.
+    fn full_pool(
+        &self,
         model: &Model,
-        source: &str,
-        transition: &Transition,
+        enabled: Enabled<'_>,
     ) -> Result<Option<Pool>, RejectionCode> {
         if self.steps == MAX_MICROSTEPS {
             return Err(RejectionCode::CostExceeded);
         }
-        let mut next = Macrostep { steps: self.steps + 1, ..self.clone() };
-        next.microstep(source, transition, None)?;
-        let ticket = self.instance.ticket().filter(|_| !self.entered.contains(source));
+        model.steps_taken.update(|it| it + 1);
+        let mut next = self.clone();
+        let trial = next.microstep(&[enabled], None);
+        let ticket = self.instance.ticket().filter(|_| !self.entered.contains(enabled.0));
         let is_full = |pool: &Pool| model.is_full(self.instance.key, &self.occupied, ticket, pool);
-        let full = self.entered_pools(&next.instance).find(is_full);
-        if full.is_none() {
-            *self = next;
-        }
-        Ok(full)
+        Ok(trial.ok().and_then(|()| self.entered_pools(&next.instance).find(is_full)))
     }
 
     fn entered_pools(&self, next: &Instance) -> impl Iterator<Item = Pool> + use<> {
@@ -252,9 +291,9 @@ impl Macrostep {
 
     /// The queues of an instance that takes no `always`, whatever their guards and actions are.
     fn limited_targets(&self) -> Awaited {
-        let Instance { chart, leaf, .. } = &self.instance;
+        let chart = &self.instance.chart;
         let mut awaited = Awaited::default();
-        let always = chart.active(leaf).flat_map(|path| &chart.states[path].always);
+        let always = self.instance.active().into_iter().flat_map(|path| &chart.states[path].always);
         for target in always.filter_map(|it| it.target.as_ref()) {
             let leaf = chart.initial_leaf(target).to_owned();
             if let Some(pool) =
@@ -268,35 +307,48 @@ impl Macrostep {
 
     fn microstep(
         &mut self,
-        source: &str,
-        transition: &Transition,
+        enabled: &[Enabled<'_>],
         payload: Option<u64>,
     ) -> Result<(), RejectionCode> {
-        let Some(target) = &transition.target else {
-            return self.act(&transition.actions, payload);
-        };
-        let kept = kept_state(source, target, transition.reenter);
-        let leaf = self.instance.leaf.clone();
-        for path in lineage(&leaf).take_while(|path| *path != kept) {
-            self.exit(path)?;
-            self.has_exited = true;
+        let domains: Vec<_> = enabled.iter().filter_map(|it| domain(*it)).collect();
+        self.exit_below(&domains)?;
+        for &(source, transition) in enabled {
+            let inner = domain((source, transition)).map_or(source, |(kept, _)| kept);
+            self.regions.extend(self.instance.chart.region_of(inner).map(str::to_owned));
+            self.act(&transition.actions, payload)?;
         }
-        self.act(&transition.actions, payload)?;
-        self.enter_below(kept, target)
+        self.enter_below(&domains)
     }
 
-    /// Enters the states between `kept` and the initial leaf of `target`, outermost first.
-    fn enter_below(&mut self, kept: &str, target: &str) -> Result<(), RejectionCode> {
-        let chart = Arc::clone(&self.instance.chart);
-        let leaf = chart.initial_leaf(target);
-        leaf.clone_into(&mut self.instance.leaf);
-        let entered: Vec<&str> = lineage(leaf).take_while(|path| *path != kept).collect();
-        entered.into_iter().rev().try_for_each(|path| self.enter(path))
+    fn exit_below(&mut self, domains: &[(&str, &str)]) -> Result<(), RejectionCode> {
+        let old = self.instance.clone();
+        for path in old.active().into_iter().filter(|it| is_in_domains(it, domains)) {
+            self.regions.extend(old.chart.region_of(path).map(str::to_owned));
+            self.has_exited = true;
+            self.exit(path)?;
+        }
+        Ok(())
+    }
+
+    /// Enters the states from each domain down to its target, and the initial states around them.
+    fn enter_below(&mut self, domains: &[(&str, &str)]) -> Result<(), RejectionCode> {
+        let old = self.instance.clone();
+        let mut paths = old.leaves();
+        paths.retain(|it| !is_in_domains(it, domains));
+        paths.extend(domains.iter().map(|(_, target)| target));
+        self.instance.place(&paths, self.now_ms).ok_or(RejectionCode::NoTransition)?;
+        let new = self.instance.clone();
+        let entered: Vec<_> =
+            new.active().into_iter().filter(|it| is_in_domains(it, domains)).collect();
+        entered.iter().rev().try_for_each(|path| self.enter(path))?;
+        self.done.extend((!entered.is_empty() && new.are_regions_done()).then(|| new.leaf.clone()));
+        Ok(())
     }
 
     fn enter(&mut self, path: &str) -> Result<(), RejectionCode> {
         let chart = Arc::clone(&self.instance.chart);
         self.entered.insert(path.to_owned());
+        self.instance.regions.get_mut(path).into_iter().for_each(|it| *it = self.now_ms);
         self.tables += usize::from(chart.has_journal);
         self.act(&chart.states[path].entry, None)?;
         if chart.ends(path) {
@@ -340,6 +392,7 @@ impl Macrostep {
                 create: creates.then(|| context.inherited()),
             });
         }
+        self.spawns.extend(actions.spawn.iter().map(|(position, _)| (*position, *context)));
         Ok(())
     }
 }

@@ -5,8 +5,8 @@ use quorate_machine::{Expect, ProposeCommand, RejectionCode, Trigger};
 
 use super::blocked::Work;
 use super::coverage::{MESSAGE_AWAITED_CHILD, MESSAGE_DELIVERED, MESSAGE_HELD, REJECTION_HANDLED};
-use super::{Address, Instance, Model, Source};
-use crate::definitions::chart::{Chart, Handler, REJECTED, ROOT, lineage};
+use super::{Address, Instance, Model, Selected, Source};
+use crate::definitions::chart::{Chart, Handler, REJECTED, ROOT};
 use crate::definitions::data::{Context, payload_text};
 use crate::model::Key;
 use crate::model::observe::{Cause, ChosenMessage, Envelope, Step, Subject};
@@ -68,7 +68,8 @@ impl Message {
 }
 
 impl Model {
-    pub(super) fn send(&mut self, sender: &Instance, outgoing: &Outgoing) {
+    /// `spawned` are the runs that the same revision has spawned.
+    pub(super) fn send(&mut self, sender: &Instance, outgoing: &Outgoing, spawned: &[u64]) {
         let Outgoing { receiver, event, payload, create } = *outgoing;
         let envelope = Envelope {
             sender: Some((sender.key, sender.revision)),
@@ -77,7 +78,8 @@ impl Model {
             payload,
             time_ms: self.now_ms,
         };
-        let runs = self.runs_with_children(sender, receiver.machine);
+        let mut runs = self.runs_with_children(sender, receiver.machine);
+        runs.extend(spawned.iter().filter(|it| self.may_create(**it, receiver)));
         let number = self.next_sequence();
         self.messages
             .insert(number, Message { create, runs, ..Message::new(envelope, sender.address()) });
@@ -235,22 +237,19 @@ impl Model {
         }
         self.fire_timers(message.owner.key);
         let Some(sender) = self.instance_at(message.owner) else { return unhandled };
-        match self.decide_event(sender, REJECTED, 0) {
-            Ok(Some(step)) => {
-                self.count(REJECTION_HANDLED, true);
-                self.commit(step);
-                None
-            }
-            Ok(None) => {
-                let ignores = |path: &str| match sender.chart.states[path].on.get(REJECTED) {
-                    Some(Handler::Ignore) => true,
-                    // An instance that has ended has not tried the guards.
-                    Some(Handler::TakeOrIgnore(_)) => !sender.has_ended(),
-                    _ => false,
-                };
-                unhandled.filter(|_| !lineage(&sender.leaf).chain([ROOT]).any(ignores))
-            }
-            Err(_) => Some(Cause::failed_transition()),
+        if sender.has_ended() {
+            let handler = sender.chart.states[ROOT].on.get(REJECTED);
+            return unhandled.filter(|_| !matches!(handler, Some(Handler::Ignore)));
         }
+        let step = match self.select_handler(sender, REJECTED, None) {
+            Ok(Some(Selected::Take(step))) => self.check_step(sender, *step),
+            Ok(Some(Selected::Ignore | Selected::Defer)) => return None,
+            Ok(None) => return unhandled,
+            Err(code) => Err(code),
+        };
+        let Ok(step) = step else { return Some(Cause::failed_transition()) };
+        self.count(REJECTION_HANDLED, true);
+        self.commit(step);
+        None
     }
 }

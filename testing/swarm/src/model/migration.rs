@@ -11,12 +11,12 @@ use super::blocked::Work;
 use super::bulk::Job;
 use super::coverage::{
     self, MIGRATED_AND_SETTLED, MIGRATED_SPENT_TIMER, MIGRATED_TIMER, MIGRATED_TWICE,
-    MIGRATION_FAILED, MIGRATION_FORCED, MIGRATION_LIMITED,
+    MIGRATION_FAILED, MIGRATION_FORCED, MIGRATION_LIMITED, REGION_MIGRATED,
 };
 use super::macrostep::Macrostep;
 use super::text::MigrationGroup;
 use super::{Instance, Model, RunningTimer};
-use crate::definitions::chart::{Chart, RETAIN, Schedule, Timer, lineage, parent};
+use crate::definitions::chart::{Chart, RETAIN, Schedule, Timer, is_within, lineage, parent};
 use crate::model::observe::JobPosition;
 
 /// A way in which a migration would repeat or drop work.
@@ -36,6 +36,10 @@ pub(super) enum Hazard {
     Unlogged,
     DeferredEvent,
     Message,
+    /// Open spawned work would lose its handlers.
+    SpawnHandlers,
+    /// A new region would begin without the `entry` of its states.
+    SkippedEntry,
 }
 
 impl Hazard {
@@ -79,10 +83,9 @@ impl Model {
             let items = self.migrate_instance(&old, command, &mut drops_messages);
             self.count(MIGRATED_TWICE, version + 1 < newest);
             self.count(MIGRATION_FAILED, items.is_none());
-            let to =
-                items.map(|_| self.instances[&key].leaf.clone()).ok_or_else(|| key.id.to_owned());
+            let to = items.map(|_| self.instances[&key].state()).ok_or_else(|| key.id.to_owned());
             let items = items.unwrap_or_default();
-            job.add_group(MigrationGroup { version, from: old.leaf, to, instances: 1, items });
+            job.add_group(MigrationGroup { version, from: old.state(), to, instances: 1, items });
             if command.limit == Some(job.counts.changed) {
                 job.status = BulkStatus::Completed;
                 return self.count(MIGRATION_LIMITED, true);
@@ -99,7 +102,6 @@ impl Model {
         drops_messages: &mut BTreeMap<u64, bool>,
     ) -> Option<MigrationCounts> {
         let mut instance = old.clone();
-        let was_done = old.chart.states[&old.leaf].is_final || self.is_leaf_done(old);
         let owner = instance.address();
         for chart in self.versions(instance.key.machine).to_vec() {
             if chart.version > instance.chart.version {
@@ -112,23 +114,22 @@ impl Model {
                 instance = new;
             }
         }
+        for leaf in Vec::from_iter(instance.regions.keys().cloned()) {
+            let earlier =
+                self.earlier_leaves(old, &instance, &leaf).first().map(|it| old.regions[*it]);
+            self.count(REGION_MIGRATED, earlier.is_some());
+            instance.regions.insert(leaf, earlier.unwrap_or(self.now_ms));
+        }
         let mut hazards = self.find_successors(old, &mut instance, command.restart);
+        hazards.extend(self.skips_entry(old, &instance).then_some(Hazard::SkippedEntry));
         let (timers, may_fire) = self.migrate_timers(old, &mut instance);
         hazards.extend(may_fire.then_some(Hazard::Timer));
         let blocked = self.blocked_timers(owner);
         let blocked =
             blocked.map(|it| (it.work(owner), self.successor(old, &instance, it))).collect();
-        let [before, after] = [old, &instance].map(|it| {
-            let states = &it.chart.states;
-            &states[if states[&it.leaf].is_final { parent(&it.leaf) } else { &it.leaf }].on_done
-        });
-        let has_same_guards = before.iter().map(|it| it.guard).eq(after.iter().map(|it| it.guard));
-        let has_handled_done =
-            was_done && (has_same_guards || before.iter().any(|it| it.target.is_none()));
-        let step = Macrostep::new(&instance, self.now_ms)
-            .with_leaf_done(self.is_leaf_done(&instance))
-            .resume(self, has_handled_done)
-            .ok()?;
+        let step =
+            Macrostep::new(&instance, self.now_ms).with_done(self.newly_done(old, &instance));
+        let step = step.settle(self).ok()?;
         hazards.extend(self.interrupts_work(&step).then_some(Hazard::Started));
 
         if !old.has_ended() {
@@ -149,6 +150,58 @@ impl Model {
         self.count(MIGRATED_AND_SETTLED, step.has_exited);
         self.move_blocked_timers(blocked);
         Some(MigrationCounts { timers, ..self.commit_migration(step) })
+    }
+
+    /// The leaves of the regions of `old` that lead into the region of `path` in `new`.
+    pub(super) fn earlier_leaves<'a>(
+        &self,
+        old: &'a Instance,
+        new: &Instance,
+        path: &str,
+    ) -> Vec<&'a str> {
+        let region = new.chart.region_of(path);
+        let leads_there = |leaf: &&String| {
+            let path = self.renamed_path(&old.chart, leaf);
+            stand_in(&new.chart, &path)
+                .zip(region)
+                .is_some_and(|(it, region)| is_within(it, region))
+        };
+        old.regions.keys().filter(leads_there).map(String::as_str).collect()
+    }
+
+    fn skips_entry(&self, old: &Instance, new: &Instance) -> bool {
+        let chart = &new.chart;
+        let paths: Vec<_> =
+            old.leaves().iter().map(|it| self.renamed_path(&old.chart, it)).collect();
+        let mapped: Vec<_> =
+            paths.iter().filter_map(|it| chart.region_of(stand_in(chart, it)?)).collect();
+        new.active().into_iter().any(|path| {
+            chart.region_of(path).is_some_and(|it| !mapped.contains(&it))
+                && (chart.has_journal || !chart.states[path].entry.is_empty())
+        })
+    }
+
+    /// The states of `new` that are done, unless `old` has already tried the same `onDone`.
+    fn newly_done(&self, old: &Instance, new: &Instance) -> Vec<String> {
+        let done_state = |instance: &Instance, path: &str| {
+            let state = &instance.chart.states[path];
+            let is_done = self.is_leaf_done(instance, path)
+                || (state.is_parallel && instance.are_regions_done());
+            state.is_final.then(|| parent(path)).or(is_done.then_some(path)).map(str::to_owned)
+        };
+        let paths = new.regions.keys().chain([&new.leaf]).filter_map(|path| {
+            let done = done_state(new, path)?;
+            let outer = (*path == new.leaf || old.regions.is_empty()).then_some(old.leaf.as_str());
+            let earlier = self.earlier_leaves(old, new, path).first().copied().or(outer);
+            let is_handled = earlier.and_then(|it| done_state(old, it)).is_some_and(|earlier| {
+                let (before, after) =
+                    (&old.chart.states[&earlier].on_done, &new.chart.states[&done].on_done);
+                before.iter().any(|it| it.target.is_none())
+                    || before.iter().map(|it| it.guard).eq(after.iter().map(|it| it.guard))
+            });
+            (!is_handled).then_some(done)
+        });
+        paths.collect()
     }
 
     /// Gives each blocked timer its place in the new version, or cancels it if it has none.
@@ -174,12 +227,10 @@ impl Model {
         old: &Instance,
         chart: Arc<Chart>,
     ) -> Result<Instance, RejectionCode> {
-        let path = chart.migration.translate(&old.leaf);
-        // An ancestor stands in for a missing state only if it has lost all its children.
-        let state = lineage(&path).find(|state| chart.has_state(state));
-        let state = state.filter(|state| *state == path || chart.is_leaf(state));
-        let leaf = chart.initial_leaf(state.ok_or(RejectionCode::NoTransition)?).to_owned();
-        let mut new = Instance { chart, leaf, timers: Vec::new(), ..old.clone() };
+        let paths: Vec<_> = old.leaves().iter().map(|it| chart.migration.translate(it)).collect();
+        let states: Option<Vec<_>> = paths.iter().map(|it| stand_in(&chart, it)).collect();
+        let mut new = Instance { chart, timers: Vec::new(), ..old.clone() };
+        states.and_then(|it| new.place(&it, self.now_ms)).ok_or(RejectionCode::NoTransition)?;
         if let Some(assignment) = new.chart.migration.assign {
             assignment.apply(&mut new.context, None)?;
         }
@@ -193,14 +244,14 @@ impl Model {
     fn migrate_timers(&mut self, old: &Instance, new: &mut Instance) -> (u64, bool) {
         let now_ms = self.now_ms;
         let (mut changed, mut is_overdue, mut has_added) = (0, false, false);
-        let mut spent: Vec<_> = (old.chart.active(&old.leaf))
+        let mut spent: Vec<_> = (old.active().into_iter())
             .flat_map(|path| old.chart.states[path].timers.iter().map(move |it| (path, it.name)))
             .filter(|(path, name)| {
                 old.timers.iter().all(|it| it.state != *path || it.name != *name)
             })
             .collect();
         let mut timers = Vec::new();
-        for path in new.chart.active(&new.leaf) {
+        for path in new.active() {
             for timer in &new.chart.states[path].timers {
                 let previous = self.predecessor(old, new, path, timer.name);
                 has_added |= previous.is_none();
@@ -229,6 +280,12 @@ impl Model {
     }
 }
 
+/// Returns `path` if it exists. An ancestor stands in for it only if that has lost all its children.
+fn stand_in<'a>(chart: &Chart, path: &'a str) -> Option<&'a str> {
+    let state = lineage(path).find(|state| chart.has_state(state));
+    state.filter(|state| *state == path || chart.is_leaf(state))
+}
+
 /// How a `timer` of the state `path` runs in `new`, given the old one that it continues.
 fn carry_over(
     old: &Instance,
@@ -247,7 +304,10 @@ fn carry_over(
     if let Some(running) = running.filter(is_kept) {
         return RunningTimer { state: path.to_owned(), ..running.clone() };
     }
-    let counted = running.filter(|it| it.deadline_ms.is_some() && !timer.schedule.repeats());
+    let repeated =
+        |it: &RunningTimer| schedule_of(old, &it.state, timer.name).is_some_and(|it| it.repeats());
+    let counted =
+        running.filter(|it| it.deadline_ms.is_some() && !timer.schedule.repeats() && !repeated(it));
     start(if timer.name == RETAIN {
         new.ended_ms
     } else {
@@ -275,10 +335,10 @@ impl Model {
                 && schedule_of(old, from, name).is_some()
                 && schedule_of(new, to, name).is_some()
         };
-        old.chart.active(&old.leaf).find(|from| corresponds(from, path)).or_else(|| {
+        old.active().into_iter().find(|from| corresponds(from, path)).or_else(|| {
             let moves_with_leaf = path == new.leaf
                 && schedule_of(old, &old.leaf, name).is_some()
-                && !new.chart.active(&new.leaf).any(|to| corresponds(&old.leaf, to));
+                && !new.active().into_iter().any(|to| corresponds(&old.leaf, to));
             moves_with_leaf.then_some(old.leaf.as_str())
         })
     }
@@ -289,7 +349,7 @@ impl Model {
         new: &Instance,
         timer: &RunningTimer,
     ) -> Option<RunningTimer> {
-        let state = new.chart.active(&new.leaf).find(|path| {
+        let state = new.active().into_iter().find(|path| {
             schedule_of(new, path, timer.name).is_some()
                 && self.predecessor(old, new, path, timer.name) == Some(&timer.state)
         })?;

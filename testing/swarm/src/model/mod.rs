@@ -23,11 +23,13 @@ mod purge;
 mod repair;
 mod scheduler;
 mod select;
+mod states;
 mod stream;
 mod task;
 pub(crate) mod text;
 mod timers;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::{self, Debug};
 use std::sync::Arc;
@@ -43,7 +45,7 @@ use self::bulk::Job;
 pub(crate) use self::comparison::Comparison;
 use self::coverage::{
     ASSIGNMENT_FAILED, CHILD_MOVED, DELETION_REFUSED, FORCE_REFUSED, IMPORT_REFUSED, IMPORTED,
-    LIMIT_REACHED, REVIVED, ROLLED_BACK, UNDO_SKIPPED,
+    LIMIT_REACHED, REGION_FORCED, REVIVED, ROLLED_BACK, UNDO_SKIPPED,
 };
 use self::deferred::Deferred;
 use self::invocation::{Invocations, ParentLink, Report, Run};
@@ -58,7 +60,7 @@ use self::stream::Stream;
 use self::task::QueueName;
 use self::task::Tasks;
 use self::timers::RunningTimer;
-use crate::definitions::chart::{Chart, ROOT, is_within};
+use crate::definitions::chart::{Chart, ROOT};
 use crate::definitions::data::{Context, parse_payload};
 use crate::definitions::{IDS, machine_named};
 
@@ -126,6 +128,8 @@ struct Model {
     granted: BTreeSet<String>,
     /// The steps of the current entry that the model has yet to follow.
     steps: VecDeque<Step>,
+    /// The number of all its steps, and of the microsteps without an event so far.
+    steps_taken: Cell<usize>,
     /// When the delay of each task ends after the current entry, according to the registry.
     observed_due_ms: BTreeMap<u64, u64>,
     /// Whether the registry has work left after the current entry, and wants to wake at once.
@@ -146,7 +150,10 @@ struct Model {
 struct Instance {
     key: Key,
     chart: Arc<Chart>,
+    /// Its leaf, or its parallel state.
     leaf: String,
+    /// The leaf of each region, and when it was entered.
+    regions: BTreeMap<String, u64>,
     context: Context,
     revision: u64,
     timers: Vec<RunningTimer>,
@@ -223,7 +230,9 @@ impl Model {
         let summary = |it: &Instance| Summary {
             key: it.key,
             version: it.chart.version,
-            leaf: it.leaf.clone(),
+            state: it.state(),
+            regions: it.regions.clone(),
+            spawned: self.spawned_runs(it.address()).count() as u64,
             revision: it.revision,
             context: it.context,
             since_ms: it.since_ms,
@@ -255,6 +264,7 @@ impl Model {
         let Entry { index, epoch, now_ms, wake_at_ms, .. } = *entry;
         self.advance(Timing { index, epoch, now_ms, wake_at_ms });
         self.run_numbers.clear();
+        self.steps_taken.set(entry.steps.len());
         for step in &entry.steps {
             if let Step::Run(number, RunChoice::Open) = step {
                 self.run_numbers.push_back(*number);
@@ -401,13 +411,11 @@ impl Model {
         if self.instances.contains_key(&key) {
             return Err(RejectionCode::AlreadyExists);
         }
-        if state.is_some_and(|state| !chart.has_state(state)) {
-            return Err(RejectionCode::NoTransition);
-        }
         let new = Instance {
             key,
             chart,
             leaf: String::new(),
+            regions: BTreeMap::new(),
             context: Context::of_creation(context.unwrap_or("{}")),
             revision: 0,
             timers: Vec::new(),
@@ -443,14 +451,15 @@ impl Model {
                 let deadline_ms = earlier.deadline_ms.map(|it| it.max(self.now_ms));
                 *timer = RunningTimer { deadline_ms, ..earlier };
             }
-            let is_unlogged = !proof::passed_names(&new.chart, &step.instance.leaf).is_empty();
+            let is_unlogged = !proof::passed_names(&new.chart, &step.instance.leaves()).is_empty();
             self.protect_undo(IMPORT_REFUSED, is_unlogged, import.skip_undo)?;
         }
         self.count(IMPORTED, state.is_some());
         self.commit(step);
         let created = self.instances.get_mut(&key).expect("it was created");
         (created.since_ms, created.ended_ms) = (entered_ms, entered_ms);
-        Ok(text::created(&created.leaf, created.chart.version))
+        created.regions.values_mut().for_each(|since_ms| *since_ms = entered_ms);
+        Ok(text::created(&created.state(), created.chart.version))
     }
 
     fn create_and_propose(&mut self, proposal: &ProposeCommand, source: Source<'_>) -> Outcome {
@@ -479,7 +488,7 @@ impl Model {
         let ProposeCommand { trigger, data, expect, .. } = proposal;
         let instance = self.instances.get(&key).cloned();
         let instance = instance.ok_or(RejectionCode::InstanceNotFound)?;
-        if expect.state.as_ref().is_some_and(|state| !is_within(&instance.leaf, state))
+        if expect.state.as_ref().is_some_and(|state| !instance.is_in(state))
             || expect.revision.is_some_and(|it| it != instance.revision && !(is_new && it == 0))
         {
             return Err(RejectionCode::Conflict);
@@ -489,7 +498,7 @@ impl Model {
                 let payload = data.as_deref().and_then(parse_payload);
                 self.check_not_timed_out(&instance)?;
                 match self.select(&instance, event, payload)? {
-                    Selected::Take(step) => *step,
+                    Selected::Take(step) => self.check_step(&instance, *step)?,
                     Selected::Ignore => return Ok(text::IGNORED.to_owned()),
                     Selected::Defer if *expect != Expect::default() => {
                         return Err(RejectionCode::WouldDefer);
@@ -500,19 +509,24 @@ impl Model {
                     }
                 }
             }
-            Trigger::Force { state, skip_undo } if instance.chart.has_state(state) => {
-                let step = Macrostep::new(&instance, self.now_ms).force(self, state);
+            Trigger::Force { state, skip_undo } => {
+                let step = Macrostep::new(&instance, self.now_ms).force(self, state)?;
                 let is_proven = step.instance.is_log_proven(&step.entered);
                 self.protect_undo(FORCE_REFUSED, !is_proven, *skip_undo)?;
                 self.count(REVIVED, instance.has_ended());
+                self.count(
+                    REGION_FORCED,
+                    !step.regions.is_empty()
+                        && !step.entered.contains(&step.instance.leaf)
+                        && step.instance.leaf == instance.leaf,
+                );
                 self.count_forced_position(&step);
                 step
             }
-            Trigger::Force { .. } => return Err(RejectionCode::NoTransition),
             Trigger::State(_) => unreachable!("clients send only events, or force"),
         };
         let moved = self.commit(step);
-        Ok(text::moved(&moved.leaf, moved.revision))
+        Ok(text::moved(&moved.state(), moved.revision))
     }
 
     fn delete(&mut self, key: Key, force: bool, skip_undo: bool) -> Outcome {
@@ -530,7 +544,8 @@ impl Model {
         skip_undo: bool,
     ) -> Result<(), RejectionCode> {
         let instance = self.instances.get(&key).ok_or(RejectionCode::InstanceNotFound)?;
-        if !instance.has_ended() && !force {
+        let is_busy = self.spawned_runs(instance.address()).next().is_some();
+        if (!instance.has_ended() || is_busy) && !force {
             return Err(RejectionCode::Conflict);
         }
         self.protect_undo(DELETION_REFUSED, self.has_log_entry(instance), skip_undo)
@@ -553,7 +568,7 @@ impl Model {
         let old = self.instances.remove(&new.key);
         self.changes += 1;
         new.revision += 1;
-        if step.has_exited || old.is_none() {
+        if step.entered.contains(&new.leaf) {
             new.since_ms = self.now_ms;
             new.ended_ms = self.now_ms;
         }
@@ -564,7 +579,7 @@ impl Model {
             self.blocked.remove(&Work::Compensation(new.address()));
         }
         self.cancel_blocked_timers(new.address(), |state| {
-            step.entered.contains(state) || new.chart.active(&new.leaf).all(|path| path != state)
+            step.entered.contains(state) || !new.active().contains(&state)
         });
         if let Some(awaited) = step.awaited {
             self.update_position(&mut new, awaited);
@@ -574,17 +589,19 @@ impl Model {
         }
         let messages = step.messages;
         self.update_runs(old.as_ref(), &mut new, &step.entered);
+        let spawn = |(position, context)| self.spawn(&new, position, context);
+        let spawned: Vec<u64> = step.spawns.into_iter().filter_map(spawn).collect();
         // The ends of the attempts that it has cancelled come first.
         self.store_items(&new, &step.items, None);
         for message in &messages {
-            self.send(&new, message);
+            self.send(&new, message, &spawned);
         }
         self.update_parent(&mut new, step.has_exited && !has_migrated);
         if old.is_some_and(|old| old.leaf != new.leaf) {
             let is_kept = |it: &RunningTimer| it.state != ROOT && it.start_ms < self.now_ms;
             self.count(CHILD_MOVED, step.has_exited && new.timers.iter().any(is_kept));
         }
-        self.events.push(Change::new(new.key, Some(&new.leaf), new.revision));
+        self.events.push(Change::new(new.key, Some(&new.state()), new.revision));
         self.instances.entry(new.key).or_insert(new)
     }
 

@@ -18,6 +18,7 @@ use quorate_replica::state_machine::{self, StateMachine};
 use serde_json::Value;
 
 use super::{Catalog, Key, QueueName, text};
+use crate::census;
 use crate::definitions::chart::{STREAM, TASKS};
 use crate::definitions::data::{CONDITIONS, Context, Field, parse_payload};
 use crate::definitions::{IDS, MACHINES};
@@ -27,7 +28,11 @@ use crate::definitions::{IDS, MACHINES};
 pub(super) struct Summary {
     pub(super) key: Key,
     pub(super) version: u64,
-    pub(super) leaf: String,
+    pub(super) state: String,
+    /// The leaf of each region, and when it was entered.
+    pub(super) regions: BTreeMap<String, u64>,
+    /// The number of its open spawned runs.
+    pub(super) spawned: u64,
     pub(super) revision: u64,
     pub(super) context: Context,
     pub(super) since_ms: u64,
@@ -396,7 +401,9 @@ fn read_instances(registry: &Registry) -> Result<Vec<Summary>, QueryError> {
         summaries.push(Summary {
             key,
             version: instance.version,
-            leaf: instance.state,
+            state: instance.state,
+            regions: instance.regions.into_iter().map(|it| (it.state, it.since_ms)).collect(),
+            spawned: instance.spawned_count.unwrap_or(0),
             revision: instance.revision,
             context,
             stream: page.map(|it| StreamSummary {
@@ -541,16 +548,7 @@ fn find_problems(registry: &Registry, catalog: &Catalog) -> Result<Vec<String>, 
     let mut problems = Vec::new();
     for machine in defined(registry) {
         let instances: Vec<&Summary> = all.iter().filter(|it| it.key.machine == machine).collect();
-        let mut counts = BTreeMap::new();
-        for instance in &instances {
-            *counts.entry(instance.leaf.clone()).or_insert(0) += 1;
-        }
-        let mut found = registry.count(machine)?.states;
-        found.retain(|_, count| *count > 0);
-        if found != counts {
-            problems.push(format!("{machine} counts {found:?}, not {counts:?}"));
-        }
-
+        problems.extend(census::check(registry, machine).err().map(|it| it.what));
         for queue in registry.task_queues(machine)? {
             let own = || {
                 tasks.iter().filter(|it| it.instance.machine == machine && it.task == queue.task)
@@ -577,7 +575,8 @@ fn find_problems(registry: &Registry, catalog: &Catalog) -> Result<Vec<String>, 
             let is_sorted = filter.before_ms.is_none() || rows.is_sorted_by_key(|row| row.since_ms);
             let mut found: Vec<&str> = rows.iter().map(|row| row.id.as_str()).collect();
             found.sort_unstable();
-            let matches = |it: &&&Summary| condition.is_none_or(|is| is.holds(&it.context, None));
+            let matches =
+                |it: &&&Summary| condition.is_none_or(|is| is.holds(&it.state, &it.context, None));
             let expected: Vec<&str> =
                 instances.iter().filter(matches).map(|it| it.key.id).collect();
             if found != expected || !is_sorted {

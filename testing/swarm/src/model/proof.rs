@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::macrostep::{acting_source, kept_state};
+use super::macrostep::acting_source;
 use crate::definitions::chart::{
-    CANCEL, Chart, Handler, Invoke, TIMEOUT, Transition, is_within, keys_of, lineage, parent,
+    CANCEL, Chart, Handler, Invoke, TIMEOUT, Transition, is_within, kept_state, keys_of, lineage,
+    parent,
 };
 
 /// How far the effects of an invocation have come.
@@ -24,33 +25,45 @@ pub(crate) fn holds(chart: &Chart) -> bool {
 }
 
 /// Whether the proof holds for logged effects, if the instance has `entered` these states on its
-/// way to `leaf`. The effects have no `name` if another invocation has taken it.
+/// way to `leaves`. The effects have no `name` if another invocation has taken it.
 pub(super) fn holds_from(
     chart: &Chart,
     name: Option<&str>,
     status: Status,
-    leaf: &str,
+    leaves: &[&str],
     entered: &[&str],
 ) -> bool {
-    let start = (leaf, enter(chart, name, status, leaf, entered));
-    is_settled(&reachable(chart, name, BTreeSet::from([start])))
+    let status = enter(chart, name, status, leaves[0], entered);
+    let is_own = |leaf: &str| shares_region(chart, leaf, name);
+    let has_own = leaves.iter().any(|it| is_own(it));
+    let starts = leaves.iter().filter(|it| !has_own || is_own(it)).map(|it| (*it, status));
+    is_settled(&reachable(chart, name, starts.collect()))
 }
 
-/// The invocations whose effects an instance in `leaf` may have in its log.
-pub(super) fn logged_names(chart: &Chart, leaf: &str) -> Vec<&'static str> {
+/// Whether the region of `leaf` has the invocation. The proof follows each such region on its own.
+fn shares_region(chart: &Chart, leaf: &str, name: Option<&str>) -> bool {
+    let Some(region) = chart.region_of(leaf) else { return false };
+    chart.paths().any(|it| is_within(it, region) && logged_as(chart, it, name).is_some())
+}
+
+/// The invocations whose effects an instance in `leaves` may have in its log.
+pub(super) fn logged_names(chart: &Chart, leaves: &[&str]) -> Vec<&'static str> {
     let mut names = chart.names_with_undo();
     names.retain(|name| {
         let places = after_invocation(chart, name);
-        places.contains(&(leaf, Status::Logged)) || places.contains(&(leaf, Status::Undoing))
+        places.iter().any(|(it, status)| leaves.contains(it) && *status <= Status::Undoing)
     });
     names
 }
 
-/// Like [`logged_names`], without the invocations that start in `leaf` and cannot have run before.
-pub(super) fn passed_names(chart: &Chart, leaf: &str) -> Vec<&'static str> {
-    let mut names = logged_names(chart, leaf);
+/// Like [`logged_names`], without the invocations that start in `leaves` and cannot have run before.
+pub(super) fn passed_names(chart: &Chart, leaves: &[&str]) -> Vec<&'static str> {
+    let mut names = logged_names(chart, leaves);
     names.retain(|name| {
-        lineage(leaf).all(|path| logged_as(chart, path, Some(name)).is_none_or(|it| it.accumulate))
+        leaves
+            .iter()
+            .flat_map(|it| lineage(it))
+            .all(|path| logged_as(chart, path, Some(name)).is_none_or(|it| it.accumulate))
     });
     names
 }
@@ -68,7 +81,10 @@ fn logged_as<'a>(chart: &'a Chart, path: &str, name: Option<&str>) -> Option<&'a
 
 fn after_invocation<'a>(chart: &'a Chart, name: &str) -> Places<'a> {
     let runs_in = |leaf: &&str| {
-        chart.is_leaf(leaf) && lineage(leaf).any(|it| logged_as(chart, it, Some(name)).is_some())
+        let is_own = shares_region(chart, leaf, Some(name));
+        let mut states = chart.paths().filter(|it| logged_as(chart, it, Some(name)).is_some());
+        chart.is_leaf(leaf)
+            && states.any(|it| is_within(leaf, it) || (is_own && chart.is_beside(it, leaf)))
     };
     let starts = chart.paths().filter(runs_in).map(|leaf| (leaf, Status::Logged));
     reachable(chart, Some(name), starts.collect())
@@ -84,12 +100,11 @@ fn reachable<'a>(chart: &'a Chart, name: Option<&str>, mut places: Places<'a>) -
         for (source, transition, reenter) in exits(chart, leaf, name) {
             let Some(target) = &transition.target else { continue };
             let kept = kept_state(source, target, reenter);
-            let next = chart.initial_leaf(target);
-            let entered: Vec<&str> = lineage(next).take_while(|path| *path != kept).collect();
-            let place = (next, enter(chart, name, status, next, &entered));
-            if places.insert(place) {
-                pending.push(place);
-            }
+            let entered = Vec::from_iter(chart.entered(kept, target));
+            let status = enter(chart, name, status, chart.initial_leaf(target), &entered);
+            let next = entered.iter().copied().filter(|it| chart.is_leaf(it));
+            let next = next.chain(entered.is_empty().then_some(leaf));
+            pending.extend(next.map(|it| (it, status)).filter(|it| places.insert(*it)));
         }
     }
     places
@@ -128,9 +143,9 @@ fn exits<'a>(
         let of_events = handlers(chart, path)
             .filter(|(key, _)| !is_hidden(chart, leaf, path, key))
             .flat_map(|(_, handler)| handler.transitions().unwrap_or_default());
-        let of_runs = state.invoke.iter().flat_map(|it| it.on_done.iter().chain(&it.on_error));
+        let of_runs = state.invoke.iter().chain(&state.spawns).flat_map(Invoke::transitions);
         exits.extend(
-            of_events.chain(of_runs).map(|it| (acting_source(leaf, path, it), it, it.reenter)),
+            of_events.chain(of_runs).map(|it| (acting_source(&[leaf], path, it), it, it.reenter)),
         );
         for timer in &state.timers {
             let is_timeout = timer.name == TIMEOUT;
@@ -139,10 +154,17 @@ fn exits<'a>(
         let can_be_done = if path == leaf {
             !state.compensates(name)
         } else {
-            path == parent(leaf) && chart.states[leaf].is_final
+            (path == parent(leaf) && chart.states[leaf].is_final)
+                || (state.is_parallel && chart.completes_region(leaf))
         };
         let on_done = state.on_done.iter().filter(|_| can_be_done);
         exits.extend(state.always.iter().chain(on_done).map(|it| (path, it, it.reenter)));
+    }
+    if chart.region_of(leaf).is_some() {
+        let leaving = chart.transitions().filter(|(source, it)| {
+            chart.is_beside(source, leaf) && chart.leaves_region(source, it)
+        });
+        exits.extend(leaving.map(|(source, it)| (source, it, it.reenter)));
     }
     exits
 }

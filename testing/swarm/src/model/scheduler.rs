@@ -17,6 +17,9 @@ pub(super) const ONLY_ACCEPTED_WORK: &str = "accepted work is done only once";
 /// How many wake entries in a row may pass over a chore. Some work is handed from job to job.
 const MAX_PASSES: u32 = 3;
 
+/// An entry with more steps and microsteps may have used up the usual budget.
+const MAX_STEPS_WITHIN_BUDGET: usize = 50;
+
 /// What a wake entry owes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Chore {
@@ -38,7 +41,8 @@ impl Model {
         self.count(TIMERS_LEFT, self.passes.keys().any(|it| matches!(it, Chore::Timers(_))));
 
         let ordinary = Limits::default();
-        let has_room = self.limits.background_budget == ordinary.background_budget;
+        let has_room = self.has_budget_left();
+        self.passes.retain(|chore, _| has_room || matches!(chore, Chore::Turn(_)));
         let fires_all =
             self.limits.max_instances_per_timer_step == ordinary.max_instances_per_timer_step;
         // A larger backlog is tried in several batches, with a pause after each.
@@ -49,10 +53,13 @@ impl Model {
             let passes = self.passes.get(&chore).copied().unwrap_or(0);
             let (holds, rule) = match &chore {
                 Chore::Turn(_) => (passes <= 1, "machines take turns"),
-                Chore::Timers(_) => (passes <= 1 || !has_room || !fires_all, "no timer is starved"),
-                Chore::Job(_) => (passes <= 1 || !has_room, "no bulk job is starved"),
+                Chore::Timers(_) => (passes <= 1 || !fires_all, "no timer is starved"),
+                Chore::Job(_) => (passes <= 1, "no bulk job is starved"),
                 Chore::Work(work) => {
-                    let is_excused = !has_room || (self.is_waiting(work) && !retries_all);
+                    // One job cancels the spawned runs of an instance, a few in each step.
+                    let may_lag = matches!(work, Work::Run(number) if self.is_spawn_cancelled(*number))
+                        && self.limits.max_items_per_step < ordinary.max_items_per_step;
+                    let is_excused = may_lag || (self.is_waiting(work) && !retries_all);
                     if is_excused {
                         self.passes.remove(&chore);
                     }
@@ -61,6 +68,12 @@ impl Model {
             };
             self.require(holds, rule, chore);
         }
+    }
+
+    /// Whether the current entry has certainly not used up its budget for background work.
+    pub(super) fn has_budget_left(&self) -> bool {
+        self.limits.background_budget == Limits::default().background_budget
+            && self.steps_taken.get() <= MAX_STEPS_WITHIN_BUDGET
     }
 
     /// The work that needs nothing but a wake entry, with the machine that has caused it.
@@ -134,6 +147,15 @@ impl Model {
             Step::Expire(number) => self.expire_task(number),
             Step::Consider(number) => drop(self.current_task(number)),
             Step::Run(number, RunChoice::Erase(index)) => self.erase_incident(number, index),
+            Step::Run(number, RunChoice::CancelSpawned) => {
+                self.require(
+                    self.is_spawn_cancelled(number),
+                    "only a deletion cancels spawned work",
+                    number,
+                );
+                self.passes.remove(&Chore::Work(Work::Run(number)));
+                self.close_run(number);
+            }
             Step::BeginJob(id) => self.follow_job(id),
             Step::Start(_) | Step::Repair(_) | Step::LeaveJob(_) => {
                 self.require(false, "tasks start only on request", step)

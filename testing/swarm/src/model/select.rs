@@ -2,7 +2,7 @@
 
 use quorate_machine::RejectionCode;
 
-use super::macrostep::{Macrostep, acting_source, is_enabled};
+use super::macrostep::{Enabled, Macrostep, acting_source, is_enabled};
 use super::{Instance, Model};
 use crate::definitions::chart::{FINISH, Handler, Transition};
 
@@ -21,11 +21,10 @@ impl Model {
         event: &str,
         payload: Option<u64>,
     ) -> Result<Selected, RejectionCode> {
-        let Instance { chart, leaf, .. } = instance;
         self.select_handler(instance, event, payload)?.ok_or_else(|| {
-            if !chart.handlers(leaf, event).is_empty() {
+            if !instance.handlers(event).is_empty() {
                 RejectionCode::GuardFailed
-            } else if !chart.knows(event) {
+            } else if !instance.chart.knows(event) {
                 RejectionCode::UnknownEvent
             } else if instance.has_ended() {
                 RejectionCode::Final
@@ -42,8 +41,71 @@ impl Model {
         event: &str,
         payload: Option<u64>,
     ) -> Result<Option<Selected>, RejectionCode> {
-        let Instance { chart, leaf, .. } = instance;
-        for (source, handler) in chart.handlers(leaf, event) {
+        let offer = Offer { model: self, instance, event, payload };
+        let mut together = Vec::new();
+        let lists = instance.region_handlers(event).into_iter();
+        let results: Vec<_> = lists.map(|it| offer.to(it, &mut together)).collect();
+        if results.iter().any(|it| matches!(it, Ok(Some(Selected::Defer)))) {
+            return Ok(Some(Selected::Defer));
+        }
+        let results = results.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten();
+        match results.min_by_key(|it| matches!(it, Selected::Ignore)) {
+            leaving @ Some(Selected::Take(_)) => Ok(leaving),
+            _ if !together.is_empty() => {
+                offer.take(&together)?.ok_or(RejectionCode::LimitReached).map(Some)
+            }
+            None => offer.to(instance.chart.handlers(&instance.leaf, event), &mut together),
+            ignored => Ok(ignored),
+        }
+    }
+
+    /// Takes the first permitted transition of `source` for the outcome of a run or of a compensation.
+    ///
+    /// `is_last` says that the outcome ends the last invocation of the leaf `source`.
+    pub(super) fn decide(
+        &self,
+        instance: &Instance,
+        (source, transitions): (&str, &[Transition]),
+        payload: u64,
+        is_last: bool,
+    ) -> Result<Macrostep, RejectionCode> {
+        self.check_not_timed_out(instance)?;
+        let mut code = RejectionCode::GuardFailed;
+        for transition in transitions {
+            if is_enabled(transition, instance, Some(payload))? {
+                let enabled = (acting_source(&instance.leaves(), source, transition), transition);
+                let done = (is_last && transition.target.is_none()).then(|| source.to_owned());
+                let step = Macrostep::new(instance, self.now_ms).with_done(done);
+                let step =
+                    self.check_step(instance, step.take(self, &[enabled], Some(payload))?)?;
+                if self.admits(Some(instance), &step.instance) {
+                    return Ok(step);
+                }
+                code = RejectionCode::LimitReached;
+            }
+        }
+        Err(code)
+    }
+}
+
+/// An event that is offered to an instance.
+struct Offer<'a> {
+    model: &'a Model,
+    instance: &'a Instance,
+    event: &'a str,
+    payload: Option<u64>,
+}
+
+impl<'a> Offer<'a> {
+    /// Tries `handlers` in order, as long as no guard holds. A transition that stays in its region is
+    /// only added to `together`.
+    fn to(
+        &self,
+        handlers: Vec<(&'a str, &'a Handler)>,
+        together: &mut Vec<Enabled<'a>>,
+    ) -> Result<Option<Selected>, RejectionCode> {
+        let Offer { instance: instance @ Instance { chart, .. }, event, payload, .. } = *self;
+        for (source, handler) in handlers {
             let transitions = match handler {
                 Handler::Ignore => return Ok(Some(Selected::Ignore)),
                 _ if event == FINISH && chart.has_key(FINISH) && payload.is_none() => {
@@ -52,83 +114,34 @@ impl Model {
                 Handler::Defer => return Ok(Some(Selected::Defer)),
                 Handler::Take(transitions) | Handler::TakeOrIgnore(transitions) => transitions,
             };
-            if let Some(step) =
-                self.first_permitted(instance, source, transitions, payload, false)?
-            {
-                return Ok(Some(Selected::Take(step.into())));
+            let mut is_full = false;
+            for transition in transitions {
+                if !is_enabled(transition, instance, payload)? {
+                    continue;
+                }
+                let enabled = (acting_source(&instance.leaves(), source, transition), transition);
+                if chart.region_of(source).is_some() && !chart.leaves_region(source, transition) {
+                    together.push(enabled);
+                    return Ok(None);
+                }
+                match self.take(&[enabled])? {
+                    None => is_full = true,
+                    taken => return Ok(taken),
+                }
             }
-            if matches!(handler, Handler::TakeOrIgnore(_)) {
+            if is_full {
+                return Err(RejectionCode::LimitReached);
+            } else if matches!(handler, Handler::TakeOrIgnore(_)) {
                 return Ok(Some(Selected::Ignore));
             }
         }
         Ok(None)
     }
 
-    /// Like [`decide`](Self::decide), with the handlers under `on`.
-    pub(super) fn decide_event(
-        &self,
-        instance: &Instance,
-        event: &str,
-        payload: u64,
-    ) -> Result<Option<Macrostep>, RejectionCode> {
-        let mut lists = Vec::new();
-        for (source, handler) in instance.chart.handlers(&instance.leaf, event) {
-            lists.extend(handler.transitions().map(|transitions| (source, transitions)));
-            if !matches!(handler, Handler::Take(_)) {
-                break;
-            }
-        }
-        self.decide(instance, &lists, payload, false)
-    }
-
-    /// Takes the first permitted transition for an event that the cluster raises. `None` if all guards
-    /// are false, as opposed to an error, with which a transition was meant but has failed.
-    ///
-    /// `is_last` says that the event ends the last invocation of the leaf.
-    pub(super) fn decide(
-        &self,
-        instance: &Instance,
-        handlers: &[(&str, &[Transition])],
-        payload: u64,
-        is_last: bool,
-    ) -> Result<Option<Macrostep>, RejectionCode> {
-        for (source, transitions) in handlers {
-            self.check_not_timed_out(instance)?;
-            if let Some(step) =
-                self.first_permitted(instance, source, transitions, Some(payload), is_last)?
-            {
-                return Ok(Some(step));
-            }
-        }
-        Ok(None)
-    }
-
-    /// `None` if no guard holds, which alone leads on to the next handler.
-    fn first_permitted(
-        &self,
-        instance: &Instance,
-        source: &str,
-        transitions: &[Transition],
-        payload: Option<u64>,
-        is_last: bool,
-    ) -> Result<Option<Macrostep>, RejectionCode> {
-        let mut result = Ok(None);
-        for transition in transitions {
-            if is_enabled(transition, &instance.context, payload)? {
-                let step = Macrostep::new(instance, self.now_ms)
-                    .with_leaf_done(is_last && transition.target.is_none())
-                    .take(
-                        self,
-                        acting_source(&instance.leaf, source, transition),
-                        transition,
-                        payload,
-                    )?;
-                if self.admits(Some(instance), &step.instance) {
-                    return Ok(Some(step));
-                }
-                result = Err(RejectionCode::LimitReached);
-            }
-        }
-        result
+    /// `None` if the transitions lead to a full state.
+    fn take(&self, enabled: &[Enabled<'_>]) -> Result<Option<Selected>, RejectionCode> {
+        let Offer { model, instance, payload, .. } = *self;
+        let step = Macrostep::new(instance, model.now_ms).take(model, enabled, payload)?;
+        Ok(model.admits(Some(instance), &step.instance).then(|| Selected::Take(step.into())))
     }
 }

@@ -1,5 +1,7 @@
 //! When timers fire, and what they do.
 
+use std::collections::BTreeSet;
+
 use quorate_api::incident::WorkKind;
 use quorate_machine::RejectionCode;
 
@@ -53,10 +55,10 @@ impl RunningTimer {
 
 impl Instance {
     /// The timers that will expire, in the order in which they fire. On a tie, a parent's timer goes
-    /// before its child's, and `after` before `timeout`.
+    /// before its child's, an earlier region's before a later one's, and `after` before `timeout`.
     pub(super) fn scheduled(&self) -> Vec<&RunningTimer> {
         let mut timers: Vec<_> = self.timers.iter().filter(|it| it.deadline_ms.is_some()).collect();
-        timers.sort_by_key(|it| (it.deadline_ms, it.state.len(), it.name == TIMEOUT, it.name));
+        timers.sort_by_key(|it| (it.deadline_ms, &it.state, it.name == TIMEOUT, it.name));
         timers
     }
 
@@ -142,12 +144,27 @@ impl Model {
                     self.count(SEVERAL_TIMERS, fired == 2);
                     self.fire_timer(key, &timer);
                 }
+                Some(timer) if self.spawned_runs(instance.address()).next().is_some() => {
+                    self.instance_mut(key).set_timer(RunningTimer { deadline_ms: None, ..timer });
+                }
                 Some(timer) if self.has_work_to_settle(instance) => {
                     let deadline_ms = Some(self.now_ms + RETAIN_PAUSE_MS);
                     self.instance_mut(key).set_timer(RunningTimer { deadline_ms, ..timer });
                 }
                 Some(_) => self.remove(key),
             }
+        }
+    }
+
+    /// Makes `retain` due if it has waited for spawned work, and that has ended.
+    pub(super) fn resume_retention(&mut self, owner: Address) {
+        let (now_ms, is_idle) = (self.now_ms, self.spawned_runs(owner).next().is_none());
+        let instance =
+            self.instances.get_mut(&owner.key).filter(|it| it.address() == owner && is_idle);
+        for timer in
+            instance.into_iter().flat_map(|it| &mut it.timers).filter(|it| it.name == RETAIN)
+        {
+            timer.deadline_ms.get_or_insert(now_ms);
         }
     }
 
@@ -207,30 +224,51 @@ impl Model {
         let timer = instance.declaration(running);
         let mut result = Ok(None);
         for transition in &timer.transitions {
-            if !is_enabled(transition, &instance.context, None)? {
+            if !is_enabled(transition, instance, None)? {
                 continue;
             }
             let reenter = transition.reenter || timer.name == TIMEOUT;
             let step = Macrostep::new(instance, self.now_ms).take(
                 self,
-                &running.state,
-                &Transition { reenter, ..transition.clone() },
+                &[(&running.state, &Transition { reenter, ..transition.clone() })],
                 running.original_deadline_ms,
             )?;
             if self.admits(Some(instance), &step.instance) {
-                if timer.name != TIMEOUT {
-                    self.check_not_timed_out(instance)?;
+                return if timer.name == TIMEOUT {
+                    Ok(step)
+                } else {
+                    self.check_step(instance, step)
                 }
-                return Ok(Some(step));
+                .map(Some);
             }
             result = Err(RejectionCode::LimitReached);
         }
         result
     }
 
-    /// Refuses a step of an instance whose timeout is blocked.
+    /// Refuses any step of an instance whose timeout is blocked outside all regions.
     pub(super) fn check_not_timed_out(&self, instance: &Instance) -> Result<(), RejectionCode> {
-        let mut blocked = self.blocked_timers(instance.address());
-        if blocked.any(|it| it.name == TIMEOUT) { Err(RejectionCode::Conflict) } else { Ok(()) }
+        self.check_regions_not_timed_out(instance, &BTreeSet::new())
+    }
+
+    /// Also refuses a `step` that moves or exits a region whose timeout is blocked.
+    pub(super) fn check_step(
+        &self,
+        instance: &Instance,
+        step: Macrostep,
+    ) -> Result<Macrostep, RejectionCode> {
+        self.check_regions_not_timed_out(instance, &step.regions).map(|()| step)
+    }
+
+    fn check_regions_not_timed_out(
+        &self,
+        instance: &Instance,
+        regions: &BTreeSet<String>,
+    ) -> Result<(), RejectionCode> {
+        let mut timeouts = self.blocked_timers(instance.address()).filter(|it| it.name == TIMEOUT);
+        let stops = |it: &RunningTimer| {
+            instance.chart.region_of(&it.state).is_none_or(|it| regions.contains(it))
+        };
+        if timeouts.any(stops) { Err(RejectionCode::Conflict) } else { Ok(()) }
     }
 }

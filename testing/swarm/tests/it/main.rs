@@ -53,7 +53,7 @@ fn machines_match_the_model_in_the_simulator() {
 
 /// Seeds that hit the rarest counters. If a change makes them miss, the test only takes longer,
 /// and its output shows which seeds to list instead.
-const RARE_SEEDS: [u64; 8] = [42, 52, 72, 82, 100, 108, 156, 198];
+const RARE_SEEDS: [u64; 14] = [26, 32, 38, 42, 50, 52, 58, 72, 78, 100, 112, 116, 122, 210];
 /// Where the search for the missing counters gives up.
 const MAX_SEED: u64 = 2_000;
 

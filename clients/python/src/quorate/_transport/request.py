@@ -57,13 +57,24 @@ def trace_context() -> dict[str, str]:
     """The W3C trace context of the caller, if the application uses OpenTelemetry."""
     headers: dict[str, str] = {}
     if "opentelemetry.context" in sys.modules:
-        _propagation().inject(headers)
+        _opentelemetry("propagate").inject(headers)
     return headers
 
 
+def join_trace(traceparent: str) -> None:
+    """Makes a remote span the current one, if the application uses OpenTelemetry.
+
+    The change lasts as long as the current `contextvars.Context`.
+    """
+    if "opentelemetry.context" in sys.modules:
+        context = _opentelemetry("context")
+        w3c = _opentelemetry("trace.propagation.tracecontext").TraceContextTextMapPropagator()
+        context.attach(w3c.extract({"traceparent": traceparent}, context.get_current()))
+
+
 @cache
-def _propagation() -> ModuleType:
-    return importlib.import_module("opentelemetry.propagate")
+def _opentelemetry(module: str) -> ModuleType:
+    return importlib.import_module(f"opentelemetry.{module}")
 
 
 def id_text(id: object) -> str:

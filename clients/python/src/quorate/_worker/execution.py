@@ -51,6 +51,7 @@ class Execution:
             max_attempts=leased["max_attempts"],
             lease=leased["lease"],
             last_progress=leased.get("progress"),
+            traceparent=leased.get("traceparent"),
         )
         self.writer = Writer(self.task)
         self.task._send = partial(appends.add, self.writer)

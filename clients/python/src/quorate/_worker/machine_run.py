@@ -10,6 +10,7 @@ from time import monotonic
 from .._errors import QuorateError, WorkerError
 from .._task import PermanentError, Release, TaskError
 from .._transport.batch import MAX_BATCH, batch_size
+from .._transport.request import join_trace
 from .appends import Appends
 from .calls import Calls, Exchange, Job, Response
 from .execution import Execution, Handler
@@ -197,6 +198,9 @@ class MachineRun:
         is_in_doubt = monotonic() >= execution.start_by or not execution.is_held()
         if is_in_doubt or execution.task.cancelled or self._shared.stop.is_requested():
             raise Release
+        if execution.task.traceparent:
+            # The runner gives each handler a context of its own.
+            join_trace(execution.task.traceparent)
         return execution.handler.function(execution.task)
 
     def _on_handler_end(self, execution: Execution, result: object) -> None:

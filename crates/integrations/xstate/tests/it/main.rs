@@ -9,6 +9,7 @@
 #[path = "../../../../platform/definition/tests/it/examples.rs"]
 mod examples;
 mod invariants;
+mod regions;
 
 use proptest::prelude::*;
 use quorate_definition::{Diagnostic, Format, parse};
@@ -204,9 +205,9 @@ fn references_to_javascript_do_not_hide_the_error_that_blocks_a_chart() {
         config["states"]["b"][key] = value;
         messages(&imported(&config).1.errors)
     };
-    let parallel = errors("type", json!("parallel"));
-    assert!(parallel.contains(&"states.b.type: parallel states are not supported".to_owned()));
-    assert_eq!(parallel.last().unwrap(), ": 50 more not shown");
+    let history = errors("type", json!("history"));
+    assert!(history.contains(&"states.b.type: history states are not supported".to_owned()));
+    assert_eq!(history.last().unwrap(), ": 50 more not shown");
     let no_initial = errors("states", json!({ "x": {} }));
     assert!(no_initial.iter().any(|error| error.contains("initial")), "{no_initial:?}");
 }
@@ -442,7 +443,7 @@ fn what_cannot_be_converted_is_reported_and_fails_the_check() {
         "guarded": { "target": "b", "guard": { "type": "isValid", "params": {} } },
         "both": { "target": ["#m.c.x", "#m.c.y"] },
         "lost": "nowhere",
-        "inState": { "target": "b", "in": "#m.c" }
+        "inState": { "target": "b", "in": "#m.d" }
       }
     },
     "b": { "initial": "x", "states": { "x": {}, "h": { "type": "history" } } },
@@ -486,7 +487,7 @@ on.stop = [{ from = ["A.X", "B"], target = "End", roles = ["operator"] }, { assi
 
 [context]
 tenant = { type = "string" }
-n = { type = "int", default = 1, min = 0 }
+n = { type = "int", default = 1, min = 0, internal = true }
 due = { type = "timestamp", optional = true }
 
 [events.stop]
@@ -504,7 +505,8 @@ onTimeout = "B"
 
 [states.A.states.X]
 invoke = { task = "t", input.a = "ctx.n", onDone.assign.n = "event.output.n", onError = ["B"] }
-on.stop = { guard = "ctx.n > 2", target = "B" }
+on.stop = { guard = "ctx.n > 2", error = { code = "early", message = "'Wait'" }, target = "B" }
+on.poke.spawn = { task = "t", input.a = "1", onDone = { assign.n = "event.output.n", target = "B" } }
 
 [states.B]
 after.retry = { at = "ctx.due", transitions = [{ guard = "ctx.n > 1", target = "A" }, {}] }
@@ -515,6 +517,7 @@ onTimeout = "End"
 [states.End]
 type = "final"
 retain = "1d"
+entry.spawn = [{ task = "mail" }]
 "#;
 
 #[test]

@@ -99,6 +99,15 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     /// The tasks that this change has ended or cancelled; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<EndedTask>,
+    /// The messages that this change has sent; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sent: Vec<SentMessage>,
+    /// The tasks and children that this change has spawned; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spawned: Vec<SpawnedWork>,
+    /// In a rejection by a guard that has an `error`, the code of that; otherwise absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error_code: Option<String>,
     /// The change to another instance that has led to this record; absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<EventCause>,
@@ -108,6 +117,45 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     /// If the event was deferred, the `sequence` in the outcome of its proposal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deferred_sequence: Option<u64>,
+}
+
+/// A message that an instance has sent to another.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct SentMessage {
+    /// The machine of the receiver.
+    pub machine: String,
+    /// The id of the receiver.
+    pub id: String,
+    /// The name of the event.
+    pub event: String,
+    /// The data of the event; absent if it has none, or if that exceeds 4 KiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Map<String, Value>>,
+    /// The size of the data in bytes, if it was too large to be recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted_bytes: Option<u64>,
+}
+
+/// A task or a child that an instance has spawned.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct SpawnedWork {
+    /// The number of its run.
+    pub invocation: u64,
+    /// The name of the spawn.
+    pub name: String,
+    /// The name of the task; absent for a child.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<String>,
+    /// The machine of the child; absent for a task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
+    /// The id of the task or the child; absent if it was not known yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
 }
 
 /// The kind of a record in the history of an instance.
@@ -236,6 +284,9 @@ impl<D> HistoryRecord<D> {
             context,
             signed,
             tasks,
+            sent,
+            spawned,
+            error_code,
             cause,
             deferred_ms,
             deferred_sequence,
@@ -255,6 +306,9 @@ impl<D> HistoryRecord<D> {
             context,
             signed,
             tasks,
+            sent,
+            spawned,
+            error_code,
             cause,
             deferred_ms,
             deferred_sequence,

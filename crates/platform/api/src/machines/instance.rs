@@ -44,6 +44,19 @@ pub struct CreateInstance {
     pub skip_undo: bool,
 }
 
+/// The state of an instance in one region of a parallel state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Region {
+    /// The name of the region, such as `Rental`.
+    pub name: String,
+    /// The path of its active leaf, such as `InService.Rental.Rented`.
+    pub state: String,
+    /// When the instance entered that leaf, in milliseconds since the Unix epoch.
+    pub since_ms: u64,
+}
+
 /// An instance of a machine, with its current state and context.
 // The Rust client sets `S` and `C` to the types of the machine's states and context.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -57,9 +70,13 @@ pub struct Instance<S = String, C = Map<String, Value>> {
     pub id: String,
     /// The definition version that the instance uses.
     pub version: u64,
-    /// The instance's current state: the dotted path of a state without children.
+    /// The instance's current state: the dotted path of a state without children. In a parallel state,
+    /// it has one such path for each region, with commas between them.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub state: S,
+    /// In a parallel state, its regions, sorted by name; otherwise absent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<Region>,
     /// The instance's revision. It starts at 1, and each transition increases it by 1.
     pub revision: u64,
     /// The events and wildcards that have a transition from the current state or its parents,
@@ -88,6 +105,10 @@ pub struct Instance<S = String, C = Map<String, Value>> {
     /// kept; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub invocations: Vec<Invocation>,
+    /// How many spawned tasks and children have not ended; absent if there are none. `invocations`
+    /// has only the first 100 of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spawned_count: Option<u64>,
     /// The newest 100 runs in the undo log, newest first; absent if the log is empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub undo_log: Vec<LoggedRun>,
@@ -110,8 +131,8 @@ pub struct Instance<S = String, C = Map<String, Value>> {
     pub streams: BTreeMap<String, StreamExtent>,
     /// The creation time, in milliseconds since the Unix epoch. An import can set it.
     pub created_ms: u64,
-    /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
-    /// if unknown.
+    /// The time at which the instance entered its leaf or parallel state, in milliseconds since the
+    /// Unix epoch, or 0 if unknown.
     #[serde(default)]
     pub since_ms: u64,
     /// The time of the last transition, in milliseconds since the Unix epoch.
@@ -189,8 +210,8 @@ pub struct InstanceSummary {
     pub revision: u64,
     /// The creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
-    /// if unknown.
+    /// The time at which the instance entered its leaf or parallel state, in milliseconds since the
+    /// Unix epoch, or 0 if unknown. If the list is for a state in a region, it is that region's time.
     #[serde(default)]
     pub since_ms: u64,
     /// The time of the last transition, in milliseconds since the Unix epoch.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The open work of one page of instances, as counts by kind. No count is 0, and very large ones
 /// can be too low.
 ///
-/// The kinds are `tasks`, `children`, `unstarted_items`, `cancelled_items`, `outcomes`,
+/// The kinds are `tasks`, `children`, `spawned`, `unstarted_items`, `cancelled_items`, `outcomes`,
 /// `undo_entries`, `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`,
 /// `waiting_work`, `incidents` and `unchecked_jobs`. Later versions may add others.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -29,6 +29,8 @@ pub mod kind {
     pub const TASKS: &str = "tasks";
     /// Children whose outcome the instance has yet to get.
     pub const CHILDREN: &str = "children";
+    /// Spawned tasks and children that have not ended.
+    pub const SPAWNED: &str = "spawned";
     /// Tasks and children that have yet to be created.
     pub const UNSTARTED_ITEMS: &str = "unstarted_items";
     /// Tasks and children that were cancelled, and have not ended.

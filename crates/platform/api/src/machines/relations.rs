@@ -42,6 +42,9 @@ pub struct Invocation {
     /// The name of the tasks; absent if the items are children.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
+    /// Whether it was spawned, so that it belongs to the instance instead of a state.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spawned: bool,
     /// Where it is in its life.
     pub status: InvocationStatus,
     /// The number of items.

@@ -141,7 +141,7 @@ pub struct StepRejection {
     /// The index of the step, counted from 0; absent for a creation that no step asked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<u64>,
-    /// The code of the rejection, or of the error with which a repair has failed.
+    /// The code of the rejection, or else that of a guard's `error` or of a repair that has failed.
     pub code: String,
     /// The human-readable reason.
     pub detail: String,

@@ -174,6 +174,14 @@ pub struct EndedTask {
     pub id: TaskId,
     /// The name of the task.
     pub task: String,
+    /// When the task was created, in milliseconds since the Unix epoch.
+    pub created_ms: u64,
+    /// Its input; absent if that exceeds 4 KiB, or could not be evaluated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub input: Option<Map<String, Value>>,
+    /// The size of the input in bytes, if it was too large to be recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted_bytes: Option<u64>,
     /// How it ended.
     pub outcome: TaskOutcome,
     /// Its most recent attempts, oldest first.

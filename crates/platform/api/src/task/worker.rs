@@ -101,6 +101,10 @@ pub struct LeasedTask<I = Map<String, Value>> {
     /// The last progress that an earlier attempt recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<Value>,
+    /// The W3C `traceparent` of the request that caused the task, if that request was sampled. Use it
+    /// as the parent of the handler's spans.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traceparent: Option<String>,
 }
 
 /// The body of `POST /v1/machines/{machine}/tasks/report`.

@@ -36,7 +36,8 @@ pub struct Bulk {
     /// The target state to propose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// Deletes the instances. Without `force`, those that are not in a final state are rejected.
+    /// Deletes the instances. Without `force`, those that are not in a final state or have spawned
+    /// work are rejected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub delete: bool,
     /// With `delete`, also erases their events from the feed, and all their data from the disks at

@@ -55,6 +55,7 @@ pub(crate) struct ResponseFields {
     started_tasks: Vec<String>,
     pub(crate) code: Option<String>,
     pub(crate) detail: Option<String>,
+    error_code: Option<String>,
     pub(crate) hint: Option<String>,
     pub(crate) applied: Option<WasApplied>,
     explain: Option<Vec<ExplainStep>>,
@@ -134,6 +135,7 @@ impl ResponseFields {
                 Outcome::Rejected(Rejection {
                     code,
                     detail,
+                    error_code: self.error_code,
                     state,
                     allowed,
                     revision,
@@ -270,6 +272,10 @@ pub struct Rejection {
     pub code: RejectionCode,
     /// The human-readable reason for the rejection, with the relevant values.
     pub detail: String,
+    /// If a guard with an `error` has rejected the event, the code of that error. `detail` is then its
+    /// message, which is meant for the end user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error_code: Option<String>,
     /// The instance's state, if the instance exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
@@ -299,7 +305,7 @@ impl Rejection {
         let version = None;
         let index = None;
         let term = None;
-        Rejection { code, detail, state, allowed, revision, version, index, term }
+        Rejection { code, detail, error_code: None, state, allowed, revision, version, index, term }
     }
 }
 

@@ -37,6 +37,8 @@ pub(super) struct Model {
 pub(super) struct State {
     pub(super) path: String,
     pub(super) is_leaf: bool,
+    /// Whether it is in one of several regions, so that an instance's `state` never has it alone.
+    pub(super) is_concurrent: bool,
     pub(super) doc: String,
 }
 
@@ -127,7 +129,9 @@ impl Model {
         let mut types = Types { names: Scope::reserving(&[CONTEXT, INPUT]), all: Vec::new() };
         let fields = definition.context();
         let outputs = types.members(fields, None, CONTEXT, "context", Direction::Output);
-        let inputs = types.members(fields, Some(&outputs), INPUT, "context", Direction::Input);
+        let both = fields.iter().cloned().zip(outputs.iter().cloned());
+        let (settable, as_read): (Vec<_>, Vec<_>) = both.filter(|it| !it.0.is_internal).unzip();
+        let inputs = types.members(&settable, Some(&as_read), INPUT, "context", Direction::Input);
         types.declare(CONTEXT, "The context of an instance.".to_owned(), Body::Object(outputs));
         let doc = "The context of a new instance. Fields with a default may be left out.";
         types.declare(INPUT, doc.to_owned(), Body::Object(inputs));
@@ -146,6 +150,8 @@ impl Model {
         let states = definition.states().map(|state| State {
             path: definition.state_name(state).to_owned(),
             is_leaf: definition.is_leaf(state),
+            is_concurrent: definition.region(state).is_some()
+                && definition.configuration(state).leaves().len() > 1,
             doc: definition.node(state).description.as_deref().unwrap_or_default().to_owned(),
         });
         let description = definition.description().unwrap_or_default();
@@ -160,6 +166,10 @@ impl Model {
             streams,
             declarations: types.all,
         }
+    }
+
+    pub(super) fn has_concurrent_states(&self) -> bool {
+        self.states.iter().any(|state| state.is_concurrent)
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = &Member> {

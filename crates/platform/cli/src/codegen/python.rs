@@ -32,7 +32,7 @@ pub(super) fn print(model: &Model) -> String {
             ("Any", has_any),
             ("Final", true),
             ("Literal", true),
-            ("NewType", !wildcards.is_empty()),
+            ("NewType", !wildcards.is_empty() || model.has_concurrent_states()),
             ("TypeAlias", true),
         ],
     );
@@ -48,7 +48,14 @@ pub(super) fn print(model: &Model) -> String {
         ],
     );
 
-    let states = literal(model.states.iter().map(|state| state.path.as_str()));
+    let mut states = literal(model.states.iter().map(|state| state.path.as_str()));
+    if model.has_concurrent_states() {
+        let name = format!("{prefix}Configuration");
+        emit!(out, "\n{name} = NewType(\"{name}\", str)");
+        let doc = "The leaves of all regions, joined by commas. Test it with `quorate.in_state`.";
+        docstring(&mut out, "", doc);
+        states = format!("{states} | {name}");
+    }
     alias(&mut out, &format!("{prefix}State"), &states, "The paths of all states.");
     let mut event_types = Vec::new();
     if !events.is_empty() {

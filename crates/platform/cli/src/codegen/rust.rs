@@ -30,7 +30,14 @@ pub(super) fn print(model: &Model) -> String {
 
     let states = model.states.iter().map(|it| (it.path.as_str(), it.doc.as_str()));
     comment(&mut out, "The states. In a filter, a parent stands for its descendants.");
-    names(&mut out, "State", states, "A state of another version.");
+    let other_doc = match model.has_concurrent_states() {
+        true => {
+            "The leaves of all regions, joined by commas, or a state of another version. Test it \
+             with `quorate_client::in_state`."
+        }
+        false => "A state of another version.",
+    };
+    names(&mut out, "State", states, other_doc);
     events(&mut out, &model.events);
     for task in &model.tasks {
         task_type(&mut out, task);

@@ -16,18 +16,28 @@ pub(super) fn print(model: &Model) -> String {
     let prefix = &model.identifier;
     let mut out = String::new();
     emit!(out, "// {}\n\nimport type {{ Machine }} from \"quorate\";", model.header);
+    let state_doc = match model.has_concurrent_states() {
+        true => "The states that an instance can be in. Test those in regions with `inState`.",
+        false => "The states that an instance can be in.",
+    };
     for (name, is_leaf, doc) in [
-        ("State", true, "The states that an instance can be in."),
+        ("State", true, state_doc),
         ("Parent", false, "The parents. In a filter, each stands for its descendants."),
     ] {
         let states = model.states.iter().filter(|state| state.is_leaf == is_leaf);
-        union(&mut out, &format!("{prefix}{name}"), doc, states.map(|it| it.path.as_str()));
+        // The exact combinations of leaves could exceed the size that TypeScript allows a union.
+        let types = states.map(|state| match is_leaf && state.is_concurrent {
+            true => format!("`{},${{string}}`", state.path),
+            false => quote(&state.path),
+        });
+        union(&mut out, &format!("{prefix}{name}"), doc, &Vec::from_iter(types));
     }
     for declaration in &model.declarations {
         let name = format!("{prefix}{}", declaration.name);
         match &declaration.body {
             Body::Enum(values) => {
-                union(&mut out, &name, &declaration.doc, values.iter().map(String::as_str));
+                let values: Vec<String> = values.iter().map(|value| quote(value)).collect();
+                union(&mut out, &name, &declaration.doc, &values);
             }
             Body::Object(members) => object(&mut out, prefix, &name, &declaration.doc, members),
         }
@@ -53,8 +63,7 @@ pub(super) fn print(model: &Model) -> String {
     out
 }
 
-fn union<'a>(out: &mut String, name: &str, doc: &str, values: impl Iterator<Item = &'a str>) {
-    let values: Vec<String> = values.map(quote).collect();
+fn union(out: &mut String, name: &str, doc: &str, values: &[String]) {
     let short = if values.is_empty() { "never".to_owned() } else { values.join(" | ") };
     let line = format!("export type {name} = {short};");
     emit!(out);

@@ -310,11 +310,13 @@ impl Exporter<'_> {
         copied: Option<Streams>,
     ) -> Result<(), CliError> {
         self.omissions.add_instance(page, &row.id)?;
+        // Regions are entered at different times. With this one, no imported timer fires early.
+        let entered_ms = if row.state.contains(',') { row.changed_ms } else { row.since_ms };
         let cells = [
             row.id.into(),
             row.state.into(),
             time(row.created_ms),
-            time(row.since_ms),
+            time(entered_ms),
             time(row.changed_ms),
             row.revision.into(),
             row.version.into(),

@@ -311,8 +311,9 @@ fn warn_unknown_names(definition: &Definition, found: &Scan) -> u64 {
     let known = || definition.events().filter(|name| definition.knows_event(name));
     let events = (found.events.iter().filter(|(name, _)| !definition.knows_event(name)))
         .map(|(name, rows)| ("event", name, *rows, suggest(name, known())));
-    let targets = (found.targets.iter().filter(|(name, _)| definition.state(name).is_none()))
-        .map(|(name, rows)| ("state", name, *rows, suggest(name, states())));
+    let targets =
+        (found.targets.iter().filter(|(name, _)| definition.parse_configuration(name).is_none()))
+            .map(|(name, rows)| ("state", name, *rows, suggest(name, states())));
     let mut unknown_rows = 0;
     for (kind, name, rows, hint) in events.chain(targets) {
         let machine = definition.name();

@@ -33,7 +33,7 @@ pub(super) async fn refuse_effects(session: &Session) -> Result<(), CliError> {
         return Ok(());
     }
     let what = format!(
-        "{machine} invokes work or sends messages, which the events would really do; nothing was proposed"
+        "{machine} starts work or sends messages, which the events would really do; nothing was proposed"
     );
     Err(CliError::usage(what)
         .hint("add --allow-effects, or import the present states with `quorate import`"))
@@ -43,13 +43,13 @@ pub(super) async fn refuse_effects(session: &Session) -> Result<(), CliError> {
 /// would run beside any children that are imported as rows of their own.
 pub(super) fn refuse_children(definition: &Definition, scan: &Scan) -> Result<(), CliError> {
     let states: Vec<_> = if scan.has_all_states {
-        scan.targets.keys().filter_map(|path| definition.state(path)).collect()
+        scan.targets.keys().filter_map(|path| definition.parse_configuration(path)).collect()
     } else {
-        definition.states().collect()
+        definition.states().map(|state| definition.configuration(state)).collect()
     };
     let machines: BTreeSet<&str> = states
         .into_iter()
-        .flat_map(|state| definition.active_invocations(definition.initial_leaf(state)))
+        .flat_map(|state| definition.active_invocations(&state))
         .filter_map(|id| Some(&*definition.invocation(id).work.child()?.machine))
         .collect();
     if machines.is_empty() || scan.rows == 0 {

@@ -43,7 +43,7 @@ fn a_filter_must_compare_state_with_a_leaf_of_a_version_in_use() {
         {"Up": {"initial": "Idle", "states": {"Idle": {"on": {"touch": "Idle"}}}}}}"#;
     dev.run(&["apply", &write(dir.path(), "job.json", nested), "--force"]).check(0, &[]);
     run("create job/new").check(0, &[]);
-    run("list job --where state=='Up'").check(2, &["err:state.startsWith('Up.')"]);
+    run("list job --where state=='Up'").check(2, &["err:stateIn('Up')"]);
     run("list job --where state=='Open'||state=='Up.Idle'").check(0, &["out:old", "out:new"]);
     // Only the old version has this field.
     run("list job --where ctx.n==0&&state=='Opne'").check(2, &["err:is never"]);

@@ -1,4 +1,4 @@
-//! The caller's trace, which is passed on to the cluster (W3C Trace Context).
+//! W3C Trace Context: passes the caller's trace to the cluster, and a task's trace to its handler.
 
 use hyper::header::{HeaderName, HeaderValue};
 use quorate_api::header::{BAGGAGE, TRACEPARENT, TraceContext};
@@ -24,6 +24,31 @@ pub(crate) fn current() -> Option<Box<TraceContext>> {
 #[cfg(not(feature = "opentelemetry"))]
 pub(crate) fn current() -> Option<Box<TraceContext>> {
     None
+}
+
+/// Runs `work` with the span that `traceparent` names as the current OpenTelemetry span.
+#[cfg(feature = "opentelemetry")]
+pub(crate) async fn join<F: Future>(traceparent: Option<String>, work: F) -> F::Output {
+    use opentelemetry::Context;
+    use opentelemetry::trace::{FutureExt as _, SpanContext, TraceContextExt as _};
+    use opentelemetry::trace::{SpanId, TraceFlags, TraceId, TraceState};
+
+    let remote_span = traceparent.and_then(|text| {
+        let mut fields = text.split('-').skip(1);
+        let trace_id = TraceId::from_hex(fields.next()?).ok()?;
+        let span_id = SpanId::from_hex(fields.next()?).ok()?;
+        let flags = TraceFlags::new(u8::from_str_radix(fields.next()?, 16).ok()?);
+        Some(SpanContext::new(trace_id, span_id, flags, true, TraceState::NONE))
+    });
+    match remote_span {
+        Some(span) => work.with_context(Context::new().with_remote_span_context(span)).await,
+        None => work.await,
+    }
+}
+
+#[cfg(not(feature = "opentelemetry"))]
+pub(crate) async fn join<F: Future>(_traceparent: Option<String>, work: F) -> F::Output {
+    work.await
 }
 
 /// Leaves out a value that a header cannot have, because tracing must not fail a call.

@@ -11,6 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::leases::HeldLease;
 use super::{MachineRun, TaskError, WorkerError, json_bytes};
+use crate::http::trace;
 
 /// The largest report that is worth sending. A server may hang up on a much larger request before
 /// it has read all of it, which would look like an outage.
@@ -110,7 +111,10 @@ async fn call_handler(
     }
     match run.handlers.get(&task.task) {
         Some(handler) => {
-            let result = handler(&run, task, Arc::clone(&held)).await;
+            let traceparent = task.traceparent.clone();
+            // The block delays the call, because a handler may open a span before it is polled.
+            let call = async { handler(&run, task, Arc::clone(&held)).await };
+            let result = trace::join(traceparent, call).await;
             // The outcome waits for the appends that the handler has spawned.
             drop(held.append_failed.lock().await);
             result

@@ -48,6 +48,9 @@ pub struct Task<I = Map<String, Value>> {
     pub lease: Lease,
     /// The last [progress](Self::progress) of an earlier attempt, from which this one can resume.
     pub last_progress: Option<Value>,
+    /// The W3C trace context of the request that caused the task, if that was sampled. With the
+    /// feature `opentelemetry`, the handler's spans already have it as their parent.
+    pub traceparent: Option<String>,
     held: Arc<HeldLease>,
     client: Client,
 }
@@ -344,6 +347,7 @@ fn typed<I: DeserializeOwned>(
         max_attempts: leased.max_attempts,
         lease: leased.lease,
         last_progress: leased.progress,
+        traceparent: leased.traceparent,
         held,
         client: run.worker.client.clone(),
     })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
+use crate::check::draft::{Draft, DraftHandler, DraftInvocation, DraftState, DraftTransition};
 use crate::check::reads::EventReads;
 use crate::foundation::hash::Hash;
 use crate::foundation::names::{SEND_REJECTED_EVENT, is_wildcard};
@@ -29,7 +29,13 @@ pub(crate) fn build(draft: &Draft) -> Definition {
     let reads = EventReads::new(draft);
     let mut tree = draft.tree.clone();
     let mut timers = Vec::new();
-    let mut invocations = Vec::new();
+    let invocation = |draft: &DraftInvocation| Invocation {
+        on_done: plain(&draft.on_done),
+        on_error: plain(&draft.on_error),
+        done_reads: reads.done(draft),
+        ..draft.invocation.clone()
+    };
+    let mut invocations: Vec<_> = draft.spawns.iter().map(invocation).collect();
     for (id, handlers) in handlers(draft, number) {
         tree.node_mut(id).handlers = handlers.into_iter().collect();
     }
@@ -45,14 +51,7 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         state.commit = declared.commit;
         for it in &declared.invocations {
             state.invocations.push(InvocationId(index_u16(invocations.len())));
-            let on_done = plain(&it.on_done);
-            let on_error = plain(&it.on_error);
-            invocations.push(Invocation {
-                on_done,
-                on_error,
-                done_reads: reads.done(it),
-                ..it.invocation.clone()
-            });
+            invocations.push(invocation(it));
         }
         state.result = declared.result.clone();
         state.description = declared.description.as_deref().map(Arc::from);

@@ -29,6 +29,8 @@ pub(crate) struct Draft {
     pub(crate) indexes: Vec<usize>,
     /// Sorted by name.
     pub(crate) tasks: Vec<Arc<Task>>,
+    /// Indexed by [`InvocationId`](crate::invocation::InvocationId).
+    pub(crate) spawns: Vec<DraftInvocation>,
     /// Sorted by name.
     pub(crate) streams: Vec<Stream>,
     pub(crate) zoned: Vec<ZonedExpression>,

@@ -1,9 +1,12 @@
 //! Finds what the transitions for `onDone` read of their event.
 
+use std::sync::Arc;
+
 use crate::check::draft::{Draft, DraftInvocation, DraftState, DraftTransition};
-use crate::expr::field::Field;
+use crate::expr::Expression;
 use crate::expr::reads::Reads;
-use crate::model::chart::{StateId, Transition};
+use crate::model::chart::{Actions, StateId, Transition};
+use crate::model::invocation::Invocation;
 
 pub(crate) struct EventReads<'a> {
     draft: &'a Draft,
@@ -14,7 +17,7 @@ pub(crate) struct EventReads<'a> {
 impl<'a> EventReads<'a> {
     pub(crate) fn new(draft: &'a Draft) -> Self {
         let of_entry =
-            |state: &DraftState| Reads::of(state.entry.expressions(), &state.entry_event);
+            |state: &DraftState| Reads::of(expressions(draft, &state.entry), &state.entry_event);
         EventReads { draft, entries: draft.states.iter().map(of_entry).collect() }
     }
 
@@ -23,7 +26,9 @@ impl<'a> EventReads<'a> {
         let mut reads = Reads::default();
         if draft.invocation.for_each.is_some() {
             for DraftTransition { transition, .. } in &draft.on_done {
-                reads.add(&own_reads(transition, &draft.invocation.done_fields));
+                let all =
+                    transition.guard.iter().chain(expressions(self.draft, &transition.actions));
+                reads.add(&Reads::of(all, &draft.invocation.done_fields));
                 self.add_entries(transition.source, transition, &mut reads);
             }
         }
@@ -40,7 +45,11 @@ impl<'a> EventReads<'a> {
     }
 }
 
-/// Returns what the guard and the actions of a transition read.
-fn own_reads(transition: &Transition, fields: &[Field]) -> Reads {
-    Reads::of(transition.guard.iter().chain(transition.actions.expressions()), fields)
+/// Returns the expressions of `actions` that can read the event.
+fn expressions<'a>(
+    draft: &'a Draft,
+    actions: &'a Actions,
+) -> impl Iterator<Item = &'a Arc<Expression>> {
+    let spawns = actions.spawn.iter().map(|id| &draft.spawns[usize::from(id.0)].invocation);
+    actions.expressions().chain(spawns.flat_map(Invocation::expressions))
 }

@@ -28,6 +28,7 @@ pub(super) struct Node {
     pub(super) children: Vec<usize>,
     pub(super) is_initial: bool,
     pub(super) is_final: bool,
+    pub(super) is_parallel: bool,
 }
 
 pub(super) struct Chart {
@@ -45,7 +46,15 @@ impl Chart {
         let mut totals = vec![None; definition.state_count()];
         for leaf in definition.states().filter(|id| definition.is_leaf(*id)) {
             let Some(count) = counts.get(definition.state_name(leaf)) else { continue };
-            definition.ancestors(leaf).for_each(|id| *totals[index(id)].get_or_insert(0) += count);
+            // Each region has all instances, so only the first one counts for the states around it.
+            let region = definition.region(leaf);
+            let is_first =
+                region.is_none_or(|it| definition.tree.other_regions(it).all(|other| it < other));
+            for id in
+                definition.ancestors(leaf).filter(|id| is_first || definition.region(*id).is_some())
+            {
+                *totals[index(id)].get_or_insert(0) += count;
+            }
         }
         for (id, total) in definition.states().zip(totals) {
             let state = definition.node(id);
@@ -56,6 +65,7 @@ impl Chart {
                 parent: state.parent.map(index),
                 is_initial: parent.initial == Some(id),
                 is_final: state.is_final,
+                is_parallel: state.is_parallel,
                 ..Node::default()
             });
         }
@@ -88,9 +98,11 @@ impl Chart {
         };
         self.nodes[from].notes.extend(settlement.as_deref().map(label));
         let mut all: Vec<(String, &[Transition])> = Vec::new();
-        for invocation in state.invocations.iter().map(|id| definition.invocation(*id)) {
+        for invocation in definition.invocations_of(state).map(|id| definition.invocation(id)) {
             let name = &invocation.name;
-            self.nodes[from].notes.push(label(&invocation_note(invocation)));
+            if !invocation.is_spawned {
+                self.nodes[from].notes.push(label(&invocation_note(invocation)));
+            }
             all.push((format!("{name} done"), &invocation.on_done));
             all.push((format!("{name} error"), &invocation.on_error));
         }
@@ -169,7 +181,11 @@ impl Chart {
                 (0..count).rev().for_each(|node| visit(node, &mut order));
             }
             let node = order[position];
-            let initial = ids.get(node).and_then(|id| definition.node(*id).initial).map(index);
+            let state = ids.get(node).map(|id| definition.node(*id));
+            let initial = state.into_iter().flat_map(|it| {
+                if it.is_parallel { &it.children[..] } else { it.initial.as_slice() }
+            });
+            let initial = initial.copied().map(index);
             let targets = self.arrows.range((node, 0)..(node + 1, 0)).map(|((_, to), _)| *to);
             for next in self.nodes[node].parent.into_iter().chain(initial).chain(targets) {
                 visit(next, &mut order);
@@ -209,12 +225,14 @@ fn when(timer: &Timer) -> String {
     }
 }
 
-/// Describes `append` and `send`, as in `, append to log, send paid to order`.
+/// Describes `append`, `send` and `spawn`, as in `, append to log, send paid to order`.
 fn effects(definition: &Definition, actions: &Actions) -> String {
     let streams = actions.append.chunk_by(|a, b| a.0 == b.0);
     let appends = streams.map(|it| format!(", append to {}", definition.streams()[it[0].0].name));
     let messages = actions.send.iter().map(|it| format!(", send {} to {}", it.event, it.machine));
-    appends.chain(messages).collect()
+    let spawns =
+        actions.spawn.iter().map(|id| format!(", spawn {}", definition.invocation(*id).name));
+    appends.chain(messages).chain(spawns).collect()
 }
 
 /// The fields that `tables` assign, as in ` / attempts, error`.

@@ -40,6 +40,11 @@ fn level(chart: &Chart, nodes: &[usize], start: &str, indent: usize, out: &mut S
         } else {
             let _ = writeln!(out, "{margin}subgraph cluster_{index} {{");
             let _ = writeln!(out, "{margin}    label=\"{label}\";");
+            let is_region = node.parent.is_some_and(|it| chart.nodes[it].is_parallel);
+            if node.parent.is_some() {
+                let style = if is_region { "dashed" } else { "rounded" };
+                let _ = writeln!(out, "{margin}    style={style};");
+            }
             level(chart, &node.children, &format!("s{index}"), indent + 4, out);
             let _ = writeln!(out, "{margin}}}");
         }

@@ -30,7 +30,13 @@ fn level(chart: &Chart, nodes: &[usize], indent: usize, out: &mut String) {
             }
         } else {
             out.push_str(" {\n");
-            level(chart, &node.children, indent + 4, out);
+            let per_block = if node.is_parallel { 1 } else { node.children.len() };
+            for (position, children) in node.children.chunks(per_block).enumerate() {
+                if position > 0 {
+                    let _ = writeln!(out, "{margin}    --");
+                }
+                level(chart, children, indent + 4, out);
+            }
             let _ = writeln!(out, "{margin}}}");
             // A parent cannot have a description.
             if !node.notes.is_empty() {

@@ -13,6 +13,7 @@ use crate::expr::{Data, Timestamp, Type, ZoneRules};
 use crate::foundation::meter::{
     COPY_BYTES_PER_UNIT, FILTER_TYPES_BUDGET, JSON_BYTES_PER_UNIT, Meter,
 };
+use crate::foundation::names::is_within_path;
 
 /// The maximum length of an expression, in bytes.
 pub const MAX_EXPRESSION_BYTES: usize = 4 * 1024;
@@ -34,7 +35,7 @@ pub struct Scope<'a> {
     pub context: &'a [Data],
     /// `event`: a valid value for each field in [`Declarations::event`].
     pub event: &'a [Data],
-    /// `state`: the name of the current state.
+    /// `state`: the [name](crate::Configuration::name) of the active states.
     pub state: &'a str,
     /// `id`: the id of the instance.
     pub id: &'a str,
@@ -142,7 +143,7 @@ impl Expression {
     /// Returns the first syntax or type error, or an error if `text` exceeds 4 KiB or 32 levels of
     /// nesting, or if its types take too much work to check.
     pub fn parse(text: &str, declarations: Declarations<'_>) -> Result<Expression, CompileError> {
-        Expression::parse_with(text, declarations, &[], &[], &Meter::new(FILTER_TYPES_BUDGET))
+        Expression::parse_with(text, declarations, &[], &[], &[], &Meter::new(FILTER_TYPES_BUDGET))
     }
 
     /// Like [`parse`](Self::parse), with further `variables`. Their values are in [`Scope::event`],
@@ -153,9 +154,11 @@ impl Expression {
         declarations: Declarations<'a>,
         variables: &'a [Field],
         streams: &'a [Arc<str>],
+        states: &'a [Arc<str>],
         meter: &Meter,
     ) -> Result<Expression, CompileError> {
-        let (root, kind) = super::parser::parse(text, declarations, variables, streams, meter)?;
+        let (root, kind) =
+            super::parser::parse(text, declarations, variables, streams, states, meter)?;
         Ok(Expression { text: text.into(), root, kind })
     }
 
@@ -164,23 +167,26 @@ impl Expression {
     /// # Errors
     /// As [`Expression::parse`], and if the type is not boolean or a function takes a time zone.
     pub fn parse_filter(text: &str, context: &[Field]) -> Result<Expression, CompileError> {
-        Expression::parse_filter_metered(text, context, &Meter::default())
+        Expression::parse_filter_with(text, context, &[], &Meter::default())
     }
 
-    /// Like [`parse_filter`](Self::parse_filter), and charges `meter` for unusual work on types.
-    /// The caller pays for the rest by the length of `text`.
-    ///
-    /// # Errors
-    /// As [`Expression::parse_filter`], whatever `meter` has left.
-    pub fn parse_filter_metered(
+    /// Implements [`Definition::parse_filter`](crate::Definition::parse_filter).
+    pub(crate) fn parse_filter_with(
         text: &str,
         context: &[Field],
+        states: &[Arc<str>],
         meter: &Meter,
     ) -> Result<Expression, CompileError> {
         const USUAL_COST_PER_BYTE: usize = 4;
         let types = Meter::new(FILTER_TYPES_BUDGET);
-        let filter =
-            Expression::parse_with(text, Declarations { context, event: None }, &[], &[], &types);
+        let filter = Expression::parse_with(
+            text,
+            Declarations { context, event: None },
+            &[],
+            &[],
+            states,
+            &types,
+        );
         meter.charge(types.spent().saturating_sub(USUAL_COST_PER_BYTE * text.len()));
         let filter = filter?;
         if filter.kind != Type::Bool {
@@ -273,9 +279,10 @@ impl Expression {
 
     /// Whether the expression is constant and does not evaluate to true.
     pub(crate) fn is_always_false(&self) -> bool {
-        use Operation::{Actor, Context, Created, Event, Id, State};
-        let is_variable =
-            |what: &_| matches!(*what, Context(_) | Event(_) | State | Created | Id | Actor);
+        use Operation::{Actor, Context, Created, Event, Id, State, StateIn};
+        let is_variable = |what: &_| {
+            matches!(*what, Context(_) | Event(_) | State | StateIn(_) | Created | Id | Actor)
+        };
         !self.reads_time()
             && !self.reads_streams()
             && self.zones().is_empty()
@@ -296,8 +303,8 @@ impl Expression {
     }
 
     /// Declares a field called `name` that can hold the value of the expression.
-    pub(crate) fn to_field(&self, name: &str, context: &[Field]) -> Field {
-        self.root.to_field(name, &self.kind, context)
+    pub(crate) fn to_field(&self, name: &str, context: &[Field], event: &[Field]) -> Field {
+        self.root.to_field(name, &self.kind, context, event)
     }
 
     /// Evaluates the expression.
@@ -371,6 +378,7 @@ impl Evaluator<'_> {
                 locals.nth(*depth).expect("the variable is in scope").0.clone()
             }
             Operation::State => Data::String(self.scope.state.into()),
+            Operation::StateIn(path) => Data::Bool(is_within_path(self.scope.state, path)),
             Operation::Time => Data::Timestamp(Timestamp::from_ms(self.scope.now_ms)),
             Operation::Created => Data::Timestamp(Timestamp::from_ms(self.scope.created_ms)),
             Operation::Id => Data::String(self.scope.id.into()),

@@ -20,7 +20,7 @@ use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
 use crate::expr::types::{self, Member, Type};
 use crate::expr::{Data, Duration, Timestamp};
 use crate::foundation::duration::duration_ms;
-use crate::foundation::meter::Meter;
+use crate::foundation::meter::{ITEMS_PER_UNIT, Meter};
 use crate::foundation::quote::quoted;
 use crate::foundation::suggest::did_you_mean;
 
@@ -84,6 +84,7 @@ pub(super) fn parse<'n>(
     names: Declarations<'n>,
     variables: &'n [Field],
     streams: &'n [Arc<str>],
+    states: &'n [Arc<str>],
     meter: &Meter,
 ) -> Result<(Node, Type), CompileError> {
     if text.len() > MAX_EXPRESSION_BYTES {
@@ -97,6 +98,7 @@ pub(super) fn parse<'n>(
         names,
         variables,
         streams,
+        states,
         locals: Vec::new(),
         start,
         end,
@@ -150,6 +152,8 @@ struct Parser<'a, 'n> {
     variables: &'n [Field],
     /// The names of the streams whose lengths can be read.
     streams: &'n [Arc<str>],
+    /// The sorted paths of the states that `stateIn` can test.
+    states: &'n [Arc<str>],
     /// The variables of the enclosing macros, innermost last.
     locals: Vec<(&'a str, Type, Option<&'n Field>)>,
     /// The byte offset at which the current token starts.
@@ -540,14 +544,45 @@ impl<'a, 'n> Parser<'a, 'n> {
         Ok(Typed::leaf(at, Type::Int, Operation::StreamLength(stream)))
     }
 
+    /// Parses the argument of `stateIn`: the path of a state, or an end that only one path has.
+    fn state_in(&mut self, at: usize) -> Parsed<'n> {
+        let argument = self.last_argument()?;
+        let error = |what: String| self.error_at(argument.node.at, what);
+        let Some(name) = argument.string() else {
+            return Err(error("stateIn() expects the path of a state, in quotes".to_owned()));
+        };
+        self.meter.charge(self.states.len() / ITEMS_PER_UNIT);
+        let has_end =
+            |path: &&Arc<str>| path.strip_suffix(&**name).is_some_and(|it| it.ends_with('.'));
+        let mut similar = self.states.iter().filter(has_end);
+        let path = match (self.states.binary_search(name), similar.next(), similar.next()) {
+            (Ok(_), ..) => name,
+            (Err(_), Some(path), None) => path,
+            (Err(_), Some(first), Some(second)) => {
+                let hint = format!("write more of its path, as in '{first}' or '{second}'");
+                return Err(error(format!("ambiguous state {}", quoted(name))).with_hint(hint));
+            }
+            (Err(_), None, _) => {
+                let hint = "write its path, such as 'Connection.Online'; migrations and defaults \
+                            cannot use stateIn()";
+                return Err(error(format!("unknown state {}", quoted(name))).with_hint(hint));
+            }
+        };
+        Ok(Typed::leaf(at, Type::Bool, Operation::StateIn(Arc::clone(path))))
+    }
+
     /// Parses a call after its `(`.
     fn function(&mut self, at: usize, name: &str) -> Parsed<'n> {
+        if name == "stateIn" {
+            return self.state_in(at);
+        }
         if let "size" | "has" = name {
             let operand = self.last_argument()?;
             return if name == "size" { self.size(at, operand) } else { self.has(at, operand) };
         }
         let Some(function) = FUNCTIONS.iter().find(|(known, ..)| *known == name) else {
-            let known = ["size", "has"].into_iter().chain(FUNCTIONS.iter().map(|it| it.0));
+            let known =
+                ["size", "has", "stateIn"].into_iter().chain(FUNCTIONS.iter().map(|it| it.0));
             return Err(self.unknown(at, "function", name, known));
         };
         let arguments = match function.1 {

@@ -27,6 +27,8 @@ pub(super) enum Operation {
     /// The variable of an enclosing macro; 0 is the innermost.
     Local(usize),
     State,
+    /// Whether the state with this full path is active.
+    StateIn(Arc<str>),
     Now,
     Time,
     Created,
@@ -93,7 +95,7 @@ impl Node {
         use Operation as O;
         match &self.what {
             O::Value(_) | O::Context(_) | O::Event(_) | O::Local(_) | O::StreamLength(_) => &[],
-            O::State | O::Now | O::Time | O::Created | O::Id | O::Actor => &[],
+            O::State | O::StateIn(_) | O::Now | O::Time | O::Created | O::Id | O::Actor => &[],
             O::Not(one)
             | O::Negate(one)
             | O::Has(one)

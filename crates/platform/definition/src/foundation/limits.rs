@@ -4,6 +4,8 @@
 pub const MAX_STATES: usize = 1_024;
 /// The maximum number of names in the path of a state.
 pub const MAX_STATE_DEPTH: usize = 16;
+/// The maximum number of regions of a parallel state.
+pub const MAX_REGIONS: usize = 16;
 /// The maximum number of different events of a machine.
 pub const MAX_EVENTS: usize = 1_024;
 /// The maximum number of wildcards among the events of a machine.
@@ -22,7 +24,7 @@ pub(crate) const MAX_TABLES: usize = 16;
 pub(crate) const MAX_ROLES: usize = 16;
 /// The longest timeout: 100 years, in milliseconds.
 pub const MAX_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
-/// The maximum number of timers of a state and its ancestors, which all run at the same time.
+/// The maximum number of timers in the states that can be active together.
 pub const MAX_RUNNING_TIMERS: usize = 32;
 /// The maximum number of fields in `indexes`.
 pub(crate) const MAX_INDEXES: usize = 8;

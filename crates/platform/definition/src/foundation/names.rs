@@ -1,5 +1,9 @@
 //! Validation of names and instance ids.
 
+use crate::foundation::limits::MAX_REGIONS;
+
+/// Separates the leaves in the `state` of an instance that is in a parallel state.
+pub const LEAF_SEPARATOR: &str = ",";
 /// The maximum length of a machine, state or event name, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
 /// The maximum length of the dotted path of a state, in bytes.
@@ -36,6 +40,9 @@ pub enum NameError {
     /// The path has this many bytes, which is more than [`MAX_PATH_BYTES`].
     #[error("state path is too long: {0} bytes (limit {MAX_PATH_BYTES})")]
     PathTooLong(usize),
+    /// The list has more than [`MAX_REGIONS`] paths.
+    #[error("too many states in one list (limit {MAX_REGIONS})")]
+    TooManyPaths,
     /// The id is empty or invisible.
     #[error("id must not be empty or blank")]
     BlankId,
@@ -71,12 +78,18 @@ pub fn check_event(text: &str) -> Result<(), NameError> {
     text.split('.').try_for_each(check_part)
 }
 
-/// Checks the path of a state, such as `Active.Past due`.
+/// Checks the path of a state, such as `Active.Past due`, or a list of paths with commas between them.
 ///
 /// # Errors
-/// Fails if `text` is longer than 255 bytes, or if [`check_name`] refuses a part between its dots.
-/// Spaces are allowed between other characters.
+/// Fails if there are more than 16 paths, if one is longer than 255 bytes, or if [`check_name`]
+/// refuses a part between its dots. Spaces are allowed between other characters.
 pub fn check_path(text: &str) -> Result<(), NameError> {
+    let mut paths = text.split(LEAF_SEPARATOR);
+    paths.by_ref().take(MAX_REGIONS).try_for_each(check_one_path)?;
+    paths.next().map_or(Ok(()), |_| Err(NameError::TooManyPaths))
+}
+
+fn check_one_path(text: &str) -> Result<(), NameError> {
     if !text.contains('.') {
         return check_state_name(text);
     }
@@ -92,7 +105,23 @@ pub fn check_state_name(text: &str) -> Result<(), NameError> {
 }
 
 /// Returns whether the state with this `path` is `ancestor` or one of its descendants.
+///
+/// Both can be lists, like the `state` of an instance with regions. Each state in `ancestor` must
+/// then contain one of those in `path`.
+///
+/// ```
+/// use quorate_definition::is_within_path;
+///
+/// assert!(is_within_path("On.Link.Up,On.Light.Off", "On.Light"));
+/// assert!(!is_within_path("On.Link.Up,On.Light.Off", "On.Link.Down,On.Light"));
+/// ```
 pub fn is_within_path(path: &str, ancestor: &str) -> bool {
+    let contains_one = |outer| path.split(LEAF_SEPARATOR).any(|leaf| has_prefix(leaf, outer));
+    ancestor.split(LEAF_SEPARATOR).all(contains_one)
+}
+
+/// Whether the dotted name `path` starts with all the parts of `ancestor`.
+fn has_prefix(path: &str, ancestor: &str) -> bool {
     path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
@@ -105,7 +134,7 @@ pub fn is_wildcard(key: &str) -> bool {
 /// meant for what callers propose, so none matches `send.rejected`.
 pub(crate) fn matches_wildcard(event: &str, wildcard: &str) -> bool {
     !is_built_in_event(event)
-        && wildcard.strip_suffix(".*").is_none_or(|prefix| is_within_path(event, prefix))
+        && wildcard.strip_suffix(".*").is_none_or(|prefix| has_prefix(event, prefix))
 }
 
 /// Whether only the cluster raises this event. Nobody can propose or send it.

@@ -184,6 +184,7 @@ fn key_path(state: &State, reference: &Reference<'_>) -> String {
     let names = state.path.split('.').filter(|name| !name.is_empty());
     let path = names.fold(String::new(), |path, name| join(&join(&path, "states"), name));
     match reference {
+        Reference::Invoke(invocation, _) if invocation.is_spawned => "spawn".to_owned(),
         Reference::Invoke(..) => join(&path, "invoke"),
         Reference::Send(..) => path,
     }
@@ -271,8 +272,11 @@ impl Pair<'_> {
     }
 
     fn check_context(&self, site: &Site<'_>, given: Given<'_>) -> Vec<Incompatibility> {
-        let what = format!("the context of {:?}", self.other.name());
-        let declared = self.other.context();
+        let settable = self.other.context().iter().filter(|field| !field.is_internal);
+        let declared = &settable.cloned().collect::<Vec<_>>();
+        let has_internal = declared.len() < self.other.context().len();
+        let remark = if has_internal { ", apart from its internal fields," } else { "" };
+        let what = format!("the context of {:?}{remark}", self.other.name());
         let mismatches = self.compare(given, declared);
         mismatches.iter().map(|it| self.describe(site, &what, given, declared, it)).collect()
     }
@@ -329,6 +333,9 @@ impl Pair<'_> {
     /// Whether a definition can end an invocation while children are running. Cancellations by
     /// operators are always possible, and are not considered.
     fn may_cancel(&self, invocation: &Invocation) -> bool {
+        if invocation.is_spawned {
+            return false;
+        }
         let definition = self.definition;
         self.meter.charge(definition.state_count());
         let is_own = |it: &Transition| invocation.transitions().any(|own| std::ptr::eq(own, it));
@@ -337,7 +344,12 @@ impl Pair<'_> {
             None => !definition.is_final(state),
         };
         let is_related = |state: &_| {
-            contains(*state) || invocation.state.is_some_and(|it| definition.is_within(it, *state))
+            let is_beside =
+                |it| definition.tree.other_regions(it).any(|it| definition.is_within(*state, it));
+            contains(*state)
+                || invocation
+                    .state
+                    .is_some_and(|it| definition.is_within(it, *state) || is_beside(it))
         };
         let states = definition.states().filter(is_related).map(|state| definition.node(state));
         // The `onDone` of a leaf waits for all its invocations.
@@ -351,7 +363,8 @@ impl Pair<'_> {
             let Some(owner) = invocation.state else { return !contains(to) };
             // A global transition leaves its target alone if that is active.
             let source = it.source.or((to == owner && !it.reenter).then_some(owner));
-            !definition.domain(source, to, it.reenter).is_some_and(contains)
+            let domain = definition.domain(source, to, it.reenter);
+            domain.is_none_or(|domain| domain != owner && definition.is_within(owner, domain))
         };
         let all = states.chain([definition.root()]).flat_map(|it| definition.transitions_of(it));
         let all = all.inspect(|_| self.meter.charge(FIELD_COST));

@@ -39,12 +39,14 @@ pub struct Actions {
     pub append: Arc<[(usize, Arc<Expression>)]>,
     /// The messages that are sent.
     pub send: Arc<[SendAction]>,
+    /// The tasks and children that are spawned.
+    pub spawn: Arc<[InvocationId]>,
 }
 
 impl Actions {
     /// Whether there is nothing to do.
     pub fn is_empty(&self) -> bool {
-        !self.changes_data() && self.send.is_empty()
+        !self.changes_data() && self.send.is_empty() && self.spawn.is_empty()
     }
 
     /// Whether expressions can see a difference afterwards.
@@ -72,8 +74,12 @@ pub struct State {
     pub parent: Option<StateId>,
     /// In ascending order. Empty for a leaf.
     pub children: Vec<StateId>,
-    /// The child that is entered by default. `None` for a leaf.
+    /// The child that is entered by default. `None` for a leaf, and for a parallel state.
     pub initial: Option<StateId>,
+    /// Whether its `type` is `"parallel"`. Its children are then *regions*, which are all active.
+    pub is_parallel: bool,
+    /// The region that is or contains the state, if there is one.
+    pub region: Option<StateId>,
     /// Whether its `type` is `"final"`. Only at the top level does that end the instance.
     pub is_final: bool,
     /// The events and wildcards that the state itself handles, sorted by number. This includes the
@@ -81,8 +87,8 @@ pub struct State {
     pub handlers: Vec<(u16, Handler)>,
     /// The transitions that need no event.
     pub always: Vec<Transition>,
-    /// The transitions that are tried when a final child has been entered, or in a leaf, when all
-    /// its `invocations` have ended or its compensation has finished.
+    /// The transitions that are tried when a final child has been entered, when all regions are in
+    /// one, or in a leaf, when all its `invocations` have ended or its compensation has finished.
     pub on_done: Vec<Transition>,
     /// The work that runs while the state is active, as `invoke` lists it. Final states have none.
     pub invocations: Vec<InvocationId>,
@@ -166,6 +172,8 @@ pub struct Transition {
     pub target: Option<StateId>,
     /// A boolean expression that must be true.
     pub guard: Option<Arc<Expression>>,
+    /// What a caller is told if the guard is false.
+    pub error: Option<Arc<GuardError>>,
     /// What happens after `exit` and before `entry`.
     pub actions: Actions,
     /// The caller needs one of these roles. If the list is empty, no role is needed.
@@ -177,6 +185,15 @@ pub struct Transition {
     pub description: Option<Arc<str>>,
     /// The `meta` table, as canonical JSON.
     pub meta: Option<Arc<str>>,
+}
+
+/// The `error` of a transition with a guard.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GuardError {
+    /// A name that the application can compare, such as `limit_exceeded`.
+    pub code: Arc<str>,
+    /// A string expression for the end user.
+    pub message: Option<Arc<Expression>>,
 }
 
 impl Transition {
@@ -293,6 +310,10 @@ impl Tree {
         (0..index_u16(self.states.len())).map(StateId)
     }
 
+    pub(crate) fn paths(&self) -> Vec<Arc<str>> {
+        self.states.iter().map(|state| Arc::clone(&state.path)).collect()
+    }
+
     pub(crate) fn find(&self, path: &str) -> Option<StateId> {
         let index = self.states.binary_search_by(|state| (*state.path).cmp(path)).ok()?;
         Some(StateId(index_u16(index)))
@@ -304,6 +325,18 @@ impl Tree {
 
     pub(crate) fn is_within(&self, state: StateId, ancestor: StateId) -> bool {
         self.ancestors(state).any(|state| state == ancestor)
+    }
+
+    /// Returns the parallel state that is or contains `state`.
+    pub(crate) fn parallel_of(&self, state: StateId) -> Option<StateId> {
+        let node = self.get(state);
+        node.region.map_or(node.is_parallel.then_some(state), |region| self.get(region).parent)
+    }
+
+    /// Returns the regions that can be active together with `state`, and do not contain it.
+    pub(crate) fn other_regions(&self, state: StateId) -> impl Iterator<Item = StateId> {
+        let regions = self.parallel_of(state).into_iter().flat_map(|it| &self.get(it).children);
+        regions.copied().filter(move |region| self.get(state).region != Some(*region))
     }
 
     pub(crate) fn initial_leaf(&self, mut state: StateId) -> StateId {
@@ -327,24 +360,38 @@ impl Tree {
         self.ancestors(source).skip(1).find(|it| *it != target && self.is_within(target, *it))
     }
 
-    /// The states below `domain` that a transition to `target` enters, innermost first.
+    /// The states below `domain` that a transition to `target` enters, each before its parent.
     pub(crate) fn entered(
         &self,
         domain: Option<StateId>,
         target: StateId,
     ) -> impl Iterator<Item = StateId> {
-        self.ancestors(self.initial_leaf(target)).take_while(move |state| Some(*state) != domain)
+        let end = self.initial_leaf(target);
+        let stays_in_region = domain.is_some_and(|it| self.get(it).region.is_some());
+        let others = self.other_regions(end).filter(move |_| !stays_in_region);
+        let in_others = others.flat_map(|region| {
+            self.ancestors(self.initial_leaf(region))
+                .take_while(|it| self.get(*it).region.is_some())
+        });
+        in_others.chain(self.ancestors(end).take_while(move |state| Some(*state) != domain))
+    }
+
+    /// The leaves that a transition to `target` enters, or the one in which it stays.
+    pub(crate) fn target_leaves(&self, domain: Option<StateId>, target: StateId) -> Vec<StateId> {
+        let entered = self.entered(domain, target);
+        let leaves: Vec<_> = entered.filter(|it| self.get(*it).children.is_empty()).collect();
+        if leaves.is_empty() { vec![target] } else { leaves }
     }
 
     /// The states that a transition from `source` to `target` enters and that need not be active
-    /// before, innermost first.
+    /// before, innermost first. Regions that are entered by default are left out.
     pub(crate) fn newly_entered(
         &self,
         source: Option<StateId>,
         target: StateId,
     ) -> impl Iterator<Item = StateId> {
         let is_new = move |state: &StateId| source.is_none_or(|it| !self.is_within(it, *state));
-        self.entered(None, target).take_while(is_new)
+        self.ancestors(self.initial_leaf(target)).take_while(is_new)
     }
 
     /// Finds the state that a `target` means where `source` declares it: `#A.B` is a full path,

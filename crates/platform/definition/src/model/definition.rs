@@ -6,14 +6,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::expr::Data;
 use crate::expr::field::Field;
+use crate::expr::{CompileError, Data, Expression};
 use crate::foundation::hash::Hash;
 use crate::foundation::limits::MAX_WILDCARDS;
+use crate::foundation::meter::{ITEMS_PER_UNIT, Meter};
 use crate::foundation::names::{is_built_in_event, is_wildcard, matches_wildcard};
 use crate::model::chart::{
     Assignments, Handler, State, StateId, Timer, TimerId, Transition, Tree, index_u16,
 };
+use crate::model::configuration::Configuration;
 use crate::model::invocation::{Invocation, InvocationId};
 use crate::model::stream::Stream;
 use crate::model::task::Task;
@@ -67,7 +69,7 @@ pub struct Definition {
     pub(crate) streams: Vec<Stream>,
     /// Sorted by name.
     pub(crate) tasks: Vec<Arc<Task>>,
-    /// Indexed by [`InvocationId`].
+    /// Indexed by [`InvocationId`]. The spawns come first.
     pub(crate) invocations: Vec<Invocation>,
     pub(crate) send_roles: Vec<String>,
     /// Sorted.
@@ -132,7 +134,7 @@ impl Definition {
         Some(&self.tasks[index])
     }
 
-    /// Returns all invocations, in the order of their ids.
+    /// Returns all invocations, including the spawned ones, in the order of their ids.
     pub fn invocations(&self) -> &[Invocation] {
         &self.invocations
     }
@@ -142,9 +144,21 @@ impl Definition {
         &self.invocations[usize::from(id.0)]
     }
 
+    /// Returns the invocations that a `spawn` declares.
+    pub fn spawns(&self) -> impl Iterator<Item = (InvocationId, &Invocation)> {
+        (0..).map(InvocationId).zip(&self.invocations).take_while(|(_, it)| it.is_spawned)
+    }
+
+    /// Returns the invocations of `state`. The root also has the spawns, because their handlers are
+    /// top-level transitions.
+    pub(crate) fn invocations_of(&self, state: &State) -> impl Iterator<Item = InvocationId> {
+        let spawns = self.spawns().take_while(|_| state.path.is_empty()).map(|(id, _)| id);
+        state.invocations.iter().copied().chain(spawns)
+    }
+
     /// Returns the invocations of all [active](Self::active) states, from the top level inwards.
-    pub fn active_invocations(&self, state: StateId) -> Vec<InvocationId> {
-        let all = self.active(state).flat_map(|state| &state.invocations);
+    pub fn active_invocations(&self, configuration: &Configuration) -> Vec<InvocationId> {
+        let all = self.active(configuration).flat_map(|state| &state.invocations);
         let mut ids: Vec<InvocationId> = all.copied().collect();
         ids.sort_unstable();
         ids
@@ -188,8 +202,8 @@ impl Definition {
     }
 
     /// Returns the timers of all [active](Self::active) states, innermost first.
-    pub fn timers(&self, state: StateId) -> impl Iterator<Item = TimerId> {
-        self.active(state).flat_map(|state| state.timers.iter().copied())
+    pub fn timers(&self, configuration: &Configuration) -> impl Iterator<Item = TimerId> {
+        self.active(configuration).flat_map(|state| state.timers.iter().copied())
     }
 
     /// The machine's name.
@@ -248,6 +262,17 @@ impl Definition {
         self.tree.find(path)
     }
 
+    /// Parses a `where` filter: a boolean expression over the context and the states of this version.
+    /// Charges `meter` for unusual work; the caller pays for the rest by the length of `text`.
+    ///
+    /// # Errors
+    /// As [`Expression::parse_filter`], whatever `meter` has left.
+    pub fn parse_filter(&self, text: &str, meter: &Meter) -> Result<Expression, CompileError> {
+        let states = if text.contains("stateIn") { self.tree.paths() } else { Vec::new() };
+        meter.charge(states.len() / ITEMS_PER_UNIT);
+        Expression::parse_filter_with(text, &self.context, &states, meter)
+    }
+
     /// Returns what the top level declares for all states.
     pub fn root(&self) -> &State {
         &self.tree.root
@@ -268,9 +293,15 @@ impl Definition {
         self.tree.ancestors(state)
     }
 
-    /// Returns the states whose transitions and timers apply in `state`: its
-    /// [`ancestors`](Self::ancestors), and then the root unless the instance has ended.
-    pub fn active(&self, state: StateId) -> impl Iterator<Item = &State> + Clone {
+    /// Returns the states whose transitions and timers apply: the
+    /// [active states](Self::active_states), and then the root unless the instance has ended.
+    pub fn active(&self, configuration: &Configuration) -> impl Iterator<Item = &State> + Clone {
+        let in_regions = configuration.regions().iter().rev().flat_map(|it| self.in_region(*it));
+        in_regions.map(|state| self.get(state)).chain(self.enclosing(configuration.state()))
+    }
+
+    /// Returns `state` and its ancestors, and then the root unless `state` ends the instance.
+    pub fn enclosing(&self, state: StateId) -> impl Iterator<Item = &State> + Clone {
         let root = (!self.is_final(state)).then_some(&self.tree.root);
         self.ancestors(state).map(|state| self.get(state)).chain(root)
     }
@@ -280,7 +311,7 @@ impl Definition {
         &self.get(state).children
     }
 
-    /// Returns whether a state has no children. An instance is always in a leaf.
+    /// Returns whether a state has no children.
     pub fn is_leaf(&self, state: StateId) -> bool {
         self.children(state).is_empty()
     }
@@ -290,7 +321,7 @@ impl Definition {
         self.tree.is_within(state, ancestor)
     }
 
-    /// Follows `initial` from a state down to a leaf.
+    /// Follows `initial` from a state down to a leaf or a parallel state.
     pub fn initial_leaf(&self, state: StateId) -> StateId {
         self.tree.initial_leaf(state)
     }
@@ -309,17 +340,22 @@ impl Definition {
         self.tree.domain(source, target, reenter)
     }
 
-    /// Returns the state from which the transition for an event is taken in `leaf`. Unlike in SCXML, a
-    /// top-level transition does not exit its target if that is active.
-    pub fn effective_source(&self, leaf: StateId, transition: &Transition) -> Option<StateId> {
-        let is_kept = |target: &StateId| !transition.reenter && self.is_within(leaf, *target);
-        transition.source.or(transition.target.filter(is_kept))
+    /// Returns the state from which the transition for an event is taken in these `leaves`. Unlike in
+    /// SCXML, a top-level transition does not exit its target if that is active.
+    pub fn effective_source(&self, leaves: &[StateId], transition: &Transition) -> Option<StateId> {
+        let is_kept = |target: &StateId| {
+            !transition.reenter && leaves.iter().any(|leaf| self.is_within(*leaf, *target))
+        };
+        transition.source.or_else(|| transition.target.filter(is_kept))
     }
 
-    /// Returns whether an `always` or `onDone` transition may follow a transition into `leaf`.
-    pub fn may_continue(&self, leaf: StateId) -> bool {
-        !self.raised_on_done(leaf).is_empty()
-            || self.active(leaf).any(|state| !state.always.is_empty())
+    /// Returns whether an `always` or `onDone` transition may follow a transition that ends in
+    /// `configuration`.
+    pub fn may_continue(&self, configuration: &Configuration) -> bool {
+        let has_on_done = !self.get(configuration.state()).on_done.is_empty();
+        configuration.leaves().iter().any(|leaf| !self.raised_on_done(*leaf).is_empty())
+            || (has_on_done && self.are_regions_done(configuration))
+            || self.active(configuration).any(|state| !state.always.is_empty())
     }
 
     /// The full path of a state.
@@ -349,11 +385,11 @@ impl Definition {
         self.events.iter().map(AsRef::as_ref)
     }
 
-    /// Returns the handlers of all [active](Self::active) states, innermost first, each with the
-    /// number of its event or wildcard. The handler of an inner state may hide the handler of an
+    /// Returns the handlers of the [enclosing](Self::enclosing) states, innermost first, each with
+    /// the number of its event or wildcard. The handler of an inner state may hide the handler of an
     /// ancestor.
     pub fn handlers(&self, state: StateId) -> impl Iterator<Item = (u16, &Handler)> {
-        self.active(state).flat_map(|state| &state.handlers).map(|(event, it)| (*event, it))
+        self.enclosing(state).flat_map(|state| &state.handlers).map(|(event, it)| (*event, it))
     }
 
     /// Returns the handlers that an event meets in `state`, in the order in which they are tried:
@@ -379,9 +415,25 @@ impl Definition {
         state: StateId,
         event: &str,
     ) -> impl Iterator<Item = (u16, &'a Handler)> + Clone + use<'a> {
+        self.matching_in(self.enclosing(state), event)
+    }
+
+    /// Like [`matching`](Self::matching), but only with the handlers in the region of `leaf`.
+    pub fn matching_in_region<'a>(
+        &'a self,
+        leaf: StateId,
+        event: &str,
+    ) -> impl Iterator<Item = (u16, &'a Handler)> + Clone + use<'a> {
+        self.matching_in(self.in_region(leaf).map(|state| self.get(state)), event)
+    }
+
+    fn matching_in<'a, I: Iterator<Item = &'a State> + Clone>(
+        &'a self,
+        mut active: I,
+        event: &str,
+    ) -> impl Iterator<Item = (u16, &'a Handler)> + Clone + use<'a, I> {
         let named = self.event(event);
         let wildcards = self.wildcards_of(event);
-        let mut active = self.active(state);
         let mut current = None::<&State>;
         // The wildcards that the current state has yet to be asked for.
         let mut left = 0_u64;
@@ -403,32 +455,68 @@ impl Definition {
         })
     }
 
-    /// Returns the transitions of the [matching](Self::matching) handlers, up to the first one that
-    /// ignores or defers the event.
-    pub fn transitions<'a>(
-        &'a self,
-        state: StateId,
-        event: &str,
-    ) -> impl Iterator<Item = &'a Transition> + Clone + use<'a> {
-        let lists = self.matching(state, event).scan(true, |is_reached, (_, handler)| {
-            std::mem::replace(is_reached, handler.falls_through()).then(|| handler.transitions())
-        });
-        lists.flatten()
+    /// Returns the transitions that `event` can take: those of the [matching](Self::matching)
+    /// handlers, up to the first one that ignores or defers the event. The regions come first.
+    pub fn transitions(&self, configuration: &Configuration, event: &str) -> Vec<&Transition> {
+        /// Returns whether the event can pass all `handlers`.
+        fn collect<'a>(
+            mut handlers: impl Iterator<Item = (u16, &'a Handler)>,
+            all: &mut Vec<&'a Transition>,
+        ) -> bool {
+            handlers.all(|(_, handler)| {
+                all.extend(handler.transitions());
+                handler.falls_through()
+            })
+        }
+        let mut all = Vec::new();
+        let mut passes_regions = true;
+        if self.always_defers(configuration, event) {
+            return all;
+        }
+        for leaf in configuration.regions() {
+            passes_regions &= collect(self.matching_in_region(*leaf, event), &mut all);
+        }
+        if passes_regions {
+            collect(self.matching(configuration.state(), event), &mut all);
+        }
+        all
     }
 
-    /// Returns the events and wildcards that have a transition in `state`, sorted by name. Guards
-    /// and roles are not considered. Built-in events are left out, because nobody can propose them.
-    pub fn allowed(&self, state: StateId) -> impl Iterator<Item = &str> {
-        let mut handlers: Vec<_> = self.handlers(state).collect();
+    /// Returns whether `configuration` defers `event` without evaluating a guard.
+    pub fn always_defers(&self, configuration: &Configuration, event: &str) -> bool {
+        self.first_handlers(configuration, event).any(|handler| *handler == Handler::Defer)
+    }
+
+    /// Returns the handler that each region tries first for `event`. If no region has one, returns
+    /// the first handler outside the regions.
+    fn first_handlers(
+        &self,
+        configuration: &Configuration,
+        event: &str,
+    ) -> impl Iterator<Item = &Handler> + Clone {
+        let regions = configuration.regions().iter();
+        let inner: Vec<_> =
+            regions.filter_map(|it| self.matching_in_region(*it, event).next()).collect();
+        let outer = inner.is_empty().then(|| self.matching(configuration.state(), event).next());
+        inner.into_iter().chain(outer.flatten()).map(|(_, handler)| handler)
+    }
+
+    /// Returns the events and wildcards that have a transition in `configuration`, sorted by name.
+    /// Guards and roles are not considered. Built-in events are left out, because nobody can propose
+    /// them.
+    pub fn allowed(&self, configuration: &Configuration) -> impl Iterator<Item = &str> {
+        let mut handlers: Vec<_> = self.active(configuration).flat_map(|it| &it.handlers).collect();
         // The sort is stable, so the innermost handler of each event remains.
         handlers.sort_by_key(|(event, _)| *event);
         handlers.dedup_by_key(|(event, _)| *event);
         handlers.into_iter().filter_map(move |(event, handler)| {
-            let name = self.event_name(event);
-            let is_allowed = if self.wildcards.is_empty() {
+            let name = self.event_name(*event);
+            let is_allowed = if self.wildcards.is_empty() && configuration.regions().is_empty() {
                 !handler.transitions().is_empty()
             } else {
-                self.transitions(state, name).next().is_some()
+                let mut first = self.first_handlers(configuration, name);
+                first.clone().any(|it| !it.transitions().is_empty())
+                    && first.all(|it| *it != Handler::Defer)
             };
             (is_allowed && !is_built_in_event(name)).then_some(name)
         })
@@ -483,7 +571,7 @@ impl Definition {
         let handlers = state.handlers.iter().flat_map(|(_, handler)| handler.transitions());
         let timers = state.timers.iter().flat_map(|timer| &self.timer(*timer).transitions);
         let invocations =
-            state.invocations.iter().flat_map(|id| self.invocation(*id).transitions());
+            self.invocations_of(state).flat_map(|id| self.invocation(id).transitions());
         handlers.chain(timers).chain(invocations).chain(&state.always).chain(&state.on_done)
     }
 

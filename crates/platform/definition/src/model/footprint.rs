@@ -22,7 +22,7 @@ const STATE_BYTES: usize = 576;
 /// A task or an invocation.
 const TASK_BYTES: usize = 1_024;
 const FIELD_BYTES: usize = 256;
-const TRANSITION_BYTES: usize = 192;
+const TRANSITION_BYTES: usize = 224;
 /// An expression without its nodes and its text, a timer, or a handler without its transitions.
 const PART_BYTES: usize = 384;
 /// A node of an expression, an item of a value or of a type, or a text without its characters.
@@ -126,6 +126,7 @@ impl Sum {
         invocation.input.iter().for_each(|input| self.input(input));
         self.fields(std::slice::from_ref(&invocation.output));
         self.fields(&invocation.done_fields);
+        self.fields(&invocation.error_fields);
         self.fields(&invocation.variable_fields);
         self.reads(&invocation.done_reads);
         self.transitions(&invocation.on_done);
@@ -140,6 +141,10 @@ impl Sum {
         for transition in transitions {
             self.bytes += TRANSITION_BYTES;
             transition.guard.iter().for_each(|guard| self.expression(guard));
+            if let Some(error) = transition.error.as_ref().filter(|it| self.is_new(it)) {
+                self.text(&error.code);
+                error.message.iter().for_each(|message| self.expression(message));
+            }
             let texts = transition.description.iter().chain(&transition.meta);
             texts.for_each(|text| self.shared_text(text));
             self.actions(&transition.actions);
@@ -149,7 +154,7 @@ impl Sum {
         }
     }
 
-    fn actions(&mut self, Actions { assign, append, send }: &Actions) {
+    fn actions(&mut self, Actions { assign, append, send, .. }: &Actions) {
         if self.is_new(assign) {
             self.assignments(assign);
         }

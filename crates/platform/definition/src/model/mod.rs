@@ -4,6 +4,7 @@
 //! the work that a chart starts. The model knows nothing about source text: `check` builds it.
 
 pub(crate) mod chart;
+pub(crate) mod configuration;
 pub(crate) mod cron;
 mod data_loss;
 pub(crate) mod definition;

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 
-use crate::foundation::names::is_within_path;
 use crate::model::chart::StateId;
 use crate::model::definition::{Definition, Migration};
 
@@ -49,9 +48,14 @@ impl Definition {
 
     /// Iterates over the leaves within `state`, in byte order of their paths. A leaf yields itself.
     pub fn leaves(&self, state: StateId) -> impl Iterator<Item = StateId> {
+        self.descendants(state).filter(|it| self.is_leaf(*it))
+    }
+
+    /// Iterates over `state` and the states within it, in byte order of their paths.
+    pub(crate) fn descendants(&self, state: StateId) -> impl Iterator<Item = StateId> {
         let path = self.state_name(state);
         let rest = self.states().skip(usize::from(state.0));
         rest.take_while(move |it| self.state_name(*it).starts_with(path))
-            .filter(move |it| self.is_leaf(*it) && is_within_path(self.state_name(*it), path))
+            .filter(move |it| self.is_within(*it, state))
     }
 }

@@ -4,12 +4,16 @@
 //! The proof follows one invocation at a time. It is a breadth-first search over pairs of a leaf and the
 //! [`Progress`] of that invocation's entries, so a counterexample is a shortest path. Guards are not
 //! considered: the proof holds for any context.
+//!
+//! In a parallel state, the search follows each region on its own. The other regions matter only
+//! through the transitions that exit the parallel state.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::foundation::meter::Meter;
 use crate::model::chart::StateId;
+use crate::model::configuration::Configuration;
 use crate::model::definition::Definition;
 use crate::model::invocation::Invocation;
 use crate::model::reachability::{Move, Occasion, moves};
@@ -49,6 +53,8 @@ pub(crate) struct Counterexample {
 pub(crate) struct Proof<'a> {
     definition: &'a Definition,
     name: &'a str,
+    /// The regions that have such an invocation.
+    regions: BTreeSet<StateId>,
     /// The nodes found so far, each with its predecessor unless the search started there.
     reached: BTreeMap<Node, Option<(Node, Occasion)>>,
     pending: VecDeque<Node>,
@@ -56,15 +62,22 @@ pub(crate) struct Proof<'a> {
 
 impl<'a> Proof<'a> {
     fn new(definition: &'a Definition, name: &'a str) -> Proof<'a> {
-        Proof { definition, name, reached: BTreeMap::new(), pending: VecDeque::new() }
+        let invocations = definition.invocations().iter().filter(|it| is_logged_as(it, name));
+        let regions = invocations.filter_map(|it| definition.region(it.state?)).collect();
+        Proof { definition, name, regions, reached: BTreeMap::new(), pending: VecDeque::new() }
     }
 
     /// Starts in the leaves in which the invocation runs.
     pub(crate) fn from_invocation(definition: &'a Definition, name: &'a str) -> Proof<'a> {
         let mut proof = Proof::new(definition, name);
         let states = definition.invocations().iter().filter(|it| is_logged_as(it, name));
-        for leaf in states.filter_map(|it| it.state).flat_map(|it| definition.leaves(it)) {
-            proof.reach((leaf, Progress::Logged), None);
+        for state in states.filter_map(|it| it.state) {
+            let others =
+                definition.tree.other_regions(state).filter(|it| proof.regions.contains(it));
+            let starts: Vec<_> = others.chain([state]).collect();
+            for leaf in starts.into_iter().flat_map(|it| definition.leaves(it)) {
+                proof.reach((leaf, Progress::Logged), None);
+            }
         }
         proof
     }
@@ -100,7 +113,11 @@ impl<'a> Proof<'a> {
         let end = self.definition.initial_leaf(target);
         let domain = step.domain(self.definition, leaf, target);
         match self.enter(end, self.definition.tree.entered(domain, target), progress) {
-            Ok(Some(progress)) => self.reach((end, progress), Some((node, step.occasion))),
+            Ok(Some(progress)) => {
+                for next in step.next_leaves(self.definition, leaf) {
+                    self.reach((next, progress), Some((node, step.occasion)));
+                }
+            }
             Ok(None) => {}
             Err(violation) => {
                 let last = Some((node, step.occasion));
@@ -156,9 +173,9 @@ impl Definition {
         self.invocations().iter().filter(|it| it.undo.is_some()).map(|it| &*it.name).collect()
     }
 
-    /// Applies the proof to an instance that an operator places in `leaf`, while its undo log has
-    /// entries of the invocation `name`. `is_undoing` says whether their compensation has begun, and
-    /// `is_entered` which of the states down to `leaf` the instance enters.
+    /// Applies the proof to an instance that an operator places in `configuration`, while its undo
+    /// log has entries of the invocation `name`. `is_undoing` says whether their compensation has
+    /// begun, and `is_entered` which of the active states the instance enters.
     ///
     /// Returns true if the entries will be committed or undone on every path. Returns false if not, or
     /// if `meter` is exhausted.
@@ -166,24 +183,33 @@ impl Definition {
         &self,
         name: &str,
         is_undoing: bool,
-        leaf: StateId,
+        configuration: &Configuration,
         is_entered: impl Fn(StateId) -> bool,
         meter: &Meter,
     ) -> bool {
         let mut proof = Proof::new(self, name);
         let progress = if is_undoing { Progress::Undoing } else { Progress::Logged };
-        let entered = self.ancestors(leaf).filter(|state| is_entered(*state));
-        match proof.enter(leaf, entered, progress) {
-            Ok(Some(progress)) => proof.reach((leaf, progress), None),
+        let entered = self.active_states(configuration).filter(|state| is_entered(*state));
+        let progress = match proof.enter(configuration.state(), entered, progress) {
+            Ok(Some(progress)) => progress,
             Ok(None) => return true,
             Err(_) => return false,
+        };
+        // Follow only the regions that have the invocation, if there are any. Seen from another
+        // region, it could still be ahead.
+        let has_invocation = |leaf| self.region(leaf).is_some_and(|it| proof.regions.contains(&it));
+        let (own, others): (Vec<_>, Vec<_>) =
+            configuration.leaves().iter().partition(|leaf| has_invocation(**leaf));
+        for leaf in if own.is_empty() { others } else { own } {
+            proof.reach((leaf, progress), None);
         }
         proof.next_counterexample(meter).is_none() && !meter.is_exhausted()
     }
 
-    /// Returns the names of the invocations that may be in the undo log of an instance in `leaf`,
-    /// including the active ones. If `meter` is exhausted, all the remaining names are included.
-    pub fn may_have_logged(&self, leaf: StateId, meter: &Meter) -> BTreeSet<&str> {
+    /// Returns the names of the invocations that may be in the undo log of an instance in
+    /// `configuration`, including the active ones. If `meter` is exhausted, all the remaining names
+    /// are included.
+    pub fn may_have_logged(&self, configuration: &Configuration, meter: &Meter) -> BTreeSet<&str> {
         let mut names = self.logged_names();
         names.retain(|name| {
             meter.charge(self.invocations().len());
@@ -192,17 +218,23 @@ impl Definition {
             }
             let mut proof = Proof::from_invocation(self, name);
             while proof.next_counterexample(meter).is_some() {}
-            meter.is_exhausted() || proof.reached.keys().any(|(reached, _)| *reached == leaf)
+            meter.is_exhausted()
+                || proof.reached.keys().any(|(it, _)| configuration.leaves().contains(it))
         });
         names
     }
 
-    /// Like [`may_have_logged`](Self::may_have_logged), without the invocations that are active in
-    /// `leaf`, unless they `accumulate` and so may have run before.
-    pub fn undo_steps_before(&self, leaf: StateId, meter: &Meter) -> BTreeSet<&str> {
-        let mut names = self.may_have_logged(leaf, meter);
+    /// Like [`may_have_logged`](Self::may_have_logged), without the invocations that are
+    /// active, unless they `accumulate` and so may have run before.
+    pub fn undo_steps_before(
+        &self,
+        configuration: &Configuration,
+        meter: &Meter,
+    ) -> BTreeSet<&str> {
+        let mut names = self.may_have_logged(configuration, meter);
         if !names.is_empty() {
-            let active = self.active_invocations(leaf).into_iter().map(|id| self.invocation(id));
+            let active =
+                self.active_invocations(configuration).into_iter().map(|id| self.invocation(id));
             active
                 .filter(|it| it.undo.is_some() && !it.accumulate)
                 .for_each(|it| _ = names.remove(&*it.name));

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::foundation::meter::{ITEMS_PER_UNIT, Meter};
-use crate::model::chart::{Handler, StateId, TimerId, Transition};
+use crate::model::chart::{Handler, State, StateId, TimerId, Transition};
+use crate::model::configuration::Configuration;
 use crate::model::definition::Definition;
 use crate::model::invocation::InvocationId;
 
@@ -36,11 +37,17 @@ impl Move<'_> {
     ) -> Option<StateId> {
         let source = match self.occasion {
             Occasion::Event(_) | Occasion::Done(_) | Occasion::Error(_) => {
-                definition.effective_source(leaf, self.transition)
+                definition.effective_source(&[leaf], self.transition)
             }
             Occasion::Timer(_) | Occasion::Always | Occasion::OnDone => self.transition.source,
         };
         definition.domain(source, target, self.transition.reenter)
+    }
+
+    /// Returns the leaves to which the transition leads from `leaf`.
+    pub(crate) fn next_leaves(&self, definition: &Definition, leaf: StateId) -> Vec<StateId> {
+        let Some(target) = self.transition.target else { return vec![leaf] };
+        definition.tree.target_leaves(self.domain(definition, leaf, target), target)
     }
 
     /// Returns the indexes of the fields that the transition assigns if it is taken in `leaf`,
@@ -64,42 +71,56 @@ impl Move<'_> {
 }
 
 /// Returns the transitions that can be taken in `leaf`, innermost first. It leaves out those for events
-/// that an inner state always consumes.
+/// that an inner state always consumes. Of other regions, it has the transitions that exit `leaf` too.
 pub(crate) fn moves<'a>(definition: &'a Definition, leaf: StateId, meter: &Meter) -> Vec<Move<'a>> {
     let mut moves = Vec::new();
     if definition.is_final(leaf) {
         return moves;
     }
-    let mut add = |occasion, all: &'a [Transition]| {
-        moves.extend(all.iter().map(|transition| Move { occasion, transition }));
-    };
     let mut consumed = BTreeSet::new();
     for owner in definition.ancestors(leaf).map(Some).chain([None]) {
         let node = definition.tree.node(owner);
-        meter.charge(1 + node.handlers.len() * (1 + definition.wildcards.len() / ITEMS_PER_UNIT));
-        add(Occasion::Always, &node.always);
-        for &id in &node.invocations {
-            add(Occasion::Done(id), &definition.invocation(id).on_done);
-            add(Occasion::Error(id), &definition.invocation(id).on_error);
-        }
-        let is_done = definition.node(leaf).is_final && definition.parent(leaf) == owner;
-        if owner == Some(leaf) || is_done {
-            add(Occasion::OnDone, &node.on_done);
-        }
-        for &id in &node.timers {
-            add(Occasion::Timer(id), &definition.timer(id).transitions);
-        }
-        for (event, handler) in &node.handlers {
-            let mut keys = definition.keys_for(definition.event_name(*event));
-            if !keys.any(|key| consumed.contains(&key)) {
-                add(Occasion::Event(*event), handler.transitions());
+        let is_done = (definition.node(leaf).is_final && definition.parent(leaf) == owner)
+            || (node.is_parallel && definition.completes_region(leaf));
+        let is_possible = |step: &Move<'_>| match step.occasion {
+            Occasion::OnDone => owner == Some(leaf) || is_done,
+            Occasion::Event(event) => {
+                !definition.keys_for(definition.event_name(event)).any(|it| consumed.contains(&it))
             }
-        }
+            Occasion::Timer(_) | Occasion::Done(_) | Occasion::Error(_) | Occasion::Always => true,
+        };
+        moves.extend(declared_moves(definition, node, meter).filter(is_possible));
         consumed
             .extend(node.handlers.iter().filter(|(_, it)| consumes(it)).map(|(event, _)| *event));
     }
+    let others = definition.tree.other_regions(leaf).flat_map(|it| definition.descendants(it));
+    let others = others.flat_map(|it| declared_moves(definition, definition.node(it), meter));
+    moves.extend(others.filter(|step| definition.leaves_region(step.transition)));
     meter.charge(moves.len());
     moves
+}
+
+fn declared_moves<'a>(
+    definition: &'a Definition,
+    node: &'a State,
+    meter: &Meter,
+) -> impl Iterator<Item = Move<'a>> + use<'a> {
+    meter.charge(1 + node.handlers.len() * (1 + definition.wildcards.len() / ITEMS_PER_UNIT));
+    let mut lists = vec![(Occasion::Always, &node.always[..])];
+    for id in definition.invocations_of(node) {
+        lists.push((Occasion::Done(id), &definition.invocation(id).on_done));
+        lists.push((Occasion::Error(id), &definition.invocation(id).on_error));
+    }
+    lists.push((Occasion::OnDone, &node.on_done));
+    lists.extend(
+        node.timers.iter().map(|id| (Occasion::Timer(*id), &definition.timer(*id).transitions[..])),
+    );
+    lists.extend(
+        node.handlers.iter().map(|(event, it)| (Occasion::Event(*event), it.transitions())),
+    );
+    lists
+        .into_iter()
+        .flat_map(|(occasion, all)| all.iter().map(move |transition| Move { occasion, transition }))
 }
 
 /// Whether a handler never passes its event on. Only a false guard does that, and no role or limit.
@@ -125,8 +146,11 @@ fn transition_sources(definition: &Definition) -> Vec<States> {
     for transition in states.flat_map(|state| definition.transitions_of(state)) {
         let Some(target) = transition.target else { continue };
         let domain = tree.domain(transition.source, target, transition.reenter);
+        // A transition that leaves a region can be taken in any state of the other regions.
+        let leaving = transition.source.filter(|_| definition.leaves_region(transition));
+        let source = leaving.map_or(transition.source, |it| tree.parallel_of(it));
         for state in tree.entered(domain, target) {
-            sources[usize::from(state.0)].insert(transition.source);
+            sources[usize::from(state.0)].insert(source);
         }
     }
     sources
@@ -185,16 +209,21 @@ pub enum Position {
 }
 
 impl Definition {
-    /// Returns the position of each invocation that can come before or after `leaf`, or is active in
-    /// it. This looks at every transition of the definition.
-    pub fn invocation_positions(&self, leaf: StateId) -> BTreeMap<&str, Position> {
+    /// Returns the position of each invocation that can come before or after `configuration`, or is
+    /// active in it. This looks at every transition of the definition. Spawns have no position.
+    pub fn invocation_positions(&self, configuration: &Configuration) -> BTreeMap<&str, Position> {
         let sources = transition_sources(self);
-        let active: States = self.ancestors(leaf).map(Some).chain([None]).collect();
-        let behind = &entered_before(self, &sources, Some(leaf)) - &active;
-        let ahead = &entered_after(self, &sources, leaf) | &active;
+        let active: States = self.active_states(configuration).map(Some).chain([None]).collect();
+        let (mut behind, mut ahead) = (States::new(), active.clone());
+        for &leaf in configuration.leaves() {
+            behind.extend(entered_before(self, &sources, Some(leaf)).difference(&active));
+            ahead.extend(entered_after(self, &sources, leaf));
+        }
         let mut positions = BTreeMap::new();
         for (states, position) in [(behind, Position::Behind), (ahead, Position::Ahead)] {
-            for invocation in self.invocations().iter().filter(|it| states.contains(&it.state)) {
+            for invocation in
+                self.invocations().iter().filter(|it| !it.is_spawned && states.contains(&it.state))
+            {
                 let known = positions.entry(&*invocation.name).or_insert(position);
                 if *known != position {
                     *known = Position::Both;

@@ -9,7 +9,6 @@ use crate::model::chart::{State, TIMER_FIELDS};
 use crate::model::definition::Definition;
 use crate::model::invocation::{Child, Invocation};
 use crate::model::message::SendAction;
-use crate::model::task::event::ERROR_FIELDS;
 
 /// One place in a definition that names another machine.
 pub(crate) enum Reference<'a> {
@@ -56,12 +55,12 @@ impl Definition {
         let mut all = Vec::new();
         for state in self.tree.states.iter().chain([self.root()]) {
             let mut lists = vec![(&state.always[..], &[][..]), (&state.on_done[..], &[][..])];
-            for invocation in state.invocations.iter().map(|id| self.invocation(*id)) {
+            for invocation in self.invocations_of(state).map(|id| self.invocation(id)) {
                 all.extend(
                     invocation.work.child().map(|it| (state, Reference::Invoke(invocation, it))),
                 );
                 lists.push((&invocation.on_done, &invocation.done_fields));
-                lists.push((&invocation.on_error, &*ERROR_FIELDS));
+                lists.push((&invocation.on_error, &invocation.error_fields));
             }
             for (key, handler) in &state.handlers {
                 let event = self.wildcard_fields(*key).or_else(|| self.payload(*key));

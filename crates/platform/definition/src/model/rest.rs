@@ -20,7 +20,7 @@ impl Definition {
         parent.map_or(&[], |parent| &self.node(parent).on_done)
     }
 
-    /// Returns the leaf to which `transition` leads from `leaf`.
+    /// Returns the leaf or the parallel state to which `transition` leads from `leaf`.
     pub(crate) fn next_leaf(&self, leaf: StateId, transition: &Transition) -> StateId {
         transition.target.map_or(leaf, |target| self.initial_leaf(target))
     }
@@ -42,7 +42,7 @@ impl Definition {
     }
 
     fn is_always_left(&self, leaf: StateId) -> bool {
-        for transition in self.active(leaf).flat_map(|state| &state.always) {
+        for transition in self.enclosing(leaf).flat_map(|state| &state.always) {
             // A transition that changes nothing ends the macrostep.
             if self.next_leaf(leaf, transition) == leaf && !transition.actions.changes_data() {
                 return false;

@@ -65,3 +65,10 @@ pub(crate) fn named(name: &str, span: Span, path: &str, report: &mut Report) -> 
 pub(crate) fn root_span(root: &Item) -> Span {
     Span { start: root.span.start, end: root.span.start }
 }
+
+/// Returns the members of a table in the order of their keys.
+pub(crate) fn sorted(members: &[Member]) -> Vec<&Member> {
+    let mut sorted: Vec<&Member> = members.iter().collect();
+    sorted.sort_by_key(|member| &member.key);
+    sorted
+}

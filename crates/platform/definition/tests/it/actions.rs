@@ -121,5 +121,8 @@ fn a_definition_asks_for_time_zones_wherever_it_uses_one() {
 fn a_final_ignore_hides_the_transitions_of_outer_states() {
     let definition =
         valid(&chart("on.go = 'B'\nstates.A.on.go = [{ guard = 'ctx.n > 0' }, 'ignore']"));
-    assert_eq!(definition.transitions(definition.initial(), "go").count(), 1);
+    assert_eq!(
+        definition.transitions(&definition.configuration(definition.initial()), "go").len(),
+        1
+    );
 }

@@ -1,6 +1,6 @@
 //! A short definition or value cannot ask for much more memory or work than its size suggests.
 
-use quorate_definition::expr::{Data, Expression};
+use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
 use quorate_definition::{Checked, Definition, Format, parse};
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ fn the_expressions_of_a_definition_share_a_budget_for_their_types() {
     assert!(Definition::from_canonical_json(&canonical.replace("now > 7", &guard)).is_err());
 
     let meter = Meter::default();
-    let filter = |text| Expression::parse_filter_metered(text, definition.context(), &meter);
+    let filter = |text| definition.parse_filter(text, &meter);
     assert!(filter("ctx.a.g0.a0 in [1, 2]").is_ok());
     assert_eq!(meter.spent(), 0);
     assert!(filter(&guard).is_err());

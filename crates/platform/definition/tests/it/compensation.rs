@@ -223,7 +223,9 @@ fn the_undo_task_of_a_child_receives_the_context_that_the_parent_has_passed() {
 fn the_steps_before_a_state_are_those_that_may_be_in_its_log() {
     let saga = valid(SAGA);
     let before = |state| {
-        Vec::from_iter(saga.undo_steps_before(saga.state(state).unwrap(), &Meter::default()))
+        Vec::from_iter(
+            saga.undo_steps_before(&saga.parse_configuration(state).unwrap(), &Meter::default()),
+        )
     };
     assert!(before("A").is_empty() && before("Kept").is_empty());
     assert_eq!(before("B"), ["charge"]);

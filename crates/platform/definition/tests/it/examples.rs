@@ -28,7 +28,7 @@ pub(crate) fn files(dir: &Path, extension: &str) -> Vec<(String, String)> {
 /// The XState configs of the converter's tests, by file name.
 pub(crate) fn configs() -> Vec<(String, String)> {
     let all = files(&root().join("crates/integrations/xstate/tests/charts"), "json");
-    assert_eq!(all.len(), 11);
+    assert_eq!(all.len(), 12);
     all
 }
 

@@ -95,7 +95,7 @@ fn an_invocation_at_the_top_level_runs_until_the_instance_ends() {
         invoke = [{ task = 'watch', onDone = 'D' }, { machine = 'm', input.people = '[]' }]",
     );
     let active = |leaf| {
-        let ids = definition.active_invocations(definition.state(leaf).unwrap());
+        let ids = definition.active_invocations(&definition.parse_configuration(leaf).unwrap());
         ids.iter().map(|id| &*definition.invocation(*id).name).collect::<Vec<_>>()
     };
     assert_eq!(active("A"), ["watch", "m", "charge"]);

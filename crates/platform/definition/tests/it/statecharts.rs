@@ -72,7 +72,7 @@ fn a_target_is_searched_among_the_siblings_and_then_outwards() {
     for (event, path) in
         [("child", "P.B"), ("sibling", "P.B"), ("outer", "C.D"), ("absolute", "B"), ("parent", "P")]
     {
-        let target = chart.transitions(leaf, event).next().unwrap().target;
+        let target = chart.transitions(&chart.configuration(leaf), event)[0].target;
         assert_eq!(target, chart.state(path), "{event}");
     }
 }
@@ -267,7 +267,7 @@ fn warns_of_a_comparison_of_state_with_what_is_no_leaf() {
     assert_eq!(checked.errors, []);
     let hints: Vec<_> = checked.warnings.iter().map(|it| (&*it.path, it.hint.as_deref())).collect();
     let expected = [
-        ("on.b.guard", Some("for any state inside, write `state.startsWith('Active.')`")),
+        ("on.b.guard", Some("for any state inside, write `stateIn('Active')`")),
         ("on.c.assign.old", Some("did you mean \"Active.Trial\"?")),
     ];
     assert_eq!(hints, expected);

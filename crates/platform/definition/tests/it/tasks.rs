@@ -322,7 +322,7 @@ fn a_built_in_event_matches_no_wildcard_and_cannot_be_proposed() {
     let definition =
         valid("states.B.on.'send.rejected' = 'End'; states.A.on.'send.*' = 'B'; on.'*' = 'ignore'");
     assert_eq!(definition.matching(definition.initial(), "send.rejected").count(), 0);
-    assert!(definition.allowed(definition.state("B").unwrap()).eq(["next"]));
+    assert!(definition.allowed(&definition.parse_configuration("B").unwrap()).eq(["next"]));
     assert!(!definition.knows_event("send.rejected"));
     assert!(definition.knows_event("send.other"));
 }

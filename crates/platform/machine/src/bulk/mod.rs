@@ -81,7 +81,8 @@ impl BulkJobs {
         }
         let mut job = begin_job(apply, self.last_id + 1, &operation)?;
         self.last_id = job.id;
-        step_job(apply, &operation, &mut job);
+        // Like the later steps, the first one is untraced: a job can start any amount of work.
+        step_job(&mut apply.with_trace(None), &operation, &mut job);
         self.store(Running { operation: Arc::new(operation), job: Arc::new(job.clone()) });
         Ok(job)
     }

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use quorate_api::bulk::{BulkCounts, BulkStatus};
 use quorate_api::proposal::Expect;
 use quorate_definition::meter::JSON_BYTES_PER_UNIT;
-use quorate_definition::{Definition, is_within_path};
+use quorate_definition::{Definition, LEAF_SEPARATOR, is_within_path};
 
 use super::job::{BulkJob, BulkPosition};
 use super::operation::{BulkAction, BulkCommand, BulkOperation};
@@ -154,7 +154,9 @@ fn change_instances(
         prefix: &bulk.prefix,
         state: bulk.state.as_deref(),
         condition: Condition::unchecked(bulk.condition.as_deref(), job.started_ms),
-        accepts: &|it| bulk.min_age_ms == 0 || Some(it.record.since_ms) <= latest_ms,
+        accepts: &|it| {
+            bulk.min_age_ms == 0 || Some(it.entered(bulk.state.as_deref()).time_ms()) <= latest_ms
+        },
     };
     let data =
         if let BulkAction::Propose { data, .. } = &bulk.action { data.as_deref() } else { None };
@@ -305,7 +307,7 @@ fn change_instance(
         BulkAction::Delete { force, skip_undo } | BulkAction::Purge { force, skip_undo } => {
             check_deletable(apply, &instance, *force, *skip_undo)?;
             let (id, revision) = (instance.id, instance.record.revision);
-            let state = instance.definition.shared_state(instance.record.state);
+            let state = instance.configuration.shared_name();
             write_deletion(apply, instance, details);
             if matches!(bulk.action, BulkAction::Purge { .. }) {
                 write_purge(apply, &bulk.machine, id, &state, revision);
@@ -376,7 +378,8 @@ fn check_names(machine: &Machine, bulk: &BulkCommand) -> Result<(), Reason> {
     bulk.state.as_deref().map_or(Ok(()), check_state)?;
     let BulkAction::Propose { trigger, .. } = &bulk.action else { return Ok(()) };
     match trigger {
-        Trigger::State(name) | Trigger::Force { state: name, .. } => check_state(name),
+        Trigger::State(name) => check_state(name),
+        Trigger::Force { state, .. } => state.split(LEAF_SEPARATOR).try_for_each(check_state),
         Trigger::Event(name) if exists(&|definition| definition.knows_event(name)) => Ok(()),
         Trigger::Event(name) => Err(Reason::UnknownEvent { event: name.clone() }),
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_definition::{Definition, Migration, StateId};
+use quorate_definition::{Configuration, Definition, LEAF_SEPARATOR, Migration, StateId};
 
 use super::Machine;
 use crate::error::Reason;
@@ -66,19 +66,45 @@ impl<'a> Routes<'a> {
 }
 
 impl Edge<'_> {
-    /// Maps a leaf state of the old version to the leaf that its instances have in the new version.
-    pub(crate) fn leaf(&self, leaf: StateId) -> Result<StateId, Reason> {
+    /// Maps a leaf of the old version to the state that its instances have in the new version.
+    fn state(&self, leaf: StateId) -> Result<StateId, Reason> {
         let Edge { old, new, rules } = self;
         let path = rules.rename(old.state_name(leaf));
-        let unmapped =
-            || Reason::StateNotMapped { version: new.version(), state: path.to_string() };
-        new.successor(&path).map(|state| new.initial_leaf(state)).ok_or_else(unmapped)
+        new.successor(&path).ok_or_else(|| self.unmapped(path.into_owned()))
+    }
+
+    /// Maps the active states of an instance. Regions to which no leaf leads are in their initial state.
+    pub(crate) fn configuration(&self, old: &Configuration) -> Result<Configuration, Reason> {
+        let states = old.leaves().iter().map(|leaf| self.state(*leaf));
+        let states = states.collect::<Result<Vec<_>, _>>()?;
+        self.new.common_configuration(&states).ok_or_else(|| {
+            let paths: Vec<_> = states.iter().map(|it| self.new.state_name(*it)).collect();
+            self.unmapped(paths.join(LEAF_SEPARATOR))
+        })
+    }
+
+    fn unmapped(&self, state: String) -> Reason {
+        Reason::StateNotMapped { version: self.new.version(), state }
     }
 }
 
 impl Route<'_> {
-    pub(crate) fn leaf(&self, leaf: StateId) -> Result<StateId, Reason> {
-        self.0.iter().try_fold(leaf, |leaf, edge| edge.leaf(leaf))
+    pub(crate) fn configuration(&self, old: Configuration) -> Result<Configuration, Reason> {
+        self.0.iter().try_fold(old, |old, edge| edge.configuration(&old))
+    }
+
+    /// Returns each region in the new states `to` that continues a region in the old states `from`,
+    /// with the position of that old region.
+    pub(crate) fn kept_regions(
+        &self,
+        (old, from): (&Definition, &Configuration),
+        (new, to): (&Definition, &Configuration),
+    ) -> Vec<(StateId, usize)> {
+        let continued = from.regions().iter().enumerate().filter_map(|(index, leaf)| {
+            let region = new.region(new.successor(&self.state(old.state_name(*leaf)))?)?;
+            new.is_active(to, region).then_some((region, index))
+        });
+        continued.collect()
     }
 
     /// Applies each migration step's renames to a state's path. The result may not name a state.

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use quorate_definition::expr::Data;
 use quorate_definition::invocation::{COMPENSATED_EVENT, InvocationId, UNDONE_EVENT};
 use quorate_definition::message::SEND_REJECTED_EVENT;
-use quorate_definition::{Definition, StateId, TimerId};
+use quorate_definition::{Configuration, Definition, StateId, TimerId};
 use serde::{Deserialize, Serialize};
 
+use super::exits::Exits;
 use super::limit::AwaitedLimits;
 use super::running::Timers;
 use crate::chart::timers;
@@ -19,25 +20,40 @@ pub(crate) const ALWAYS: &str = "(always)";
 /// The new state, context and timers that a transition gives an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StateChange {
-    /// The leaf state of the instance at the end of the macrostep.
-    pub to: StateId,
+    /// The active states at the end of the macrostep.
+    pub to: Configuration,
     /// The context after the transition; `None` if it is unchanged.
     pub(crate) context: Option<Vec<Data>>,
-    /// The outermost previously active state that the macrostep has exited, even if it then
-    /// reentered that state. `None` if the instance never left its leaf.
-    pub(crate) exited: Option<StateId>,
+    pub(crate) exits: Exits,
+    /// The regions that have taken a transition of their own.
+    pub(crate) moved_regions: Vec<StateId>,
     /// Whether a state with `commit` was entered, even if it was exited again.
     pub(crate) commits: bool,
     /// The timers of the states that the macrostep enters, and the repeating timers it restarts.
     pub(crate) started: Timers,
-    /// The name of the event, if a wildcard has matched it.
-    pub(super) event_name: Option<Box<str>>,
-    /// The items that the macrostep appends to streams, in order.
-    pub(crate) appends: Vec<Appended>,
-    /// The messages that the macrostep sends, in order.
-    pub(crate) messages: Vec<Outgoing>,
+    /// The name of the event, if a wildcard has matched it or the cause is [`Cause::Recorded`].
+    pub(crate) event_name: Option<Box<str>>,
+    pub(crate) effects: Effects,
     /// The state limits for which the instance waits for a slot after the macrostep.
     pub(crate) awaited: AwaitedLimits,
+}
+
+/// What the actions of a macrostep do outside the record of the instance. Each list is in order.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Effects {
+    pub(crate) appends: Vec<Appended>,
+    pub(crate) messages: Vec<Outgoing>,
+    pub(crate) spawns: Vec<Spawned>,
+}
+
+/// A `spawn` action that has run, with the variables that its arguments read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Spawned {
+    pub(crate) id: InvocationId,
+    pub(crate) state: Arc<str>,
+    pub(crate) context: Vec<Data>,
+    pub(crate) event: Vec<Data>,
+    pub(crate) streams: Vec<u64>,
 }
 
 /// A stream item that an `append` action has produced.
@@ -62,27 +78,34 @@ pub(crate) struct Outgoing {
 }
 
 impl StateChange {
-    /// Returns a change without any effect, for an instance in the state `leaf`.
-    pub(crate) fn none(leaf: StateId) -> StateChange {
+    /// Returns a change without any effect, for an instance in `configuration`.
+    pub(crate) fn none(configuration: &Configuration) -> StateChange {
         StateChange {
-            to: leaf,
+            to: configuration.clone(),
             context: None,
-            exited: None,
+            exits: Exits::default(),
+            moved_regions: Vec::new(),
             commits: false,
             started: Timers::default(),
             event_name: None,
-            appends: Vec::new(),
-            messages: Vec::new(),
+            effects: Effects::default(),
             awaited: AwaitedLimits::default(),
         }
     }
 
     /// Whether the instance leaves a state or runs an action.
     pub(crate) fn has_effect(&self) -> bool {
-        self.exited.is_some()
-            || self.context.is_some()
-            || !self.appends.is_empty()
-            || !self.messages.is_empty()
+        !self.exits.is_empty() || self.context.is_some() || self.effects != Effects::default()
+    }
+
+    /// Whether the instance ends with this change, or has ended before.
+    pub(crate) fn is_final(&self, definition: &Definition) -> bool {
+        definition.is_final(self.to.state())
+    }
+
+    /// Whether the change takes a transition in `region`, or exits it.
+    pub(crate) fn affects(&self, definition: &Definition, region: StateId) -> bool {
+        self.moved_regions.contains(&region) || !self.exits.keeps(definition, region)
     }
 
     /// Returns the name of the event with index `event`; for a wildcard, the name that it matched.
@@ -92,11 +115,11 @@ impl StateChange {
 
     /// Updates an instance's `timers`: stops those of exited states, and adds the started ones.
     pub(crate) fn update_timers(&self, definition: &Definition, timers: &mut Timers) {
-        if let Some(exited) = self.exited {
-            if definition.is_final(self.to) {
+        if !self.exits.is_empty() {
+            if self.is_final(definition) {
                 *timers = Timers::default();
             }
-            timers.stop_within(definition, exited);
+            timers.stop_exited(definition, &self.exits);
         }
         timers.extend(self.started.iter().copied());
     }
@@ -118,6 +141,8 @@ pub(crate) enum Cause {
     Error(InvocationId),
     /// The undo tasks for one run of an invocation have completed. The instance stays in its state.
     Undone,
+    /// Spawned work has ended, and no transition handles its outcome. The instance stays in its state.
+    Recorded,
     /// A `compensate` state has nothing left to wait for or to undo.
     Compensated,
     /// A message that the instance sent has been rejected.
@@ -139,13 +164,9 @@ impl Cause {
             Cause::Compensated => COMPENSATED_EVENT.into(),
             Cause::Always => ALWAYS.into(),
             Cause::Undone => UNDONE_EVENT.into(),
+            Cause::Recorded => "(spawned)".into(),
         }
     }
-}
-
-/// Whether `state` stays active when `exited` and its descendants are left.
-pub(crate) fn is_above(definition: &Definition, state: StateId, exited: Option<StateId>) -> bool {
-    exited.is_none_or(|exited| exited != state && definition.is_within(exited, state))
 }
 
 /// The names of the tasks and child machines that a transition out of `from` starts.
@@ -155,10 +176,9 @@ pub(crate) fn started_by(
     change: &StateChange,
 ) -> Vec<String> {
     let active =
-        definition.active_invocations(change.to).into_iter().map(|id| definition.invocation(id));
+        definition.active_invocations(&change.to).into_iter().map(|id| definition.invocation(id));
     let started = active.filter(|it| {
-        it.state
-            .map_or(definition.is_final(from), |state| !is_above(definition, state, change.exited))
+        it.state.map_or(definition.is_final(from), |state| !change.exits.keeps(definition, state))
     });
     started.map(|it| it.work.name().to_owned()).collect()
 }

@@ -2,7 +2,7 @@
 
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, StateId, check_event, check_path};
+use quorate_definition::{Configuration, Definition, check_event, check_path};
 use serde::{Deserialize, Serialize};
 
 use super::limit::Occupancy;
@@ -19,7 +19,7 @@ pub enum Trigger {
     State(String),
     /// A target state that is set even if no transition leads there.
     Force {
-        /// The path of the state.
+        /// The path of the state, or the paths for several regions with commas between them.
         state: String,
         /// Whether to skip the check for [`Reason::UndoUnproven`](crate::Reason::UndoUnproven).
         skip_undo: bool,
@@ -49,7 +49,7 @@ impl Trigger {
 #[derive(Copy, Clone, Debug)]
 pub struct EvalContext<'a> {
     pub(crate) id: &'a str,
-    pub(crate) state: StateId,
+    pub(crate) configuration: &'a Configuration,
     pub(crate) revision: u64,
     pub(crate) context: &'a [Data],
     /// The length of each stream that the definition declares. A stream beyond the slice is empty.
@@ -71,10 +71,14 @@ pub struct EvalContext<'a> {
 impl<'a> EvalContext<'a> {
     /// Returns the context of an instance with no id and no fields, at time 0, for a caller that
     /// has every role. It lets you try a definition without a registry.
-    pub fn at(state: StateId, revision: u64, meter: &'a Meter) -> EvalContext<'a> {
+    pub fn at(
+        configuration: &'a Configuration,
+        revision: u64,
+        meter: &'a Meter,
+    ) -> EvalContext<'a> {
         EvalContext {
             id: "",
-            state,
+            configuration,
             revision,
             context: &[],
             streams: &[],
@@ -91,16 +95,12 @@ impl<'a> EvalContext<'a> {
 }
 
 /// Builds the variables that an expression can read. `event` holds the payload's values.
-pub(crate) fn scope<'a>(
-    definition: &'a Definition,
-    eval: &EvalContext<'a>,
-    event: &'a [Data],
-) -> Scope<'a> {
-    let EvalContext { id, state, context, actor, now_ms, created_ms, meter, .. } = *eval;
+pub(crate) fn scope<'a>(eval: &EvalContext<'a>, event: &'a [Data]) -> Scope<'a> {
+    let EvalContext { id, context, actor, now_ms, created_ms, meter, .. } = *eval;
     Scope {
         context,
         event,
-        state: definition.state_name(state),
+        state: eval.configuration.name(),
         id,
         actor,
         now_ms,

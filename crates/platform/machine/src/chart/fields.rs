@@ -13,15 +13,22 @@ use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{FieldSource, Reason};
 
 /// Reads the context of a new instance from the JSON object `given`, and fills in the defaults.
+/// Only an import can give a value to an internal field.
 pub(crate) fn initial_context(
     definition: &Definition,
     given: Option<&str>,
+    is_import: bool,
     eval: &EvalContext<'_>,
 ) -> Result<Vec<Data>, Reason> {
     let meter = eval.meter;
-    let mut values = read_values(definition.context(), &read_object(given, meter)?, meter)
-        .map_err(|error| Reason::InvalidField { source: FieldSource::Context, error })?;
-    let scope = scope(definition, eval, &[]);
+    let invalid = |error| Reason::InvalidField { source: FieldSource::Context, error };
+    let given = read_object(given, meter)?;
+    let is_refused = |it: &&Field| it.is_internal && !is_import && given.contains_key(&it.name);
+    if let Some(field) = definition.context().iter().find(is_refused) {
+        return Err(invalid(field.error(FieldErrorKind::Internal)));
+    }
+    let mut values = read_values(definition.context(), &given, meter).map_err(invalid)?;
+    let scope = scope(eval, &[]);
     compute_defaults(definition.context(), &mut values, &scope, &FieldSource::Context)?;
     Ok(values)
 }

@@ -1,12 +1,16 @@
 //! Decides what a proposal does to one instance, without changing anything: selects a transition
 //! (`selectTransitions` in SCXML), which a [`Macrostep`] then takes.
 
+use std::rc::Rc;
+
 use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
 use quorate_definition::expr::{Data, Scope};
+use quorate_definition::field::Field;
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 use quorate_definition::{
-    Definition, Handler, StateId, Transition, is_built_in_event, is_wildcard, is_within_path,
+    Configuration, Definition, GuardError, Handler, StateId, Transition, is_built_in_event,
+    is_wildcard, is_within_path,
 };
 
 use super::change::StateChange;
@@ -15,10 +19,14 @@ use super::limit::{Occupant, admit};
 use super::macrostep::{EventData, Macrostep, Mode, force_into};
 use super::payload::Payload;
 use crate::cost::{LOOKUP_COST, MACROSTEP_BUDGET, TRANSITION_COST};
-use crate::error::Reason;
+use crate::error::{Reason, truncated};
+
+/// The length to which the message of a guard is truncated, in bytes. Replies are cached for retries.
+const MAX_GUARD_MESSAGE_BYTES: usize = 1_024;
 
 /// What a proposal does to an instance.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost each transition an allocation")]
 pub enum Decision {
     /// The instance makes a transition.
     Transition {
@@ -58,8 +66,7 @@ pub fn fire(
     data: &Payload<'_>,
     expect: &Expect,
 ) -> Decision {
-    let state = definition.state_name(eval.state);
-    if let Some(reason) = conflict(state, eval.revision, expect) {
+    if let Some(reason) = conflict(eval.configuration.name(), eval.revision, expect) {
         return Decision::Reject { reason };
     }
     let decided = match trigger {
@@ -67,7 +74,7 @@ pub fn fire(
         Trigger::Event(name) if is_built_in_event(name) => {
             Err(Reason::UnknownEvent { event: name.clone() })
         }
-        Trigger::Event(name) => choose(definition, eval, name, data, |_| true),
+        Trigger::Event(name) => fire_event(definition, eval, name, data),
         Trigger::State(name) => fire_to(definition, eval, name, data),
         Trigger::Force { state: name, .. } => force(definition, eval, name),
     };
@@ -99,26 +106,42 @@ fn fire_to(
     data: &Payload<'_>,
 ) -> Result<Decision, Reason> {
     let to = definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })?;
-    let leaf = |transition: &Transition| transition.target.map(|it| definition.initial_leaf(it));
-    let leads_there = |it: &Transition| leaf(it).is_some_and(|leaf| definition.is_within(leaf, to));
-    let may_lead_there = |it: &Transition| {
-        leads_there(it) || definition.may_continue(leaf(it).unwrap_or(eval.state))
+    let from = eval.configuration;
+    let leads_there = |transition: &Transition| {
+        let Some(target) = transition.target else { return false };
+        let is_beside = |region| definition.region(to).is_some_and(|other| other != region);
+        definition.is_active(&definition.configuration(target), to)
+            && !definition.region(target).is_some_and(is_beside)
+    };
+    let may_lead_there = |it: &&Transition| {
+        // A move in one region can enable an `always` or the `onDone` anywhere in the parallel state.
+        let next = it.target.map(|target| definition.configuration(target));
+        leads_there(it)
+            || !from.regions().is_empty()
+            || definition.may_continue(next.as_ref().unwrap_or(from))
     };
     let mut failure = None;
-    eval.meter.charge(definition.event_count() / 4 * definition.ancestors(eval.state).count());
-    for event in definition.allowed(eval.state).filter(|event| !is_wildcard(event)) {
-        let transitions = definition.transitions(eval.state, event);
-        eval.meter.charge(transitions.clone().count() / 4);
+    eval.meter.charge(definition.event_count() / 4 * definition.active_states(from).count());
+    for event in definition.allowed(from).filter(|event| !is_wildcard(event)) {
+        let transitions = definition.transitions(from, event);
+        eval.meter.charge(transitions.len() * (1 + from.regions().len()) / 4);
         if eval.meter.is_exhausted() {
             return Err(Reason::OverBudget);
         }
-        if !transitions.clone().any(may_lead_there) {
+        if !transitions.iter().any(may_lead_there) {
             continue;
         }
-        let is_direct = transitions.clone().any(leads_there);
-        let decided = choose(definition, eval, event, data, |_| true);
+        let is_direct = transitions.into_iter().any(leads_there);
+        let decided = fire_event(definition, eval, event, data);
         let arrives = |change: &StateChange| {
-            definition.is_within(change.to, to) && (is_direct || change.to != eval.state)
+            // Without a direct transition, only entering the state counts, and not a move elsewhere.
+            let is_moved = || {
+                let within = |it: &Configuration| -> Vec<StateId> {
+                    it.leaves().iter().copied().filter(|it| definition.is_within(*it, to)).collect()
+                };
+                within(&change.to) != within(from)
+            };
+            definition.is_active(&change.to, to) && (is_direct || is_moved())
         };
         let rejection = match decided {
             Ok(Decision::Transition { ref change, .. }) if arrives(change) => return decided,
@@ -129,14 +152,14 @@ fn fire_to(
             // The event has several transitions, and the selected one does not lead to the
             // requested state `to`. Evaluate only the transitions that lead to `to`, to get a
             // reason for the rejection.
-            Ok(_) => choose(definition, eval, event, data, leads_there).err(),
+            Ok(_) => choose(definition, eval, event, data, &leads_there).err(),
             Err(reason) => Some(reason),
         };
         failure = failure.or(rejection);
     }
-    let state = definition.state_name(eval.state).to_owned();
+    let state = from.name().to_owned();
     Err(failure.unwrap_or_else(|| {
-        if definition.is_final(eval.state) {
+        if definition.is_final(from.state()) {
             Reason::Final { state }
         } else {
             Reason::NoPath { state, to: name.to_owned() }
@@ -147,75 +170,175 @@ fn fire_to(
 /// Forces the instance into the state `name`, even if no transition leads there. The context is
 /// unchanged, and the state's limit is not checked.
 fn force(definition: &Definition, eval: &EvalContext<'_>, name: &str) -> Result<Decision, Reason> {
-    let to = definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })?;
-    Ok(Decision::Transition { event: None, change: force_into(definition, eval, to)? })
+    Ok(Decision::Transition { event: None, change: force_into(definition, eval, name)? })
 }
 
-/// Takes the first transition for the event `name` that passes `filter`, its role check, its guard
-/// and the state limits. If none does, returns why the first one failed.
+/// Decides the effect of the event `name`, which may be built in.
+pub(crate) fn fire_event(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
+    name: &str,
+    data: &Payload<'_>,
+) -> Result<Decision, Reason> {
+    choose(definition, eval, name, data, &|_| true)
+}
+
+/// Offers the event `name` to each region, and then to the states around them unless a region has
+/// used it. Only the transitions that pass `filter` are considered.
 fn choose(
     definition: &Definition,
     eval: &EvalContext<'_>,
     name: &str,
     data: &Payload<'_>,
-    filter: impl Fn(&Transition) -> bool,
+    filter: &dyn Fn(&Transition) -> bool,
 ) -> Result<Decision, Reason> {
-    let mut failure = None;
     let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
-    for (key, handler) in definition.matching(eval.state, name) {
-        let wildcard_fields = definition.wildcard_fields(key);
-        let number = wildcard_fields.and_then(|_| definition.event(name)).unwrap_or(key);
-        if *handler == Handler::Ignore {
-            return Ok(Decision::Ignore { event: number });
+    let search = Search { definition, eval, name, data, filter, max_spent };
+    let mut selected = Vec::new();
+    let (mut refusal, mut leaving, mut ignoring, mut failure) = (None, None, None, None);
+    for leaf in eval.configuration.regions() {
+        let mut own_failure = None;
+        match search.run(
+            definition.matching_in_region(*leaf, name),
+            &mut own_failure,
+            &mut selected,
+        ) {
+            Ok(Some(decision @ Decision::Defer { .. })) => return Ok(decision),
+            Ok(Some(decision @ Decision::Ignore { .. })) => ignoring = Some(decision),
+            Ok(decision) => leaving = leaving.or(decision),
+            Err(reason) => refusal = refusal.or(Some(reason)),
         }
-        eval.meter.charge(LOOKUP_COST);
-        let declaration = payload_declaration(definition, number, key);
-        let payload = data.values(definition, declaration, name, eval.meter)?;
-        if *handler == Handler::Defer {
-            return check_deferral(definition, eval, name)
-                .map(|()| Decision::Defer { event: number });
-        }
-        let fields = definition.payload(declaration).unwrap_or_default();
-        let event = EventData { name, fields, values: payload.as_deref().unwrap_or_default() };
-        let projected = wildcard_fields.map(|fields| event.project(fields));
-        let values = projected.as_deref().unwrap_or(event.values);
-        let scope = scope(definition, eval, values);
-        let mut is_refused = false;
-        for transition in handler.transitions().iter().filter(|transition| filter(transition)) {
-            if eval.meter.spent() > max_spent {
-                return Err(Reason::OverBudget);
-            }
-            let reason = match permit(eval, &scope, name, transition) {
-                Ok(()) => {
-                    let step = Macrostep::new(definition, eval, Mode::Full);
-                    let mut change = step.propose(transition, event, values)?;
-                    let Err(reason) = check_capacity(definition, eval, &change) else {
-                        change.event_name = wildcard_fields.map(|_| name.into());
-                        return Ok(Decision::Transition { event: Some(number), change });
-                    };
-                    reason
-                }
-                // Fail if the guard cannot be evaluated, as the next transition could be wrong.
-                Err(reason @ Reason::Expression { .. }) => return Err(reason),
-                Err(Reason::GuardFalse { .. }) if handler.ignores_rest() => continue,
-                Err(reason) => reason,
-            };
-            is_refused |= !matches!(reason, Reason::GuardFalse { .. });
-            // Report a full state limit in preference to other failures, as a retry may succeed.
-            let is_full = |reason: &Reason| matches!(reason, Reason::StateLimit { .. });
-            if failure.as_ref().is_none_or(|first| is_full(&reason) && !is_full(first)) {
-                failure = Some(reason);
-            }
-        }
-        // Try an outer handler only after false guards, so it cannot bypass a role or a limit.
-        if is_refused {
-            break;
-        }
-        if handler.ignores_rest() {
-            return Ok(Decision::Ignore { event: number });
-        }
+        own_failure.into_iter().for_each(|reason| note_failure(&mut failure, reason));
     }
-    Err(failure.unwrap_or_else(|| unhandled(definition, eval.state, name)))
+    refusal.map_or(Ok(()), Err)?;
+    if leaving.is_none() && !selected.is_empty() {
+        return search.take(&selected)?;
+    }
+    if let Some(decision) = leaving.or(ignoring) {
+        return Ok(decision);
+    }
+    let handlers = definition.matching(eval.configuration.state(), name);
+    let decision = search.run(handlers, &mut failure, &mut selected)?;
+    decision
+        .ok_or_else(|| failure.unwrap_or_else(|| unhandled(definition, eval.configuration, name)))
+}
+
+/// The search for the transitions that an event takes.
+struct Search<'a> {
+    definition: &'a Definition,
+    eval: &'a EvalContext<'a>,
+    name: &'a str,
+    data: &'a Payload<'a>,
+    filter: &'a dyn Fn(&Transition) -> bool,
+    /// The total cost on the meter above which the search is aborted.
+    max_spent: usize,
+}
+
+/// A transition that its roles and its guard permit, with the event as its handler sees it.
+struct Selected<'a> {
+    transition: &'a Transition,
+    /// The event's index in the definition, or that of the wildcard.
+    number: u16,
+    fields: &'a [Field],
+    payload: Option<Rc<[Data]>>,
+    /// The values of `event`, if the handler is a wildcard.
+    projected: Option<Vec<Data>>,
+}
+
+impl<'a> Search<'a> {
+    /// Tries `handlers` in order, up to the first transition that its roles, its guard and the state
+    /// limits permit. If that stays within its region, adds it to `selected` instead of taking it,
+    /// because the regions move together. Notes in `failure` why other transitions were skipped.
+    fn run(
+        &self,
+        handlers: impl Iterator<Item = (u16, &'a Handler)>,
+        failure: &mut Option<Reason>,
+        selected: &mut Vec<Selected<'a>>,
+    ) -> Result<Option<Decision>, Reason> {
+        let Search { definition, eval, name, .. } = *self;
+        for (key, handler) in handlers {
+            let wildcard_fields = definition.wildcard_fields(key);
+            let number = wildcard_fields.and_then(|_| definition.event(name)).unwrap_or(key);
+            if *handler == Handler::Ignore {
+                return Ok(Some(Decision::Ignore { event: number }));
+            }
+            eval.meter.charge(LOOKUP_COST);
+            let declaration = payload_declaration(definition, number, key);
+            let payload = self.data.values(definition, declaration, name, eval.meter)?;
+            if *handler == Handler::Defer {
+                check_deferral(definition, eval, name)?;
+                return Ok(Some(Decision::Defer { event: number }));
+            }
+            let fields = definition.payload(declaration).unwrap_or_default();
+            let event = EventData { name, fields, values: payload.as_deref().unwrap_or_default() };
+            let projected = wildcard_fields.map(|fields| event.project(fields));
+            let scope = scope(eval, projected.as_deref().unwrap_or(event.values));
+            let mut is_refused = false;
+            for transition in handler.transitions().iter().filter(|it| (self.filter)(it)) {
+                if eval.meter.spent() > self.max_spent {
+                    return Err(Reason::OverBudget);
+                }
+                let reason = match permit(eval, &scope, name, transition) {
+                    Ok(()) => {
+                        let (payload, projected) = (payload.clone(), projected.clone());
+                        let found = Selected { transition, number, fields, payload, projected };
+                        let region = transition.source.and_then(|it| definition.region(it));
+                        if region.is_some() && !definition.leaves_region(transition) {
+                            selected.push(found);
+                            return Ok(None);
+                        }
+                        match self.take(&[found])? {
+                            Ok(decision) => return Ok(Some(decision)),
+                            Err(full) => full,
+                        }
+                    }
+                    // Fail if the guard cannot be evaluated, as the next transition could be wrong.
+                    Err(reason @ Reason::Expression { .. }) => return Err(reason),
+                    Err(Reason::GuardFalse { .. }) if handler.ignores_rest() => continue,
+                    Err(reason) => reason,
+                };
+                is_refused |= !matches!(reason, Reason::GuardFalse { .. });
+                note_failure(failure, reason);
+            }
+            // Try an outer handler only after false guards, so it cannot bypass a role or a limit.
+            if is_refused {
+                return Err(failure.take().expect("the refusal was noted"));
+            }
+            if handler.ignores_rest() {
+                return Ok(Some(Decision::Ignore { event: number }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Runs the macrostep for the `selected` transitions, of which there is at least one. The inner
+    /// error is a state limit that has no slot for the instance.
+    fn take(&self, selected: &[Selected<'_>]) -> Result<Result<Decision, Reason>, Reason> {
+        let Search { definition, eval, name, .. } = *self;
+        let enabled =
+            selected.iter().map(|Selected { transition, fields, payload, projected, .. }| {
+                let event =
+                    EventData { name, fields, values: payload.as_deref().unwrap_or_default() };
+                (*transition, event, projected.as_deref().unwrap_or(event.values))
+            });
+        let mut change = Macrostep::new(definition, eval, Mode::Full).propose(enabled)?;
+        change.event_name = selected[0].projected.as_ref().map(|_| name.into());
+        let event = Some(selected[0].number);
+        Ok(check_capacity(definition, eval, &change)
+            .map(|()| Decision::Transition { event, change }))
+    }
+}
+
+/// Keeps the most useful reason for a rejection: a full state limit, because a retry may succeed, then
+/// the `error` of a guard, and otherwise the first.
+fn note_failure(failure: &mut Option<Reason>, reason: Reason) {
+    let rank = |reason: &Reason| {
+        let is_full = matches!(reason, Reason::StateLimit { .. });
+        (is_full, matches!(reason, Reason::GuardFalse { error: Some(_), .. }))
+    };
+    if failure.as_ref().is_none_or(|first| rank(&reason) > rank(first)) {
+        *failure = Some(reason);
+    }
 }
 
 /// Refuses to defer an event if the caller lacks the roles to propose it in every state. When the
@@ -239,11 +362,11 @@ fn check_deferral(
     }
 }
 
-fn unhandled(definition: &Definition, state: StateId, event: &str) -> Reason {
-    let path = definition.state_name(state).to_owned();
-    if !definition.knows_event(event) {
+fn unhandled(definition: &Definition, configuration: &Configuration, event: &str) -> Reason {
+    let path = configuration.name().to_owned();
+    if !definition.knows_event(event) && !is_built_in_event(event) {
         Reason::UnknownEvent { event: event.to_owned() }
-    } else if definition.is_final(state) {
+    } else if definition.is_final(configuration.state()) {
         Reason::Final { state: path }
     } else {
         Reason::NotHandled { state: path, event: event.to_owned() }
@@ -279,11 +402,26 @@ pub(crate) fn permit(
     let Some(guard) = &transition.guard else { return Ok(()) };
     match guard.eval(scope) {
         Ok(Data::Bool(true)) => Ok(()),
-        Ok(_) => {
-            Err(Reason::GuardFalse { event: event.to_owned(), guard: guard.text().to_owned() })
-        }
+        Ok(_) => Err(Reason::GuardFalse {
+            event: event.to_owned(),
+            guard: guard.text().to_owned(),
+            error: transition.error.as_ref().map(|it| describe_error(it, scope).into()),
+        }),
         Err(error) => Err(Reason::eval_failed(guard, error)),
     }
+}
+
+/// Returns the code and the message of a guard's `error`. The code stands in for a message that is
+/// missing or cannot be evaluated.
+fn describe_error(
+    GuardError { code, message }: &GuardError,
+    scope: &Scope<'_>,
+) -> (String, String) {
+    let message = match message.as_ref().map(|it| it.eval(scope)) {
+        Some(Ok(Data::String(text))) => truncated(&text, MAX_GUARD_MESSAGE_BYTES).to_owned(),
+        Some(_) | None => code.to_string(),
+    };
+    (code.to_string(), message)
 }
 
 /// Checks that the states in which `change` leaves the instance have a free slot for it.
@@ -292,7 +430,7 @@ pub(crate) fn check_capacity(
     eval: &EvalContext<'_>,
     change: &StateChange,
 ) -> Result<(), Reason> {
-    let from = Occupant { leaf: eval.state, context: eval.context };
+    let from = Occupant { leaf: eval.configuration.state(), context: eval.context };
     let context = change.context.as_deref().unwrap_or(eval.context);
-    admit(definition, eval, Some(from), Occupant { leaf: change.to, context })
+    admit(definition, eval, Some(from), Occupant { leaf: change.to.state(), context })
 }

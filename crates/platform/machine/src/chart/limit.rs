@@ -18,7 +18,8 @@ pub(crate) trait Occupancy: std::fmt::Debug {
     -> Option<u64>;
 }
 
-/// An instance's leaf and context, which determine the state limits that it counts towards.
+/// An instance's leaf or parallel state, and its context. They determine the state limits that it
+/// counts towards, because no region has a limit.
 #[derive(Copy, Clone, Debug)]
 pub(super) struct Occupant<'a> {
     pub(super) leaf: StateId,

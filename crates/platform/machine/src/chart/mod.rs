@@ -6,13 +6,14 @@
 //! | `eval` | what a decision depends on |
 //! | `fire` | selects the transition for a proposal |
 //! | `macrostep` | takes a transition, and those that follow from it |
-//! | `change` | the result, and its cause |
+//! | `change`, `exits` | the result, and its cause |
 //! | `payload`, `fields` | the data of an event, and the context of a new or migrated instance |
 //! | `limit` | the `limit`s of states |
 //! | `running`, `timers`, `repeat` | the timers of an instance, and what they do |
 
 mod change;
 mod eval;
+mod exits;
 pub(crate) mod fields;
 mod fire;
 mod limit;
@@ -23,11 +24,12 @@ mod running;
 pub(crate) mod timers;
 
 pub use self::change::StateChange;
-pub(crate) use self::change::{ALWAYS, Appended, Cause, Outgoing, is_above, started_by};
+pub(crate) use self::change::{ALWAYS, Appended, Cause, Effects, Outgoing, Spawned, started_by};
 pub(crate) use self::eval::scope;
 pub use self::eval::{EvalContext, Trigger};
+pub(crate) use self::exits::Exits;
 pub use self::fire::{Decision, fire};
-pub(crate) use self::fire::{check_capacity, permit};
+pub(crate) use self::fire::{check_capacity, fire_event, permit};
 pub(crate) use self::limit::{AwaitedLimits, Limit, Occupancy, limit_cost};
 pub(crate) use self::macrostep::{EventData, Macrostep, Mode, start_instance};
 pub use self::payload::Payload;

@@ -7,9 +7,7 @@
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{Data, EvalError, EvalErrorKind};
 use quorate_definition::meter::Meter;
-use quorate_definition::{
-    Cron, Definition, MAX_CRON_BYTES, MAX_TIMEOUT_MS, Repeat, Setting, TimerId,
-};
+use quorate_definition::{Cron, MAX_CRON_BYTES, MAX_TIMEOUT_MS, Repeat, Setting, TimerId};
 
 use super::eval::{EvalContext, scope};
 use super::running::RunningTimer;
@@ -32,13 +30,9 @@ pub(crate) enum Recurrence<'a> {
 }
 
 impl<'a> Recurrence<'a> {
-    pub(crate) fn of(
-        definition: &Definition,
-        eval: &EvalContext<'a>,
-        repeat: &Repeat,
-    ) -> Result<Recurrence<'a>, Reason> {
+    pub(crate) fn of(eval: &EvalContext<'a>, repeat: &Repeat) -> Result<Recurrence<'a>, Reason> {
         // Evaluate without an actor: a firing timer has none, and must compute the same schedule.
-        let scope = scope(definition, &EvalContext { actor: None, ..*eval }, &[]);
+        let scope = scope(&EvalContext { actor: None, ..*eval }, &[]);
         let value = |setting: &Setting| match setting {
             Setting::Literal(value) => Ok(value.clone()),
             Setting::Computed(expression) => expression

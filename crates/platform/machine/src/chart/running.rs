@@ -3,10 +3,12 @@
 use std::fmt;
 use std::ops::Deref;
 
-use quorate_definition::{Definition, StateId, TimerId};
+use quorate_definition::{Definition, TimerId};
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smallvec::SmallVec;
+
+use super::exits::Exits;
 
 /// A timer that has neither fired nor been stopped. The derived `Ord` is the firing order.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -74,10 +76,9 @@ impl Timers {
         self.0.retain(|timer| timer.id != id);
     }
 
-    /// Stops the timers of an active state and of its descendants.
-    pub(crate) fn stop_within(&mut self, definition: &Definition, state: StateId) {
-        // Compare state ids: all timers belong to active states, and inner states have higher ids.
-        self.0.retain(|timer| definition.timer(timer.id).state < Some(state));
+    /// Stops the timers of the states in `exits`.
+    pub(crate) fn stop_exited(&mut self, definition: &Definition, exits: &Exits) {
+        self.0.retain(|timer| exits.keeps(definition, definition.timer(timer.id).state));
     }
 
     /// Postpones each timer that expires by `due_ms` until `at_ms`.

@@ -2,7 +2,7 @@
 
 use quorate_definition::expr::{Data, Timestamp};
 use quorate_definition::{
-    Definition, MAX_TIMEOUT_MS, Schedule, StateId, Timer, TimerId, TimerKind,
+    Configuration, Definition, MAX_TIMEOUT_MS, Schedule, Timer, TimerId, TimerKind,
 };
 
 use super::change::StateChange;
@@ -29,7 +29,7 @@ pub(crate) fn start(
         // A repeating timer receives its deadline at the end of the macrostep.
         Schedule::Repeat(_) => return running(RunningTimer::NEVER),
     };
-    let scope = scope(definition, eval, &[]);
+    let scope = scope(eval, &[]);
     let is_after = *kind == TimerKind::After;
     let value = if is_after { expression.eval_optional(&scope) } else { expression.eval(&scope) };
     let value = value.map_err(|error| Reason::eval_failed(expression, error))?;
@@ -59,7 +59,7 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: Runni
     let Schedule::Repeat(repeat) = &timer.schedule else {
         return Expiry { result: take_transition(definition, eval, due), next: None };
     };
-    let recurrence = match Recurrence::of(definition, eval, repeat) {
+    let recurrence = match Recurrence::of(eval, repeat) {
         Ok(recurrence) => recurrence,
         Err(reason) => {
             let next = Some(RunningTimer::off(due.id, eval.now_ms));
@@ -87,7 +87,7 @@ pub(crate) fn retry(
     let timer = definition.timer(due.id);
     // If the schedule is invalid, the timer may never have been due, so do not fire it unchecked.
     if let Schedule::Repeat(repeat) = &timer.schedule
-        && Recurrence::of(definition, eval, repeat).is_err()
+        && Recurrence::of(eval, repeat).is_err()
     {
         return expire(definition, eval, due);
     }
@@ -101,7 +101,7 @@ fn take_transition(
     due: RunningTimer,
 ) -> Result<Option<StateChange>, Reason> {
     let event = &[Data::Timestamp(Timestamp::from_ms(due.scheduled_ms()))];
-    let scope = scope(definition, eval, event);
+    let scope = scope(eval, event);
     let mut full_state = None;
     let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
     for transition in &definition.timer(due.id).transitions {
@@ -126,7 +126,7 @@ fn take_transition(
 /// The state, context and timers of an instance before a migration.
 pub(crate) struct Migrating<'a> {
     pub(crate) definition: &'a Definition,
-    pub(crate) state: StateId,
+    pub(crate) configuration: &'a Configuration,
     pub(crate) context: &'a [Data],
     pub(crate) timers: &'a Timers,
     /// When the instance's `retain` period began. Only meaningful if its state is final.
@@ -135,11 +135,11 @@ pub(crate) struct Migrating<'a> {
 
 impl<'a> Migrating<'a> {
     /// Finds the old version's timer that corresponds to the timer `id` of `new`: it has the same
-    /// name, in the matching state. `leaf` is the new leaf; `rename` maps old state paths to new.
+    /// name, in the matching state. `to` has the new states; `rename` maps old state paths to new.
     pub(crate) fn predecessor(
         &self,
         new: &Definition,
-        leaf: StateId,
+        to: &Configuration,
         id: TimerId,
         rename: impl Fn(&'a str) -> String,
     ) -> Option<TimerId> {
@@ -158,11 +158,12 @@ impl<'a> Migrating<'a> {
         // timer of the same name. A timer of that name in the same state as before takes precedence.
         let moves_with_leaf = |before: &Timer, after: &Timer| {
             before.name == after.name
-                && (before.state, after.state) == (Some(self.state), Some(leaf))
-                && !new.timers(leaf).any(|other| corresponds(before, new.timer(other)))
+                && (before.state, after.state)
+                    == (Some(self.configuration.state()), Some(to.state()))
+                && !new.timers(to).any(|other| corresponds(before, new.timer(other)))
         };
         let find = |is_match: &dyn Fn(&Timer, &Timer) -> bool| {
-            let mut timers = self.definition.timers(self.state);
+            let mut timers = self.definition.timers(self.configuration);
             timers.find(|it| is_match(self.definition.timer(*it), new.timer(id)))
         };
         find(&corresponds).or_else(|| find(&moves_with_leaf))
@@ -179,7 +180,7 @@ pub(crate) struct MigratedTimers {
     pub(crate) hazards: Vec<Hazard>,
 }
 
-/// Returns the timers of an instance that migrates to the state `eval.state` of the version `new`.
+/// Returns the timers of an instance that migrates to `eval.configuration` in the version `new`.
 /// Fails if a deadline cannot be computed.
 ///
 /// A timer that has a [`predecessor`](Migrating::predecessor) keeps its deadline, or stays fired.
@@ -191,11 +192,12 @@ pub(crate) fn migrate(
     eval: &EvalContext<'_>,
     predecessor: impl Fn(TimerId) -> Option<TimerId>,
 ) -> Result<MigratedTimers, Reason> {
-    eval.meter.charge(new.timers(eval.state).count().saturating_sub(1) * old.timers.len().max(1));
+    eval.meter
+        .charge(new.timers(eval.configuration).count().saturating_sub(1) * old.timers.len().max(1));
     let mut migrated = MigratedTimers::default();
-    let mut lost: Vec<_> = old.definition.timers(old.state).collect();
+    let mut lost: Vec<_> = old.definition.timers(old.configuration).collect();
     let mut added = None;
-    for id in new.timers(eval.state) {
+    for id in new.timers(eval.configuration) {
         let previous = predecessor(id);
         lost.retain(|it| Some(*it) != previous);
         added = added.or(previous.is_none().then_some(id));
@@ -222,7 +224,7 @@ pub(crate) fn migrate(
     Ok(migrated)
 }
 
-/// Returns the timers of an instance that is imported into `eval.state`. Top-level timers count
+/// Returns the timers of an instance that is imported into `eval.configuration`. Top-level timers count
 /// from the instance's creation, state timers from `entered_ms`, and repeating timers from now.
 pub(crate) fn import(
     definition: &Definition,
@@ -231,10 +233,10 @@ pub(crate) fn import(
     allow_overdue: bool,
 ) -> Result<Timers, Reason> {
     let mut timers = Timers::default();
-    for id in definition.timers(eval.state) {
+    for id in definition.timers(eval.configuration) {
         let timer = definition.timer(id);
         let running = if let Schedule::Repeat(repeat) = &timer.schedule {
-            Recurrence::of(definition, eval, repeat)?.start(id, eval.now_ms, eval.meter)
+            Recurrence::of(eval, repeat)?.start(id, eval.now_ms, eval.meter)
         } else {
             let now_ms = if timer.state.is_some() { entered_ms } else { eval.created_ms };
             start(definition, &EvalContext { now_ms, ..*eval }, id)?
@@ -266,8 +268,9 @@ fn carry_over(
         (Some(Schedule::Delay(a)), Schedule::Delay(b))
         | (Some(Schedule::At(a)), Schedule::At(b)) => a.has_tokens_of(b),
         (Some(Schedule::Repeat(a)), Schedule::Repeat(b)) => {
-            let before = EvalContext { state: old.state, context: old.context, ..*eval };
-            is_unchanged(&Recurrence::of(old.definition, &before, a), &Recurrence::of(new, eval, b))
+            let before =
+                EvalContext { configuration: old.configuration, context: old.context, ..*eval };
+            is_unchanged(&Recurrence::of(&before, a), &Recurrence::of(eval, b))
         }
         _ => false,
     };
@@ -275,16 +278,17 @@ fn carry_over(
         return Ok(RunningTimer { id, ..running });
     }
     if let Schedule::Repeat(repeat) = &timer.schedule {
-        return Ok(Recurrence::of(new, eval, repeat)?.start(id, eval.now_ms, eval.meter));
+        return Ok(Recurrence::of(eval, repeat)?.start(id, eval.now_ms, eval.meter));
     }
     let has_started = |it: &RunningTimer| {
         it.at_ms != RunningTimer::NEVER && !repeats(old.definition.timer(it.id))
     };
-    let now_ms = if timer.kind == TimerKind::Retain && old.definition.is_final(old.state) {
-        old.ended_ms
-    } else {
-        running.filter(has_started).map_or(eval.now_ms, |it| it.started_ms)
-    };
+    let now_ms =
+        if timer.kind == TimerKind::Retain && old.definition.is_final(old.configuration.state()) {
+            old.ended_ms
+        } else {
+            running.filter(has_started).map_or(eval.now_ms, |it| it.started_ms)
+        };
     start(new, &EvalContext { now_ms, ..*eval }, id)
 }
 

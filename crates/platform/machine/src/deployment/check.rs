@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_definition::Configuration;
 use quorate_definition::Definition;
 use quorate_definition::link::{self, Cause, Contact, Effect, Incompatibility, Pair};
 use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
@@ -272,20 +273,27 @@ impl<'a> Checker<'a> {
         let version = old.definition.version();
         let machine = db.catalog.known(old.definition.name());
         let [before, after] = routes.each_ref().map(|routes| routes.from(version));
-        let map = |route: &Result<Route<'_>, Reason>, leaf| {
+        let map = |route: &Result<Route<'_>, Reason>, configuration: &Configuration| {
             let route = route.as_ref().map_err(Reason::clone)?;
-            self.meter.charge(LOOKUP_COST * route.0.len());
-            route.leaf(leaf)
+            self.meter.charge(LOOKUP_COST * route.0.len() * configuration.leaves().len());
+            route.configuration(configuration.clone())
         };
-        let mut leaves = db.population(machine).occupied_in_version(version);
-        leaves.retain(|leaf| !old.definition.is_final(leaf.state));
-        let reasons = leaves.iter().filter_map(|leaf| {
-            let reason = map(&after, leaf.state).err()?;
-            Some((
-                format!("its instances cannot migrate: {reason}"),
-                map(&before, leaf.state).is_err(),
-            ))
-        });
+        let definition = old.definition;
+        let leaves = db.population(machine).occupied_in_version(version).into_iter();
+        let leaves: Vec<_> =
+            leaves.map(|leaf| leaf.state).filter(|it| definition.is_leaf(*it)).collect();
+        let reasons =
+            leaves.iter().filter(|leaf| !definition.is_final(**leaf)).filter_map(|&leaf| {
+                // Combine a leaf in a region with occupied leaves of the other regions.
+                let others = definition.region(leaf).map_or(&[][..], |_| &leaves);
+                self.meter.charge(others.len());
+                let state = definition.configuration(leaf).state();
+                let configuration =
+                    definition.configuration_with(state, &[&[leaf], others].concat());
+                let reason = map(&after, &configuration).err()?;
+                let is_known = map(&before, &configuration).is_err();
+                Some((format!("its instances cannot migrate: {reason}"), is_known))
+            });
         for (message, is_known) in reasons.collect::<BTreeSet<_>>() {
             let hint = "correct the definition, or use `--force` to leave them on their version";
             self.findings.push(Finding {

@@ -88,7 +88,9 @@ impl<'a> Usage<'a> {
         self.meter.charge(LOOKUP_COST + definition.state_count() / ITEMS_PER_UNIT);
         let population = self.db.population(machine);
         let leaves = population.occupied_in_version(definition.version()).into_iter();
-        let unfinished = leaves.filter(|leaf| !definition.is_final(leaf.state));
+        let unfinished = leaves.filter(|leaf| {
+            !definition.is_final(leaf.state) && definition.region(leaf.state).is_none()
+        });
         unfinished.map(|leaf| population.occupants(leaf).count).sum()
     }
 }

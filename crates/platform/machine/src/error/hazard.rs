@@ -104,6 +104,22 @@ pub enum Hazard {
         /// The name of the event.
         event: String,
     },
+    /// The new version cannot handle the outcome of spawned work that is still open.
+    #[error(
+        "the new version has no handlers that can read the outcome of the spawned {invocation:?}; migrate once that has ended, or force it to only record the outcome"
+    )]
+    SpawnHandlers {
+        /// The name of the spawn in the old version.
+        invocation: String,
+    },
+    /// The instance would be placed in a new region, without the `entry` of its state there.
+    #[error(
+        "a migration would skip the `entry` of {state:?} in a new region; begin the region with a state whose `always` leads there, or force it"
+    )]
+    SkippedEntry {
+        /// The path of the state in the new version.
+        state: String,
+    },
 }
 
 /// How a migration would break an invocation. Error messages put this after the invocation's name.
@@ -140,6 +156,8 @@ impl Hazard {
             | Hazard::DeferredEvent { .. }
             | Hazard::DeferredPayload { .. }
             | Hazard::DeferredRoles { .. }
+            | Hazard::SpawnHandlers { .. }
+            | Hazard::SkippedEntry { .. }
             | Hazard::Messages { .. } => MigrationOverride::Force,
         }
     }

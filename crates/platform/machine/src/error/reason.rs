@@ -13,7 +13,7 @@ use quorate_definition::field::{FieldError, FieldErrorKind};
 use quorate_definition::invocation::MAX_FAN_OUT_ITEMS;
 use quorate_definition::message::SEND_REJECTED_EVENT;
 use quorate_definition::task::{InputError, OutputError};
-use quorate_definition::{Cron, quoted};
+use quorate_definition::{Cron, LEAF_SEPARATOR, quoted};
 use serde::{Deserialize, Serialize};
 
 use super::check::{CheckError, MAX_DATA_BYTES};
@@ -114,6 +114,8 @@ pub enum Reason {
         event: String,
         /// The source text of the guard.
         guard: String,
+        /// The code and the message of the transition's `error`, if it has one.
+        error: Option<Box<(String, String)>>,
     },
     /// An expression failed to evaluate.
     Expression {
@@ -348,6 +350,10 @@ pub enum Reason {
         /// The offsets that are still to be imported.
         missing: Range<u64>,
     },
+    /// The instance cannot be deleted, because work that it has spawned has not ended.
+    SpawnedWorkOpen,
+    /// Forcing would make all regions final, without taking the `onDone` of their parallel state.
+    SkipsOnDone,
 }
 
 /// Where an invalid field value came from.
@@ -427,11 +433,17 @@ impl Reason {
         }
     }
 
+    /// Returns the code of the `error` of a false guard.
+    pub(crate) fn error_code(&self) -> Option<&str> {
+        if let Reason::GuardFalse { error: Some(error), .. } = self { Some(&error.0) } else { None }
+    }
+
     /// Removes all values that may be the data of an instance.
     #[expect(clippy::wildcard_enum_match_arm, reason = "most reasons hold only names and numbers")]
     pub(crate) fn redact(&mut self) {
         match self {
             Reason::StateLimit { group, .. } => *group = None,
+            Reason::GuardFalse { error: Some(error), .. } => error.1.clone_from(&error.0),
             Reason::InvalidSchedule { schedule: text, .. }
             | Reason::UnknownEvent { event: text }
             | Reason::UnknownState { to: text }
@@ -453,6 +465,7 @@ impl Reason {
     pub(crate) fn without_context(mut self) -> Reason {
         match &mut self {
             Reason::StateLimit { .. }
+            | Reason::GuardFalse { .. }
             | Reason::InvalidSchedule { .. }
             | Reason::UnknownTimeZone { .. } => self.redact(),
             Reason::InvalidField {
@@ -495,6 +508,8 @@ impl Reason {
             | Reason::TooManyJobs
             | Reason::JobNotFound
             | Reason::NotFinal { .. }
+            | Reason::SpawnedWorkOpen
+            | Reason::SkipsOnDone
             | Reason::NoParent
             | Reason::AwaitsInvocation { .. }
             | Reason::UndoLogNotEmpty
@@ -652,7 +667,7 @@ impl std::fmt::Display for Reason {
             Reason::NoParent => f.write_str("the instance is not a child of another"),
             Reason::Hazard(hazard) => write!(f, "{hazard}"),
             Reason::NeedsInput => f.write_str(
-                "its input cannot be computed; retry it with an explicit `input`, resolve it, or migrate with `restart`",
+                "its input cannot be computed; retry it with an explicit `input`, resolve it, or, unless it was spawned, migrate with `restart`",
             ),
             Reason::HasNoInput => {
                 f.write_str("only a task, or a child that does not exist, can receive another input")
@@ -672,10 +687,18 @@ impl std::fmt::Display for Reason {
                  with `migrate.from = {from}` that declares the old field in `migrate.context` and \
                  carries it over in `migrate.assign`. Only `quorate migrate` can allow data loss"
             ),
+            Reason::StateNotMapped { version, state } if state.contains(LEAF_SEPARATOR) => write!(
+                f,
+                "in version {version}, the states {state:?} cannot be active together; to drop a \
+                 region, map its states to a parent of the others in `migrate.states`"
+            ),
             Reason::StateNotMapped { version, state } => {
                 write!(f, "version {version} has no state {state:?}; map it in `migrate.states`")
             }
             Reason::UnknownEvent { event } => write!(f, "unknown event {}", quoted(event)),
+            Reason::UnknownState { to } if to.contains(LEAF_SEPARATOR) => {
+                write!(f, "the states {} are unknown, or cannot be active together", quoted(to))
+            }
             Reason::UnknownState { to } => write!(f, "unknown state {}", quoted(to)),
             Reason::NotHandled { state, event } => {
                 write!(f, "event {event:?} is not allowed in state {state:?}")
@@ -712,7 +735,8 @@ impl std::fmt::Display for Reason {
                 [role] => write!(f, "event {event:?} requires the role {role}"),
                 roles => write!(f, "event {event:?} requires one of the roles {}", roles.join(", ")),
             },
-            Reason::GuardFalse { event, guard } => write!(f, "guard failed for event {event:?}: {guard}"),
+            Reason::GuardFalse { error: Some(error), .. } => f.write_str(&error.1),
+            Reason::GuardFalse { event, guard, .. } => write!(f, "guard failed for event {event:?}: {guard}"),
             Reason::Expression { text, error } => write!(f, "{error} in {}", quoted(text)),
             Reason::InvalidSchedule { expression, schedule } => {
                 write!(f, "invalid schedule in {}", quoted(expression))?;
@@ -726,6 +750,12 @@ impl std::fmt::Display for Reason {
             }
             Reason::NotFinal { state } => {
                 write!(f, "cannot delete the instance: state {state:?} is not final")
+            }
+            Reason::SkipsOnDone => f.write_str(
+                "all regions would be final, but forcing takes no `onDone`; force the state that follows, or one from which an event finishes the region",
+            ),
+            Reason::SpawnedWorkOpen => {
+                f.write_str("cannot delete the instance: its spawned work has not ended")
             }
             Reason::InUse { instances } => {
                 write!(f, "cannot delete the machine: it still has {}", counted(*instances))

@@ -71,6 +71,7 @@ impl From<Rejected> for Rejection {
     fn from(rejected: Rejected) -> Rejection {
         let Rejected { machine: _, reason, instance, index, term } = rejected;
         let mut rejection = Rejection::new(reason.code(), reason.to_string());
+        rejection.error_code = reason.error_code().map(str::to_owned);
         if !rejection.code.is_transient() {
             rejection.index = Some(index);
             rejection.term = Some(term);

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::blocks::EventId;
 use super::context::{Base, StoredContext};
-use super::ended_task::EndedTask;
+use super::ended_task::{EndedTask, SentMessage, SpawnedWork};
 use super::origin::Origin;
 use crate::storage::{Storage, broken_invariant};
 
@@ -99,6 +99,11 @@ pub(crate) enum EventKind<'a> {
         name: &'a str,
         code: &'a str,
     },
+    /// An outcome of spawned work that no transition has handled. The API shows it as committed.
+    Recorded {
+        event: &'a str,
+        state: &'a str,
+    },
 }
 
 /// Who asked for a change, and with which data.
@@ -118,6 +123,10 @@ pub(crate) struct Details<'a> {
     pub(crate) origin: Option<Box<Origin>>,
     /// If the event was deferred, the time of its arrival and its sequence number.
     pub(crate) deferred: Option<(u64, u64)>,
+    pub(crate) sent: Vec<SentMessage>,
+    pub(crate) spawned: Vec<SpawnedWork>,
+    /// In a rejection, the code of the guard's `error`.
+    pub(crate) error_code: Option<&'a str>,
 }
 
 /// The text and signature of a signed proposal, with the public key that its principal had then.
@@ -136,7 +145,8 @@ impl<'a> EventKind<'a> {
             | EventKind::Committed { to, .. }
             | EventKind::TimedOut { to, .. }
             | EventKind::Forced { to, .. }
-            | EventKind::Migrated { to } => Some(to),
+            | EventKind::Migrated { to }
+            | EventKind::Recorded { state: to, .. } => Some(to),
             EventKind::Deleted { .. }
             | EventKind::Purged { .. }
             | EventKind::Incident { .. }
@@ -202,14 +212,17 @@ impl<'a> Event<'a> {
     }
 
     pub(crate) fn matches(&self, filter: &EventFilter) -> bool {
+        // No state matches a recorded outcome, or a consumer would see an instance end several times.
+        let to = self.kind.target().filter(|_| !matches!(self.kind, EventKind::Recorded { .. }));
         (!filter.incidents || self.is_incident())
-            && matches_filter(filter, self.machine, self.id, self.kind.target().unwrap_or_default())
+            && matches_filter(filter, self.machine, self.id, to.unwrap_or_default())
     }
 
-    /// The size of the user-supplied parts (context, data and task errors), in bytes.
+    /// The size of the user-supplied parts (context, data, tasks and messages), in bytes.
     pub(crate) fn payload_bytes(&self) -> usize {
         let tasks: usize = self.details.tasks.iter().map(EndedTask::payload_bytes).sum();
-        self.context.bytes() + self.details.data_bytes() + tasks
+        let sent: usize = self.details.sent.iter().map(SentMessage::payload_bytes).sum();
+        self.context.bytes() + self.details.data_bytes() + tasks + sent
     }
 
     /// Reads the snapshot that the event's context is a delta against, if any is still stored.
@@ -220,8 +233,9 @@ impl<'a> Event<'a> {
     /// Converts the event to its API type. `base` is the snapshot that its context refers to.
     pub(crate) fn to_record(&self, base: Option<&[u8]>) -> HistoryRecord<String> {
         let Event { index, term, time_ms, version, revision, .. } = *self;
-        let Details { actor, request_id, data, created_ms, signed, tasks, origin, deferred } =
-            &self.details;
+        let Details {
+            actor, request_id, data, created_ms, signed, tasks, origin, deferred, ..
+        } = &self.details;
         let context = self.context.to_json(base);
         let signed = signed.map(|signed| Proof {
             text: signed.text.to_owned(),
@@ -242,6 +256,9 @@ impl<'a> Event<'a> {
             context,
             signed,
             tasks: tasks.iter().map(EndedTask::describe).collect(),
+            sent: self.details.sent.iter().map(SentMessage::describe).collect(),
+            spawned: self.details.spawned.iter().map(SpawnedWork::describe).collect(),
+            error_code: self.details.error_code.map(str::to_owned),
             cause: origin.as_deref().map(Origin::describe),
             deferred_ms: deferred.map(|(time_ms, _)| time_ms),
             deferred_sequence: deferred.map(|(_, sequence)| sequence),
@@ -264,6 +281,9 @@ impl From<EventKind<'_>> for HistoryKind {
             EventKind::Created { to } => HistoryKind::Created { to: to.into() },
             EventKind::Committed { event, from, to } => {
                 HistoryKind::Committed { event: event.into(), from: from.into(), to: to.into() }
+            }
+            EventKind::Recorded { event, state } => {
+                HistoryKind::Committed { event: event.into(), from: state.into(), to: state.into() }
             }
             EventKind::TimedOut { timer, from, to } => {
                 HistoryKind::TimedOut { timer: timer.into(), from: from.into(), to: to.into() }

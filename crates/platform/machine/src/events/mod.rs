@@ -41,7 +41,7 @@ use serde::{Deserialize, Serialize};
 use self::blocks::Blocks;
 pub(crate) use self::blocks::EventId;
 pub(crate) use self::context::NewContext;
-pub(crate) use self::ended_task::{Attempt, EndedTask};
+pub(crate) use self::ended_task::{Attempt, EndedTask, Recorded, SentMessage, SpawnedWork};
 use self::epochs::Epochs;
 pub(crate) use self::event::{Details, Event, EventKind, Signature};
 use self::feed::{EventSize, Feed};

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_definition::meter::Meter;
+use quorate_replica::request::TraceParent;
 use quorate_replica::state_machine::Context;
 
 use super::Database;
@@ -19,6 +20,9 @@ use crate::task::{TaskReader, TaskWriter};
 pub(crate) struct Apply<'a> {
     pub(crate) db: &'a mut Database,
     pub(crate) entry: &'a Context,
+    /// The trace in which new tasks, children and messages are started. It is the command's at first;
+    /// work that the command did not cause replaces it with [`with_trace`](Self::with_trace).
+    pub(crate) trace: Option<TraceParent>,
     /// Counts the cost of the work against the current budget.
     pub(crate) meter: &'a Meter,
     /// A callback for each scheduling decision of the entry. See [`Choice`].
@@ -34,12 +38,17 @@ impl<'a> Apply<'a> {
         meter: &'a Meter,
         on_step: &'a dyn Fn(Choice<'_>),
     ) -> Apply<'a> {
-        Apply { db, entry, meter, on_step, has_savepoint: false }
+        Apply { db, entry, trace: entry.trace, meter, on_step, has_savepoint: false }
     }
 
     /// Reborrows `self` with a different entry, to act on behalf of another actor.
     pub(crate) fn with_entry<'b>(&'b mut self, entry: &'b Context) -> Apply<'b> {
         Apply { db: self.db, entry, ..*self }
+    }
+
+    /// Reborrows `self` with a different trace, to continue the work of another request or of none.
+    pub(crate) fn with_trace(&mut self, trace: Option<TraceParent>) -> Apply<'_> {
+        Apply { db: self.db, trace, ..*self }
     }
 
     /// Reborrows `self` with a different meter, for a separate budget.

@@ -10,7 +10,7 @@ use super::apply::Apply;
 use super::record::Instance;
 use super::write::save_without_revision;
 use crate::blocked::{BlockHandle, Notice, Subject};
-use crate::chart::RunningTimer;
+use crate::chart::{RunningTimer, StateChange};
 use crate::error::{Failure, Reason};
 use crate::events::{Details, Event, EventKind};
 use crate::job::{Job, Step};
@@ -57,9 +57,15 @@ impl Instance<'_> {
     }
 
     /// Fails while a `timeout` transition is blocked: an expired state allows no other transition.
-    pub(crate) fn check_not_timed_out(&self) -> Result<(), Reason> {
-        let is_blocked = self.blocked_steps().iter().any(|it| self.is_timeout(it.step));
-        if is_blocked { Err(Reason::TimedOut) } else { Ok(()) }
+    /// A timeout in a region stops only a `change` that affects this region.
+    pub(crate) fn check_not_timed_out(&self, change: Option<&StateChange>) -> Result<(), Reason> {
+        let definition = &self.definition;
+        let stops = |timer: RunningTimer| {
+            let region = definition.timer(timer.id).state.and_then(|it| definition.region(it));
+            region.is_none_or(|region| change.is_some_and(|it| it.affects(definition, region)))
+        };
+        let mut timeouts = self.blocked_steps().iter().filter(|it| self.is_timeout(it.step));
+        if timeouts.any(|it| it.timer.is_some_and(stops)) { Err(Reason::TimedOut) } else { Ok(()) }
     }
 
     /// Describes work of the instance's current state, for the record that is kept if it fails.
@@ -68,7 +74,7 @@ impl Instance<'_> {
             kind,
             instance: self.address(),
             ancestors: self.ancestors().to_vec(),
-            state: self.definition.shared_state(self.record.state),
+            state: self.configuration.shared_name(),
             name: name.into(),
             target: None,
         }

@@ -25,7 +25,7 @@ pub(crate) struct Condition<'a> {
 /// Why a filter expression is invalid.
 pub(crate) enum ConditionError {
     Compile(CompileError),
-    /// The filter compares `state` with this text, which is not the path of a leaf.
+    /// The filter compares `state` with this text, which is not the path of a leaf outside all regions.
     NotALeaf(String),
 }
 
@@ -37,7 +37,7 @@ impl ConditionError {
             ConditionError::NotALeaf(name) => name,
         };
         let problem = if population.has_state(name) {
-            format!("it is always a leaf; for any state inside, write state.startsWith('{name}.')")
+            format!("it has the paths of all active leaves; write stateIn('{name}')")
         } else if let Some(similar) = population.similar_state(name) {
             format!("there is no such state; did you mean {similar:?}?")
         } else {
@@ -104,7 +104,7 @@ impl<'a> Condition<'a> {
     /// for the instance.
     pub(crate) fn matches(
         &mut self,
-        Instance { id, record, definition, .. }: &Instance<'_>,
+        Instance { id, record, definition, configuration, .. }: &Instance<'_>,
         meter: &Meter,
     ) -> bool {
         let Some(text) = self.text else { return true };
@@ -114,7 +114,7 @@ impl<'a> Condition<'a> {
             .or_insert_with(|| read(text, definition, meter).ok());
         let scope = Scope {
             context: &record.context,
-            state: definition.state_name(record.state),
+            state: configuration.name(),
             id,
             now_ms: self.now_ms,
             created_ms: record.created_ms,
@@ -132,7 +132,9 @@ fn check_states(
     meter: &Meter,
 ) -> Result<(), ConditionError> {
     for name in filter.compared_states() {
-        let is_leaf = |it: &Arc<Definition>| it.state(name).is_some_and(|state| it.is_leaf(state));
+        let is_leaf = |it: &Arc<Definition>| {
+            it.state(name).is_some_and(|state| it.is_leaf(state) && it.region(state).is_none())
+        };
         let mut older = population.versions_in_use().rev().inspect(|_| meter.charge(VERSION_COST));
         if !is_leaf(population.latest()) && !older.any(is_leaf) {
             return Err(ConditionError::NotALeaf(name.to_owned()));
@@ -144,6 +146,7 @@ fn check_states(
 fn read(text: &str, definition: &Definition, meter: &Meter) -> Result<Expression, CompileError> {
     meter.charge(LOOKUP_COST + text.len());
     // On a parse error, charge the meter for the field names that the error copies.
-    Expression::parse_filter_metered(text, definition.context(), meter)
+    definition
+        .parse_filter(text, meter)
         .inspect_err(|_| meter.charge(FIELD_COST * definition.context().len()))
 }

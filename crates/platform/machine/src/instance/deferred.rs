@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::relations as api;
-use quorate_definition::Handler;
 use quorate_definition::meter::Meter;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
@@ -127,16 +126,15 @@ impl Instance<'_> {
         if !self.has_deferred() {
             return;
         }
-        let state = self.record.state;
+        let configuration = self.configuration.clone();
         let is_final = self.is_final();
         let definition = Arc::clone(&self.definition);
         let deferred = &mut self.relations_mut().deferred;
         for queue in &mut deferred.queues {
-            let first_handler = definition.matching(state, &queue.event).next();
             // Always retry a parent's cancel event, because each retry also updates its incident.
             let stays = !is_final
                 && deferred.cancellation.as_ref() != Some(&queue.event)
-                && first_handler.is_some_and(|(_, handler)| *handler == Handler::Defer);
+                && definition.always_defers(&configuration, &queue.event);
             queue.unoffered = (!stays).then_some(queue.first);
         }
         deferred.due_ms = Some(time_ms);
@@ -220,6 +218,7 @@ pub(crate) fn defer_event(
         sender,
         roles: roles.map(<[String]>::to_vec),
         time_ms: apply.entry.timestamp_ms,
+        trace: apply.trace,
     };
     let record = to_slice(&message);
     let prefix = instance.queue_key(event);

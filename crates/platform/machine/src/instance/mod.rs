@@ -55,11 +55,10 @@ pub(crate) use self::deferred::{
 pub(crate) use self::index::queue::{admissible_head, audit_queues, describe_queues, set_queues};
 use self::index::{DeadlineCache, IndexWork};
 use self::population::Counts;
-pub(crate) use self::population::Leaf;
 pub use self::query::{Filter, MAX_LIST_SCAN, StateUsage, Tally};
 pub(crate) use self::quota::Demand;
 use self::record::history_finder;
-pub(crate) use self::record::{ActiveRun, Instance, InstanceHeader, Runs, UndoStack};
+pub(crate) use self::record::{ActiveRun, Instance, InstanceHeader, Runs, SpawnGroup, UndoStack};
 pub(crate) use self::relations::{LinkStatus, ParentLink};
 pub(crate) use self::reply::Accepted;
 pub use self::reply::{Committed, Created, Deferred, Deleted, Ignored};

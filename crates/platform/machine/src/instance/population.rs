@@ -13,7 +13,7 @@ use crate::catalog::Machine;
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
 use crate::storage::audit::Audit;
 
-/// A leaf state of one version of a machine.
+/// A leaf state of one version of a machine. A parallel state is counted and indexed like a leaf too.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Leaf {
     pub(crate) version: u64,
@@ -91,9 +91,10 @@ impl Counts {
             if occupants.count == 0 { entered } else { occupants.oldest.min(entered) };
         occupants.newest =
             if occupants.count == 0 { entered } else { occupants.newest.max(entered) };
-        self.total += 1;
-        counts.total += 1;
-        for state in definition.ancestors(leaf) {
+        let is_outer = definition.region(leaf).is_none();
+        self.total += u64::from(is_outer);
+        counts.total += u64::from(is_outer);
+        for state in counted_states(definition, leaf) {
             counts.states[usize::from(state.0)].count += 1;
             if is_older {
                 *self.in_older_versions.entry(definition.shared_state(state)).or_default() += 1;
@@ -101,13 +102,15 @@ impl Counts {
         }
     }
 
-    /// Decrements the counts for an instance that leaves `leaf`. For a move, call `enter` first.
+    /// Decrements the counts for an instance that leaves `leaf`. For a move, call `enter` first,
+    /// and leave the regions before their parallel state.
     pub(super) fn leave(&mut self, definition: &Definition, leaf: StateId) {
         let is_older = self.is_older(definition);
         let counts = self.versions.get_mut(&definition.version()).expect("the version is in use");
-        self.total -= 1;
-        counts.total -= 1;
-        for state in definition.ancestors(leaf) {
+        let is_outer = definition.region(leaf).is_none();
+        self.total -= u64::from(is_outer);
+        counts.total -= u64::from(is_outer);
+        for state in counted_states(definition, leaf) {
             counts.states[usize::from(state.0)].count -= 1;
             if is_older {
                 let path = definition.state_name(state);
@@ -157,6 +160,13 @@ impl Counts {
             }
         }
     }
+}
+
+/// Returns `leaf` and its ancestors. It stops at a region, because the parallel state counts itself.
+fn counted_states(definition: &Definition, leaf: StateId) -> impl Iterator<Item = StateId> {
+    definition
+        .ancestors(leaf)
+        .take_while(move |it| definition.region(*it) == definition.region(leaf))
 }
 
 /// A machine with the counts of its instances.
@@ -209,29 +219,47 @@ impl<'a> Population<'a> {
         in_use.map(move |(version, _)| self.machine.definition(*version))
     }
 
-    /// Returns the non-empty leaves within `state` (or the whole machine), oldest version first.
+    /// Returns non-empty leaves that have each instance in `state` (or in the whole machine) exactly
+    /// once, oldest version first. A parallel state stands for the leaves of its regions.
     pub(crate) fn occupied(self, state: Option<&str>) -> Vec<Leaf> {
-        let versions = self.versions_in_use();
-        let Some(path) = state else {
-            return versions.flat_map(|it| self.occupied_in_version(it.version())).collect();
+        let within = |definition: &'a Arc<Definition>| {
+            let ancestor = state.map(|path| definition.state(path));
+            let region = ancestor.flatten().and_then(|it| definition.region(it));
+            self.occupied_in_version(definition.version()).into_iter().filter(move |leaf| {
+                let contains =
+                    |it: Option<_>| it.is_some_and(|it| definition.is_within(leaf.state, it));
+                definition.region(leaf.state) == region && ancestor.is_none_or(contains)
+            })
         };
-        let leaves = versions.flat_map(|definition| {
-            let leaves = definition.state(path).into_iter().flat_map(|it| definition.leaves(it));
-            leaves.map(|state| Leaf { version: definition.version(), state })
-        });
-        leaves.filter(|leaf| self.occupants(*leaf).count > 0).collect()
+        self.versions_in_use().flat_map(within).collect()
     }
 
+    /// Returns the non-empty leaves of all versions, including those in regions.
+    pub(crate) fn occupied_leaves(self) -> impl Iterator<Item = Leaf> {
+        let all = self.versions_in_use().flat_map(move |it| self.occupied_in_version(it.version()));
+        all.filter(move |leaf| self.machine.definition(leaf.version).is_leaf(leaf.state))
+    }
+
+    /// Returns the non-empty leaves and parallel states of one version.
     pub(crate) fn occupied_in_version(self, version: u64) -> Vec<Leaf> {
         let Some(counts) = self.counts.versions.get(&version) else { return Vec::new() };
         let definition = self.machine.definition(version);
         let states = definition.states().zip(&counts.states);
-        let used = states.filter(|(state, within)| within.count > 0 && definition.is_leaf(*state));
+        let used = states.filter(|(state, within)| {
+            within.count > 0 && definition.initial_leaf(*state) == *state
+        });
         used.map(|(state, _)| Leaf { version, state }).collect()
     }
 
     pub(crate) fn path(self, leaf: Leaf) -> &'a str {
         self.machine.definition(leaf.version).state_name(leaf.state)
+    }
+
+    /// Returns the path of `leaf`, or that of its parallel state if it is in a region.
+    pub(crate) fn outer_path(self, leaf: Leaf) -> &'a str {
+        let definition = self.machine.definition(leaf.version);
+        let parallel = definition.region(leaf.state).and_then(|region| definition.parent(region));
+        definition.state_name(parallel.unwrap_or(leaf.state))
     }
 
     /// Whether the `indexes` of the newest version are still being built.

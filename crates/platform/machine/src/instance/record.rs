@@ -11,7 +11,7 @@ use quorate_api::token::Etag;
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::invocation::InvocationId;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
-use quorate_definition::{Definition, MAX_ID_BYTES, StateId, field};
+use quorate_definition::{Configuration, Definition, MAX_ID_BYTES, StateId, field};
 use quorate_replica::state_machine::Context;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ use crate::chart::{EvalContext, Timers, limit_cost};
 use crate::cost::{DECODED_ITEMS_PER_UNIT, LOOKUP_COST};
 use crate::error::{InstanceState, Reason, Rejected};
 use crate::events::{Address, Event, EventId, History};
-use crate::job::Step;
+use crate::job::{Declaration, Step};
 use crate::storage::key::{Key, kind, text_of};
 use crate::storage::record::{SaveGuard, decode};
 use crate::storage::{Storage, broken_invariant};
@@ -33,7 +33,7 @@ use crate::time_zone::TimeZones;
 
 /// The fixed bytes that an instance counts against the quota, besides its id, context and history.
 const INSTANCE_BYTES: usize = 128;
-/// The bytes that each running timer after an instance's first counts against the quota.
+/// The bytes that each region, and each running timer after the first, counts against the quota.
 const TIMER_BYTES: usize = 16;
 /// The maximum total size of the allowed event names that a rejection lists. Replies are cached for
 /// retries, and large ones would evict the replies of other clients.
@@ -46,7 +46,10 @@ pub(crate) struct InstanceRecord {
     /// retention and streams can decode just this prefix of the record.
     pub(crate) history: History,
     pub(crate) version: u64,
+    /// The leaf, or the parallel state.
     pub(crate) state: StateId,
+    /// In a parallel state, the leaf of each region.
+    pub(super) regions: Vec<RegionRecord>,
     /// The revision: 1 for a new instance, plus 1 for each transition or migration.
     pub(crate) revision: u64,
     pub(crate) created_ms: u64,
@@ -80,11 +83,21 @@ pub(crate) struct InstanceRecord {
     pub(super) relations: Option<Box<Relations>>,
 }
 
+/// The leaf of one region, with the time and the event at which the instance entered it.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct RegionRecord {
+    pub(super) leaf: StateId,
+    pub(super) since_ms: u64,
+    pub(super) entered: EventId,
+}
+
 /// The part of an instance's record that tracks the runs of its invocations, but not their items.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Runs {
     /// One run for each invocation of the active states.
     pub(crate) active: Vec<ActiveRun>,
+    /// The counts of the spawned runs that have not ended.
+    pub(crate) spawned: Vec<SpawnGroup>,
     /// The number of the latest run of each invocation with children or with `forEach`. It is kept
     /// so that clients can list its items.
     pub(crate) latest: BTreeMap<Arc<str>, u64>,
@@ -97,6 +110,16 @@ pub(crate) struct Runs {
     /// The log time at which the next compensation step is due. It is set only in a `compensate`
     /// state, and only while no cancelled items or undo tasks are still running.
     pub(crate) compensation_due_ms: Option<u64>,
+}
+
+/// The open runs of an instance that one `spawn` of one version has started.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct SpawnGroup {
+    pub(crate) declaration: Declaration,
+    /// The spawn in the instance's current version whose `onDone` and `onError` apply, if any.
+    pub(crate) handlers: Option<InvocationId>,
+    /// The number of runs, which is at least 1.
+    pub(crate) open: u64,
 }
 
 /// The runs of one invocation in the undo log, as a linked stack. Each run refers to its
@@ -134,6 +157,8 @@ pub(crate) struct ActiveRun {
 pub(crate) struct Instance<'a> {
     pub(crate) id: &'a str,
     pub(crate) record: InstanceRecord,
+    /// The active states, as `record.state` and `record.regions` give them.
+    pub(crate) configuration: Configuration,
     pub(crate) definition: Arc<Definition>,
     pub(crate) machine_id: MachineId,
     pub(super) definition_id: DefinitionId,
@@ -156,14 +181,16 @@ pub(crate) struct InstanceHeader {
 #[derive(Debug)]
 pub(super) struct Stored {
     pub(super) position: IndexPosition,
+    pub(super) regions: Vec<RegionRecord>,
     /// The previous definition, if it has been replaced since the last save. Likewise `context`.
     pub(super) definition: Option<Arc<Definition>>,
     pub(super) context: Option<Box<[Data]>>,
 }
 
 impl Stored {
-    pub(super) fn at(position: IndexPosition) -> Stored {
-        Stored { position, definition: None, context: None }
+    pub(super) fn of(record: &InstanceRecord, definition_id: DefinitionId) -> Stored {
+        let position = record.index_position(definition_id);
+        Stored { position, regions: record.regions.clone(), definition: None, context: None }
     }
 }
 
@@ -183,6 +210,7 @@ impl InstanceRecord {
     pub(super) fn assert_invariants(&self, definition: &Definition) {
         assert!(self.revision > 0);
         assert!(self.context.len() == definition.context().len());
+        assert!(self.regions.len() == definition.children(self.state).len());
         assert!(self.timers.is_sorted());
         assert!(self.runs.undo_log.iter().all(|stack| stack.top.is_some() || stack.is_undoing));
         if self.runs.compensation_due_ms.is_some() {
@@ -242,7 +270,11 @@ impl Database {
         let version = machine.known_version(record.version);
         // Check only that the record matches its definition's shape. Types were checked on write.
         let definition = &version.definition;
-        if usize::from(record.state.0) >= definition.state_count()
+        let leaves: Vec<StateId> = record.regions.iter().map(|region| region.leaf).collect();
+        if leaves
+            .iter()
+            .chain([&record.state])
+            .any(|it| usize::from(it.0) >= definition.state_count())
             || record.timers.iter().any(|timer| usize::from(timer.id.0) >= definition.timer_count())
             || record.context.len() != definition.context().len()
         {
@@ -250,11 +282,12 @@ impl Database {
         }
         Instance {
             id,
+            configuration: definition.configuration_with(record.state, &leaves),
             definition: Arc::clone(&version.definition),
             machine_id: machine.id(),
             definition_id: version.id,
             stream_lengths: self.stream_lengths(record.history.created(), definition, meter),
-            stored: Some(Stored::at(record.index_position(version.id))),
+            stored: Some(Stored::of(&record, version.id)),
             record,
             guard: SaveGuard::default(),
         }
@@ -277,7 +310,21 @@ impl Database {
 
 impl Instance<'_> {
     pub(crate) fn state_name(&self) -> &str {
-        self.definition.state_name(self.record.state)
+        self.configuration.name()
+    }
+
+    /// When the instance entered its leaf. In a parallel state, that is the leaf in the region of the
+    /// state `path`, or else the parallel state itself.
+    pub(crate) fn entered(&self, path: Option<&str>) -> Entered {
+        let Instance { record, definition, .. } = self;
+        let region = |state| definition.region(state);
+        let is_named = |it: &&RegionRecord| {
+            region(it.leaf) == path.and_then(|it| region(definition.state(it)?))
+        };
+        match record.regions.iter().find(is_named) {
+            Some(region) => Entered::new(region.since_ms, region.entered),
+            None => Entered::new(record.since_ms, record.entered),
+        }
     }
 
     pub(crate) fn is_final(&self) -> bool {
@@ -332,8 +379,8 @@ impl Instance<'_> {
     /// The bytes that the instance and its history count against the storage quota. Its tasks, jobs
     /// and deferred events are counted separately.
     pub(super) fn size(&self) -> u64 {
-        let InstanceRecord { context, history, timers, .. } = &self.record;
-        let timer_bytes = TIMER_BYTES * timers.len().saturating_sub(1);
+        let InstanceRecord { context, history, timers, regions, .. } = &self.record;
+        let timer_bytes = TIMER_BYTES * (timers.len().saturating_sub(1) + regions.len());
         let texts = self.id.len() + field::bytes(context);
 
         (INSTANCE_BYTES + timer_bytes + texts) as u64 + history.bytes()
@@ -341,14 +388,16 @@ impl Instance<'_> {
 
     /// The metered cost of computing the instance's index entries and its size.
     pub(super) fn index_cost(&self) -> usize {
-        let InstanceRecord { state, context, .. } = &self.record;
-        field::size_cost(context) + limit_cost(&self.definition, *state, context)
+        let InstanceRecord { state, context, regions, .. } = &self.record;
+        field::size_cost(context)
+            + regions.len() * LOOKUP_COST
+            + limit_cost(&self.definition, *state, context)
     }
 
     /// Builds a rejection with the instance's state and allowed events. The work is not metered,
     /// because it visits each event of the definition once, and runs at most once per command.
     pub(crate) fn reject(&self, entry: &Context, reason: Reason) -> Box<Rejected> {
-        let allowed: Vec<&str> = self.definition.allowed(self.record.state).collect();
+        let allowed: Vec<&str> = self.definition.allowed(&self.configuration).collect();
         let is_small = allowed.iter().map(|event| event.len()).sum::<usize>() <= MAX_ALLOWED_BYTES;
         let mut rejected = Rejected::new(entry, self.definition.name(), reason);
         rejected.instance = Some(InstanceState {
@@ -438,7 +487,7 @@ impl Database {
     ) -> EvalContext<'a> {
         EvalContext {
             id: instance.id,
-            state: instance.record.state,
+            configuration: &instance.configuration,
             revision: instance.record.revision,
             context: &instance.record.context,
             streams: &instance.stream_lengths,

@@ -1,6 +1,7 @@
 //! The link from a child instance to its parent, and the roles and payloads of delivered messages.
 
 use quorate_api::relations::{self as api, EventCauseKind};
+use quorate_replica::request::TraceParent;
 use serde::{Deserialize, Serialize};
 
 use super::Database;
@@ -21,6 +22,8 @@ pub(super) struct Relations {
     pub(super) blocked_steps: Vec<BlockedStep>,
     pub(super) deferred: DeferredEvents,
     pub(super) queued: Option<Queued>,
+    /// In a `compensate` state, the trace of the transition that entered it.
+    compensation_trace: Option<TraceParent>,
 }
 
 /// Ties a child to its parent.
@@ -51,6 +54,7 @@ impl InstanceRecord {
             blocked_steps: Vec::new(),
             deferred: DeferredEvents::NONE,
             queued: None,
+            compensation_trace: None,
         };
         self.relations.as_deref().unwrap_or(&NONE)
     }
@@ -86,6 +90,16 @@ impl Instance<'_> {
     pub(super) fn relations_mut(&mut self) -> &mut Relations {
         self.guard.note_change();
         self.record.relations.get_or_insert_default()
+    }
+
+    pub(crate) fn compensation_trace(&self) -> Option<TraceParent> {
+        self.record.relations().compensation_trace
+    }
+
+    pub(crate) fn set_compensation_trace(&mut self, trace: Option<TraceParent>) {
+        if trace != self.compensation_trace() {
+            self.relations_mut().compensation_trace = trace;
+        }
     }
 
     pub(crate) fn ancestors(&self) -> &[EventId] {

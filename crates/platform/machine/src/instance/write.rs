@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
 use quorate_api::outcome::RejectionCode;
-use quorate_definition::StateId;
 use quorate_definition::expr::Data;
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
+use quorate_definition::{Configuration, StateId};
 
 use super::apply::Apply;
 use super::blocked_steps::{BlockedStep, replace_blocked_steps, unblock_steps};
 use super::command::Import;
 use super::index::queue::{set_queues, vacated_limits, wake_queue};
-use super::record::{Instance, InstanceRecord, Runs, instance_key};
+use super::record::{Instance, InstanceRecord, RegionRecord, Runs, instance_key};
 use super::relations::ParentLink;
 use super::streams::{delete_streams, reserve_streams};
 use crate::catalog::MachineId;
-use crate::chart::{Appended, AwaitedLimits, Cause, Outgoing, StateChange, Timers, Trigger};
+use crate::chart::{AwaitedLimits, Cause, Effects, Exits, StateChange, Timers, Trigger};
 use crate::cost::WRITE_COST;
-use crate::events::{Details, Event, EventKind, History, NewContext, Origin};
+use crate::events::{Details, Event, EventId, EventKind, History, NewContext, Origin};
 use crate::job::Step;
 use crate::statistics::Traversal;
 use crate::storage::record::{SaveGuard, to_entry};
@@ -49,19 +49,19 @@ impl NewInstance<'_> {
 
 /// The parts of an instance that a migration changes.
 pub(crate) struct MigratingInstance {
-    pub(crate) state: StateId,
+    pub(crate) configuration: Configuration,
+    /// For each region of the new version that continues an old one, the position of that.
+    pub(crate) kept_regions: Vec<(StateId, usize)>,
     pub(crate) context: Box<[Data]>,
     pub(crate) ended_ms: u64,
     pub(crate) timers: Timers,
     pub(crate) blocked_steps: Vec<BlockedStep>,
-    /// The outermost state that an eventless transition has exited after the migration.
-    pub(crate) exited: Option<StateId>,
+    /// The states that eventless transitions have exited after the migration.
+    pub(crate) exits: Exits,
     /// Whether an eventless transition has entered a state with `commit`.
     pub(crate) commits: bool,
-    /// The messages sent by the eventless transitions that follow the migration.
-    pub(crate) messages: Vec<Outgoing>,
-    /// The stream items appended by the eventless transitions that follow the migration.
-    pub(crate) appends: Vec<Appended>,
+    /// The effects of the eventless transitions that follow the migration.
+    pub(crate) effects: Effects,
     /// The state limits in which the instance waits for a slot after the migration.
     pub(crate) awaited: AwaitedLimits,
 }
@@ -82,12 +82,13 @@ pub(crate) fn new_instance<'a>(
     let record = InstanceRecord {
         history: History::starting_at(event),
         version: version.definition.version(),
-        state: change.to,
+        state: change.to.state(),
+        regions: new_regions(&change.to, since_ms, event).collect(),
         revision: 0,
         created_ms,
         since_ms,
         entered: event,
-        ended_ms: if version.definition.is_final(change.to) { since_ms } else { 0 },
+        ended_ms: if version.definition.is_final(change.to.state()) { since_ms } else { 0 },
         changed_ms: now_ms,
         position: LogPosition::default(),
         traversed_ms: (since_ms != now_ms).then_some(since_ms),
@@ -103,6 +104,7 @@ pub(crate) fn new_instance<'a>(
     let mut instance = Instance {
         id,
         record,
+        configuration: change.to,
         definition: Arc::clone(&definition),
         machine_id: machine.id(),
         definition_id: version.id,
@@ -113,7 +115,7 @@ pub(crate) fn new_instance<'a>(
     let traversal = Traversal {
         definition: &definition,
         from: None,
-        to: change.to,
+        to: instance.record.state,
         trigger: "(create)",
         duration_ms: None,
         now_ms,
@@ -131,6 +133,37 @@ pub(crate) fn new_instance<'a>(
     instance
 }
 
+/// Returns the regions of `configuration`, as if they were all entered at this time and event.
+fn new_regions(
+    configuration: &Configuration,
+    since_ms: u64,
+    entered: EventId,
+) -> impl Iterator<Item = RegionRecord> {
+    configuration.regions().iter().map(move |&leaf| RegionRecord { leaf, since_ms, entered })
+}
+
+/// Sets the active states of `instance`, and the times at which it entered those in `exits`. For a
+/// region, `previous` returns its earlier record if it has one.
+fn set_configuration(
+    apply: &Apply<'_>,
+    instance: &mut Instance<'_>,
+    (to, exits): (&Configuration, &Exits),
+    previous: impl Fn(usize, StateId) -> Option<usize>,
+) {
+    let Instance { record, definition, .. } = instance;
+    let (now_ms, event) = (apply.entry.timestamp_ms, apply.db.events.next_id());
+    let regions = new_regions(to, now_ms, event).enumerate().map(|(index, new)| {
+        let old = previous(index, new.leaf).filter(|_| exits.keeps(definition, new.leaf));
+        old.map_or(new, |old| RegionRecord { leaf: new.leaf, ..record.regions[old] })
+    });
+    record.regions = regions.collect();
+    record.state = to.state();
+    if !exits.keeps(definition, to.state()) {
+        (record.since_ms, record.entered) = (now_ms, event);
+    }
+    instance.configuration.clone_from(to);
+}
+
 /// Applies a transition's state, context and timers to `instance`, and updates the statistics.
 pub(crate) fn change_state(
     apply: &mut Apply<'_>,
@@ -139,8 +172,8 @@ pub(crate) fn change_state(
     change: &mut StateChange,
 ) {
     instance.guard.note_change();
-    if cause == Cause::Undone {
-        // A finished undo is not a transition, so keep measuring durations from the last one.
+    if matches!(cause, Cause::Undone | Cause::Recorded) {
+        // This is not a transition, so keep measuring durations from the last one.
         instance.record.traversed_ms.get_or_insert(instance.record.changed_ms);
         return;
     }
@@ -151,35 +184,53 @@ pub(crate) fn change_state(
         instance.set_context(values.into());
     }
     let definition = Arc::clone(&instance.definition);
-    let label = cause.label(&definition);
     let now_ms = apply.entry.timestamp_ms;
+    count_transition(apply, instance, &cause.label(&definition), change);
+    set_configuration(apply, instance, (&change.to, &change.exits), |index, _| Some(index));
+
     let record = &mut instance.record;
-
-    // The duration is unknown if a restore has set the time back.
-    let previous_ms = record.traversed_ms.unwrap_or(record.changed_ms);
-    let traversal = Traversal {
-        definition: &definition,
-        from: Some(record.state),
-        to: change.to,
-        trigger: &label,
-        duration_ms: now_ms.checked_sub(previous_ms),
-        now_ms,
-    };
-    count_traversal(apply, instance.machine_id, &traversal);
-
     if matches!(cause, Cause::Event(_) | Cause::Force | Cause::SendRejected | Cause::Always) {
         record.paced_ms = (!apply.db.is_within_quota()).then_some(now_ms);
     }
-    record.state = change.to;
     record.traversed_ms = None;
     if let Cause::Timer(id) = cause {
         record.timers.stop(id);
     }
     change.update_timers(&definition, &mut record.timers);
-    if change.exited.is_some() {
-        record.entered = apply.db.events.next_id();
-        record.since_ms = now_ms;
-        record.ended_ms = if definition.is_final(change.to) { now_ms } else { 0 };
+    if !change.exits.is_empty() {
+        record.ended_ms = if change.is_final(&definition) { now_ms } else { 0 };
+    }
+}
+
+/// Adds a transition to the statistics: once for each region that it moves, or else once between the
+/// leaves or parallel states.
+fn count_transition(
+    apply: &mut Apply<'_>,
+    instance: &Instance<'_>,
+    trigger: &str,
+    change: &StateChange,
+) {
+    let Instance { record, definition, .. } = instance;
+    let now_ms = apply.entry.timestamp_ms;
+    let mut count = |from, to, previous_ms| {
+        // The duration is unknown if a restore has set the time back.
+        let duration_ms = now_ms.checked_sub(previous_ms);
+        let traversal =
+            Traversal { definition, from: Some(from), to, trigger, duration_ms, now_ms };
+        count_traversal(apply, instance.machine_id, &traversal);
+    };
+    let mut is_counted = false;
+    if change.exits.keeps(definition, record.state) {
+        for (old, &leaf) in record.regions.iter().zip(change.to.regions()) {
+            let region = definition.region(leaf).expect("the leaf is in a region");
+            if change.affects(definition, region) || !change.exits.keeps(definition, leaf) {
+                count(old.leaf, leaf, old.since_ms);
+                is_counted = true;
+            }
+        }
+    }
+    if !is_counted {
+        count(record.state, change.to.state(), record.traversed_ms.unwrap_or(record.changed_ms));
     }
 }
 
@@ -201,16 +252,15 @@ pub(crate) fn change_version(
     unblock_steps(apply, instance, |step| step == Step::Always);
     set_queues(apply, instance, &to.awaited);
 
+    set_configuration(apply, instance, (&to.configuration, &to.exits), |_, leaf| {
+        to.kept_regions.iter().find(|(region, _)| new.region(leaf) == Some(*region)).map(|it| it.1)
+    });
+
     let record = &mut instance.record;
-    record.state = to.state;
     record.ended_ms = to.ended_ms;
     record.timers = to.timers;
     // A migration is not a transition, so keep measuring durations from the last transition.
     record.traversed_ms.get_or_insert(record.changed_ms);
-    if to.exited.is_some() {
-        record.entered = apply.db.events.next_id();
-        record.since_ms = apply.entry.timestamp_ms;
-    }
 }
 
 /// Deletes an instance and hides its history. Its events stay until the feed evicts them.
@@ -302,8 +352,8 @@ pub(crate) fn record_rejection(
         Trigger::Event(name) => (Some(name.as_str()), None),
         Trigger::State(name) | Trigger::Force { state: name, .. } => (None, Some(name.as_str())),
     };
-    let Instance { record, definition, .. } = instance;
-    let state = definition.state_name(record.state);
+    let Instance { record, definition, configuration, .. } = instance;
+    let state = configuration.name();
     let kind = EventKind::Rejected { event, to, state, code: code.number() };
     let mut event = Event::new(apply.entry, definition, kind, details);
     event.revision = record.revision;

@@ -6,11 +6,11 @@ use quorate_api::task::TaskStatus;
 use quorate_definition::meter::Meter;
 
 use super::capture::audit_captures;
-use super::record::{ItemStatus, Phase, Run, RunWork, Target, item_key};
+use super::record::{ItemStatus, Phase, Run, RunWork, Target, item_key, tombstone_key};
 use crate::blocked::BlockHandle;
 use crate::events::EventId;
 use crate::instance::{Instance, LinkStatus};
-use crate::job::{ItemKey, Job};
+use crate::job::{Declaration, ItemKey, Job, RunKey};
 use crate::storage::Storage;
 use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
@@ -30,6 +30,7 @@ pub(crate) fn audit_runs(
     let runs: Vec<Run> = records.iter().map(|(_, record)| Run::decode(record, meter)).collect();
     audit_captures(storage, &runs, audit);
     audit_references(instances, &runs, audit);
+    audit_spawned(instances, &runs, jobs, audit);
     audit_undo_logs(instances, &runs, jobs, audit);
 
     let awaited = instances
@@ -99,7 +100,7 @@ fn audit_references(instances: &[Instance<'_>], runs: &[Run], audit: &mut Audit)
     let mut references: BTreeMap<u64, u32> = BTreeMap::new();
     let mut refer = |number| *references.entry(number).or_default() += 1;
     let mut stopping: BTreeMap<EventId, usize> = BTreeMap::new();
-    for run in runs {
+    for run in runs.iter().filter(|run| !run.is_spawned) {
         *stopping.entry(run.key.owner).or_default() += usize::from(run.phase == Phase::Cancelling);
     }
     let mut active = BTreeSet::new();
@@ -120,12 +121,44 @@ fn audit_references(instances: &[Instance<'_>], runs: &[Run], audit: &mut Audit)
     }
     let open = runs
         .iter()
-        .filter(|run| !matches!(run.phase, Phase::Cancelling | Phase::Ended))
+        .filter(|run| !run.is_spawned && !matches!(run.phase, Phase::Cancelling | Phase::Ended))
         .map(|run| run.key.number);
     audit.compare("active runs", active, open.collect());
     let stored =
         runs.iter().filter(|run| run.references > 0).map(|run| (run.key.number, run.references));
     audit.compare("references to runs", stored.collect(), references);
+}
+
+/// Checks that each open spawned run is counted by its parent, or that a job will cancel it.
+fn audit_spawned(instances: &[Instance<'_>], runs: &[Run], jobs: &[&Job], audit: &mut Audit) {
+    let mut cursors = BTreeMap::new();
+    for job in jobs {
+        if let Job::CancelSpawned(first) = job {
+            audit.expect_key(tombstone_key(first.owner));
+            cursors.insert(first.owner, first.number);
+        }
+    }
+    let owners: BTreeSet<_> = instances.iter().map(|it| it.record.history.created()).collect();
+    let mut recounted = BTreeMap::<_, u64>::new();
+    for run in runs.iter().filter(|run| run.is_spawned && run.phase != Phase::Ended) {
+        let RunKey { owner, number } = run.key;
+        if owners.contains(&owner) {
+            *recounted.entry((owner, run.declaration.version, run.declaration.id)).or_default() +=
+                1;
+        } else {
+            let is_ahead = cursors.get(&owner).is_some_and(|first| *first <= number);
+            audit.require(
+                "an orphan is cancelled",
+                run.phase == Phase::Cancelling || is_ahead,
+                run,
+            );
+        }
+    }
+    let stored = instances.iter().flat_map(|Instance { record, .. }| {
+        let key = |it: Declaration| (record.history.created(), it.version, it.id);
+        record.runs.spawned.iter().map(move |group| (key(group.declaration), group.open))
+    });
+    audit.compare("spawned runs", stored.collect(), recounted);
 }
 
 /// Checks that each run marked as `logged` is referenced exactly once: by an undo log, by the run

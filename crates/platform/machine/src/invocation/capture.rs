@@ -37,6 +37,9 @@ struct Capture {
     streams: Vec<u64>,
     #[serde(with = "crate::storage::values")]
     context: Box<[Data]>,
+    /// The event that the arguments of a spawn read.
+    #[serde(with = "crate::storage::values")]
+    event: Box<[Data]>,
     /// The current time zone rules. They are not stored, but filled in when the capture is read.
     #[serde(skip)]
     zones: Arc<TimeZones>,
@@ -54,7 +57,7 @@ impl Capture {
     fn scope<'a>(&'a self, actor: Option<&'a str>, meter: &'a Meter) -> Scope<'a> {
         Scope {
             context: &self.context,
-            event: &[],
+            event: &self.event,
             state: &self.state,
             id: &self.id,
             actor,
@@ -107,6 +110,7 @@ fn insert_capture(apply: &mut Apply<'_>, scope: &Scope<'_>) -> u64 {
         created_ms: scope.created_ms,
         streams: scope.streams.to_vec(),
         context: scope.context.into(),
+        event: scope.event.into(),
         zones: Arc::clone(&apply.db.zones),
     });
     apply.meter.charge(record_cost(record.len()));

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use quorate_definition::invocation::{Invocation, InvocationId};
-use quorate_definition::{Definition, StateId};
+use quorate_definition::{Configuration, Definition, StateId};
 
 use super::{RevisionKind, Successors};
+use crate::chart::Exits;
 use crate::instance::{ActiveRun, Instance};
 
 /// The runs that an instance keeps, closes and opens in one revision.
@@ -20,17 +21,17 @@ pub(crate) struct RunChanges {
 
 impl RunChanges {
     /// Compares an instance's `active` runs with the invocations that `definition` declares for
-    /// `leaf`, the state that the instance is in after the revision.
+    /// `to`, the states that the instance is in after the revision.
     pub(super) fn of(
         active: &[ActiveRun],
         definition: &Definition,
-        leaf: StateId,
+        to: &Configuration,
         revision: RevisionKind<'_>,
     ) -> RunChanges {
         let mut changes = RunChanges {
             kept: Vec::new(),
             closed: active.to_vec(),
-            opened: definition.active_invocations(leaf),
+            opened: definition.active_invocations(to),
         };
         changes.opened.retain(|id| {
             let continues = |run: &ActiveRun| match revision {
@@ -48,19 +49,19 @@ impl RunChanges {
         changes
     }
 
-    /// Computes which runs are kept, closed and opened if `instance` migrates to `leaf` of `new`.
+    /// Computes which runs are kept, closed and opened if `instance` migrates to the states `to` of `new`.
     pub(crate) fn in_migration(
         instance: &Instance<'_>,
         new: &Definition,
-        leaf: StateId,
-        exited: Option<StateId>,
+        to: &Configuration,
+        exits: &Exits,
         successors: &Successors<'_>,
     ) -> RunChanges {
         RunChanges::of(
             &instance.record.runs.active,
             new,
-            leaf,
-            RevisionKind::Migration { exited, commits: false, successors },
+            to,
+            RevisionKind::Migration { exits, commits: false, successors },
         )
     }
 

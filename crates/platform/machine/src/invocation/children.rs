@@ -10,6 +10,7 @@ use quorate_definition::expr::Scope;
 use quorate_definition::invocation::{FinalResult, Invocation, OutcomeKind};
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 use quorate_definition::{Definition, StateId};
+use quorate_replica::request::TraceParent;
 
 use super::RevisionKind;
 use super::item::{resume_item, settle_item};
@@ -33,6 +34,7 @@ pub(crate) struct Cancellation {
     /// The event that cancels the child, or `None` if the child is abandoned instead.
     pub(crate) event: Option<Arc<str>>,
     pub(crate) roles: Vec<String>,
+    pub(crate) trace: Option<TraceParent>,
 }
 
 /// Queues a report to the parent of `child`, if the child has reached a final state or an operator
@@ -43,7 +45,7 @@ pub(crate) fn update_parent(
     revision: RevisionKind<'_>,
 ) {
     let Some(link) = child.parent() else { return };
-    let has_moved = matches!(revision, RevisionKind::Transition { exited: Some(_), .. });
+    let has_moved = matches!(revision, RevisionKind::Transition { exits, .. } if !exits.is_empty());
     match (link.status, child.is_final()) {
         (LinkStatus::Reported, false) => report_to_parent(apply, child, LinkStatus::Awaited, None),
         (LinkStatus::Reported, true) if !has_moved => {}
@@ -168,7 +170,14 @@ pub(crate) fn cancellation_of(apply: &Apply<'_>, key: ItemKey) -> Option<Cancell
     else {
         broken_invariant("a cancelled item is no child")
     };
-    Some(Cancellation { parent: run.parent, machine, id, event: cancel_event, roles })
+    Some(Cancellation {
+        parent: run.parent,
+        machine,
+        id,
+        event: cancel_event,
+        roles,
+        trace: run.trace,
+    })
 }
 
 /// Records the result of asking a child to cancel. On an error, the request becomes blocked work.

@@ -136,7 +136,7 @@ pub(super) fn undone_transition(
     let [invocation, task] = [source.name(), run.name()].map(Value::from);
     Decided {
         cause: Cause::Undone,
-        change: StateChange::none(parent.record.state),
+        change: StateChange::none(&parent.configuration),
         data: format!(r#"{{"invocation":{invocation},"items":{},"task":{task}}}"#, run.ended),
         task: run.ended_task.take(),
     }

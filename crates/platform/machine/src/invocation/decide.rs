@@ -3,11 +3,12 @@
 //! Selecting a transition writes nothing, so a failure leaves the instance unchanged. The storage
 //! quota is not checked, because finishing tasks is how a full cluster frees space.
 
-use quorate_definition::Transition;
-use quorate_definition::invocation::InvocationId;
+use quorate_definition::invocation::{Invocation, InvocationId};
 use quorate_definition::meter::JSON_BYTES_PER_UNIT;
 use quorate_definition::task::TaskEvent;
+use quorate_definition::{StateId, Transition};
 
+use super::record::Item;
 use crate::chart::{Cause, EventData, Macrostep, Mode, StateChange, check_capacity, permit, scope};
 use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{Failure, Reason};
@@ -29,29 +30,47 @@ pub(crate) fn is_unhandled(reason: &Reason) -> bool {
     matches!(reason, Reason::GuardFalse { .. } | Reason::NotHandled { .. })
 }
 
-/// Whether `cause` is the end of the last unfinished run of the instance's leaf.
-fn ends_last_run(instance: &Instance<'_>, cause: Cause) -> bool {
-    let (Cause::Done(id) | Cause::Error(id)) = cause else { return false };
-    let is_of_leaf = |id| instance.definition.invocation(id).state == Some(instance.record.state);
+/// Returns the leaf whose last unfinished run ends with `cause`, if there is one.
+fn finished_leaf(instance: &Instance<'_>, cause: Cause) -> Option<StateId> {
+    let (Cause::Done(id) | Cause::Error(id)) = cause else { return None };
+    let state_of = |id| instance.definition.invocation(id).state;
+    let leaf = state_of(id).filter(|state| instance.definition.is_leaf(*state))?;
     let mut active = instance.record.runs.active.iter();
-    is_of_leaf(id)
-        && active.all(|other| other.id == id || other.is_finished || !is_of_leaf(other.id))
+    active.all(|it| it.id == id || it.is_finished || state_of(it.id) != Some(leaf)).then_some(leaf)
 }
 
-/// Succeeds if an `onError` transition of the invocation `id` is enabled for `failure`. Otherwise
-/// returns the failure to record as an incident.
+/// Returns the event for the `onError` of `declared`, after `failure` of an item with this `input`.
+pub(super) fn error_event<'a>(
+    apply: &Apply<'_>,
+    declared: &'a Invocation,
+    failure: &Failure,
+    input: Option<&str>,
+) -> Result<TaskEvent<'a>, Reason> {
+    let event = declared.error_event(failure.code(), &failure.event_message());
+    event
+        .with_input(input, apply.meter)
+        .map_err(|it| Reason::invalid_output(declared.error_name(), it))
+}
+
+/// Succeeds if an `onError` transition of the invocation `id` is enabled for the `failure` of `item`.
+/// Otherwise returns the failure to record as an incident.
 pub(super) fn match_on_error(
     apply: &Apply<'_>,
     instance: &Instance<'_>,
-    id: InvocationId,
+    id: Option<InvocationId>,
+    item: &Item,
     failure: &Failure,
 ) -> Result<(), Failure> {
-    let declared = instance.definition.invocation(id);
-    let event = declared.error_event(failure.code(), &failure.event_message());
+    // Spawned work can fail after its instance has ended, which then takes no transition.
+    let declared = id.filter(|_| !instance.is_final()).map(|id| instance.definition.invocation(id));
+    let declared = declared.filter(|it| failure.is_failure_of_work() && !it.on_error.is_empty());
+    let declared = declared.ok_or_else(|| failure.clone())?;
+    let event = error_event(apply, declared, failure, item.input.as_deref());
+    let event = event.map_err(|reason| Failure::Transition(reason.into()))?;
     apply.meter.start_instance();
     let eval = apply.db.eval_context(instance, apply.entry, None, apply.meter);
-    let scope = scope(&instance.definition, &eval, &event.values);
-    for transition in declared.on_error.iter().filter(|_| failure.is_failure_of_work()) {
+    let scope = scope(&eval, &event.values);
+    for transition in &declared.on_error {
         match permit(&eval, &scope, &event.name, transition) {
             Ok(()) => return Ok(()),
             Err(Reason::GuardFalse { .. }) => {}
@@ -74,33 +93,29 @@ pub(crate) fn decide_transition<'a>(
     apply.meter.start_instance();
     let max_spent = apply.meter.spent().saturating_add(MACROSTEP_BUDGET);
     let eval = apply.db.eval_context(instance, apply.entry, None, apply.meter);
-    let scope = scope(definition, &eval, &event.values);
+    let scope = scope(&eval, &event.values);
     let payload = EventData { name: &event.name, fields: event.fields, values: &event.values };
     let mut failure: Option<Reason> = None;
-    let mut limited_in = None;
     for transition in transitions {
-        instance.check_not_timed_out()?;
+        instance.check_not_timed_out(None)?;
         if apply.meter.spent() > max_spent {
             return Err(Reason::OverBudget);
-        }
-        // If a transition was refused because a state limit is full, try only other transitions of
-        // the same source state. An outer state's handler must not bypass the limit.
-        if limited_in.is_some_and(|source| source != transition.source) {
-            break;
         }
         let reason = match permit(&eval, &scope, &event.name, transition) {
             Ok(()) => {
                 let mut step = Macrostep::new(definition, &eval, Mode::Full);
-                if transition.target.is_none() && ends_last_run(instance, cause) {
-                    step.raise_done();
+                if let Some(leaf) =
+                    finished_leaf(instance, cause).filter(|_| transition.target.is_none())
+                {
+                    step.raise_done(leaf);
                 }
-                let change = step.propose(transition, payload, &event.values)?;
+                let change = step.propose([(transition, payload, payload.values)])?;
+                instance.check_not_timed_out(Some(&change))?;
                 let Err(reason) = check_capacity(definition, &eval, &change) else {
                     let data = event.to_json();
                     apply.meter.charge(data.len() / JSON_BYTES_PER_UNIT);
                     return Ok(Decided { cause, change, data, task: None });
                 };
-                limited_in = Some(transition.source);
                 reason
             }
             Err(reason @ Reason::Expression { .. }) => return Err(reason),

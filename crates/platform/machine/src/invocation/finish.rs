@@ -7,7 +7,7 @@ use quorate_definition::invocation::{Invocation, ItemOutcome};
 use quorate_definition::task::TaskEvent;
 
 use super::capture::release_capture;
-use super::decide::{Decided, decide_transition};
+use super::decide::{Decided, decide_transition, error_event, is_unhandled};
 use super::item::cancel_next_item;
 use super::open::detach_run;
 use super::record::{
@@ -15,9 +15,9 @@ use super::record::{
     remove_items, save_run,
 };
 use super::start::{CreateChild, start_items};
-use super::{compensation, undo_log};
+use super::{compensation, spawn, undo_log};
 use crate::blocked::BlockHandle;
-use crate::chart::{Cause, Trigger, is_above};
+use crate::chart::{Cause, StateChange, Trigger};
 use crate::choice::{Choice, RunChoice};
 use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{Failure, Reason};
@@ -126,12 +126,15 @@ fn finish_active_run(
     } else {
         end_run(apply, run);
     }
+    if run.is_spawned {
+        return spawn::uncount(apply, parent, run);
+    }
     parent.guard.note_change();
     let active = &mut parent.record.runs.active;
     let index = active.iter().position(|it| it.number == run.key.number);
     let index = index.unwrap_or_else(|| broken_invariant("a parent has lost a run"));
     let state = parent.definition.invocation(active[index].id).state;
-    if state.is_some_and(|state| !is_above(&parent.definition, state, decided.change.exited)) {
+    if !decided.change.exits.keeps(&parent.definition, state) {
         // The transition exits the run's state. Close the run here, which saves a write and a read.
         active.remove(index);
         run.references -= 1;
@@ -160,9 +163,13 @@ fn finish_undo_run<'a>(
 
 fn finish_cancelled_run(apply: &mut Apply<'_>, mut run: Run, address: &Address) {
     let mut parent = apply.db.load_at(address, apply.meter);
-    if let Some(parent) = &mut parent {
-        parent.record.runs.stopping -= 1;
-        record_late_outcome(apply, &mut run, parent);
+    match &mut parent {
+        Some(parent) if run.is_spawned => spawn::uncount(apply, parent, &run),
+        Some(parent) => {
+            parent.record.runs.stopping -= 1;
+            record_late_outcome(apply, &mut run, parent);
+        }
+        None => {}
     }
     end_run(apply, &mut run);
     save_run(apply, run);
@@ -188,17 +195,10 @@ fn record_late_outcome(apply: &mut Apply<'_>, run: &mut Run, parent: &mut Instan
     let (Some(declared), Some(attempt)) = (declaration_of(apply, run), task.attempts.last()) else {
         return;
     };
-    let (event, data) = match &attempt.error {
-        _ if attempt.outcome == AttemptOutcome::Released => return,
-        Some(failure) => (
-            declared.error_name(),
-            Some(declared.error_event(failure.code(), &failure.event_message()).to_json()),
-        ),
-        None => (
-            declared.done_name(),
-            item_outcome(apply, run, 0).output.map(|output| format!(r#"{{"output":{output}}}"#)),
-        ),
-    };
+    if attempt.outcome == AttemptOutcome::Released {
+        return;
+    }
+    let (event, data) = outcome_record(apply, run, declared, attempt.error.as_ref());
     let trigger = Trigger::Event(event.to_owned());
     let details = Details { tasks: vec![task], ..Details::of(apply.entry, data.as_deref()) };
     record_rejection(apply, parent, &trigger, RejectionCode::Conflict, details);
@@ -206,21 +206,72 @@ fn record_late_outcome(apply: &mut Apply<'_>, run: &mut Run, parent: &mut Instan
 
 /// Selects the `onDone` or `onError` transition for a run that has an outcome.
 fn decide_outcome(apply: &Apply<'_>, run: &Run, parent: &Instance<'_>) -> Result<Decided, Reason> {
-    let id = handlers_of(parent, run);
-    let declared = parent.definition.invocation(id);
     // Above the storage quota, the start of each item is delayed, so that a looping instance cannot
     // fill the disk. A run without items would escape that, so its outcome is delayed instead.
     if run.begun == 0 {
         apply.db.admit(Demand::Item { running: 0, slowed_ms: run.slowed_ms })?;
     }
-    if let Some(failure) = &run.error {
-        let event = declared.error_event(failure.code(), &failure.event_message());
-        return decide_transition(apply, parent, Cause::Error(id), &declared.on_error, &event);
+    let handlers = handlers_of(parent, run).map(|id| (id, parent.definition.invocation(id)));
+    let handles =
+        |it: &Invocation| !if run.error.is_some() { &it.on_error } else { &it.on_done }.is_empty();
+    let handlers =
+        handlers.filter(|(_, it)| !run.is_spawned || (handles(it) && !parent.is_final()));
+    let Some((id, declared)) = handlers else { return Ok(recorded_outcome(apply, run, parent)) };
+
+    let input = declared.reads_input().then(|| known_item(apply, run, 0).input).flatten();
+    let decided = if let Some(failure) = &run.error {
+        let event = error_event(apply, declared, failure, input.as_deref())?;
+        decide_transition(apply, parent, Cause::Error(id), &declared.on_error, &event)?
+    } else {
+        let event = done_event(apply, run, declared, input.as_deref())?;
+        // Without `onDone`, use an empty transition, so that the history records the outcome.
+        let source = declared.state;
+        let empty =
+            declared.on_done.is_empty().then(|| Transition { source, ..Transition::default() });
+        let transitions = declared.on_done.iter().chain(&empty);
+        match decide_transition(apply, parent, Cause::Done(id), transitions, &event) {
+            // No state waits for spawned work, so its `onDone` need not match.
+            Err(reason) if run.is_spawned && is_unhandled(&reason) => {
+                recorded_outcome(apply, run, parent)
+            }
+            decided => decided?,
+        }
+    };
+    // Spawned work must not multiply above the quota.
+    if run.is_spawned && decided.change.effects.spawns.len() > 1 {
+        apply.db.admit(Demand::NewData)?;
     }
-    let event = done_event(apply, run, declared)?;
-    // Without `onDone`, use an empty transition, so that the history records the outcome.
-    let empty = declared.on_done.is_empty().then(Transition::default);
-    decide_transition(apply, parent, Cause::Done(id), declared.on_done.iter().chain(&empty), &event)
+    Ok(decided)
+}
+
+/// Returns the change that only records the outcome of a spawned run in the history.
+fn recorded_outcome(apply: &Apply<'_>, run: &Run, parent: &Instance<'_>) -> Decided {
+    let declared =
+        declaration_of(apply, run).expect("an open spawned run keeps its version in use");
+    let (event, data) = outcome_record(apply, run, declared, run.error.as_ref());
+    let change =
+        StateChange { event_name: Some(event.into()), ..StateChange::none(&parent.configuration) };
+    Decided {
+        cause: Cause::Recorded,
+        change,
+        data: data.unwrap_or_else(|| "{}".to_owned()),
+        task: None,
+    }
+}
+
+/// Returns the name and the data of the event for the only item of `run`.
+fn outcome_record<'a>(
+    apply: &Apply<'_>,
+    run: &Run,
+    declared: &'a Invocation,
+    failure: Option<&Failure>,
+) -> (&'a str, Option<String>) {
+    let Some(failure) = failure else {
+        let output = item_outcome(apply, run, 0).output;
+        return (declared.done_name(), output.map(|output| format!(r#"{{"output":{output}}}"#)));
+    };
+    let event = declared.error_event(failure.code(), &failure.event_message());
+    (declared.error_name(), Some(event.to_json()))
 }
 
 /// Builds the event for `onDone`. The items are read only if an expression needs them.
@@ -228,6 +279,7 @@ fn done_event<'a>(
     apply: &Apply<'_>,
     run: &Run,
     declared: &'a Invocation,
+    input: Option<&str>,
 ) -> Result<TaskEvent<'a>, Reason> {
     let max_spent = apply.meter.spent().saturating_add(OUTCOMES_BUDGET);
     let all = (0..run.started).map(|index| item_outcome(apply, run, index));
@@ -236,6 +288,7 @@ fn done_event<'a>(
     if apply.meter.spent() > max_spent {
         return Err(Reason::TooManyOutcomes);
     }
+    let event = event.and_then(|event| event.with_input(input, apply.meter));
     event.map_err(|error| Reason::invalid_output(declared.done_name(), error))
 }
 

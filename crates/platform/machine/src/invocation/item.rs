@@ -27,7 +27,7 @@ pub(super) fn settle_item(
         (Err(failure), Phase::Running) if run.fail_fast || !failure.is_failure_of_work() => {
             let address = run.parent().clone();
             let parent = known_parent(apply, &address);
-            match match_on_error(apply, &parent, handlers_of(&parent, run), failure) {
+            match match_on_error(apply, &parent, handlers_of(&parent, run), &item, failure) {
                 Ok(()) => {
                     run.error = Some(failure.clone());
                     end_item(apply, run, item, outcome);

@@ -9,17 +9,18 @@ use std::sync::Arc;
 use quorate_api::migration::MigrationCounts;
 use quorate_definition::invocation::{Invocation, InvocationId, MAX_COLLECTED_ITEMS, OutcomeKind};
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, StateId};
+use quorate_definition::{Configuration, Definition};
 
 use super::RunChanges;
 use super::changes::path_of;
 use super::open::keeps_latest;
 use super::record::{ItemStatus, Run, Target, declaration_of, known_run, release_run, update_run};
+use super::spawn::migrated_groups;
 use super::start::open_item_count;
 use crate::catalog::Route;
 use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{Hazard, Mismatch};
-use crate::instance::{ActiveRun, Apply, Instance};
+use crate::instance::{ActiveRun, Apply, Instance, SpawnGroup};
 
 /// Maps the runs of a migrating instance to the invocations of the new version.
 #[derive(Debug)]
@@ -27,6 +28,7 @@ pub(crate) struct Successors<'a> {
     route: &'a Route<'a>,
     /// The new invocation of each kept run, by run number. Runs that are absent are cancelled.
     runs: BTreeMap<u64, InvocationId>,
+    spawned: Vec<SpawnGroup>,
 }
 
 impl Successors<'_> {
@@ -40,22 +42,36 @@ fn keeps_outcomes(definition: &Definition, name: &str) -> bool {
     definition.invocations().iter().any(|it| *it.name == *name && keeps_latest(it))
 }
 
-/// Matches the runs of a migrating instance by name with the invocations that are active in `leaf`
-/// of `new`. With `restart`, runs that have an incident stay unmatched, and so are cancelled. Also
+/// Matches the runs of a migrating instance by name with the invocations that are active in the
+/// states `to` of `new`. With `restart`, runs that have an incident stay unmatched, and so are cancelled. Also
 /// returns the hazards, which are reasons to refuse the migration.
 pub(crate) fn find_successors<'a>(
     apply: &Apply<'_>,
     instance: &Instance<'_>,
-    (new, leaf): (&Definition, StateId),
+    (new, to): (&Definition, &Configuration),
     route: &'a Route<'a>,
     restart: bool,
 ) -> (Successors<'a>, Vec<Hazard>) {
     let Instance { definition: old, record, .. } = instance;
-    let mut successors = Successors { route, runs: BTreeMap::new() };
     let mut hazards = Vec::new();
+    let spawned = migrated_groups(apply, instance, new, route, &mut hazards);
+    let mut successors = Successors { route, runs: BTreeMap::new(), spawned };
+    let kept_regions = route.kept_regions((old, &instance.configuration), (new, to));
+    // A run stays in its region, because several regions can use the same name.
+    let changes_region = |earlier: &Invocation, later: &Invocation| {
+        let regions = (
+            earlier.state.and_then(|it| old.region(it)),
+            later.state.and_then(|it| new.region(it)),
+        );
+        let (Some(before), Some(after)) = regions else { return false };
+        let leaves = instance.configuration.regions();
+        !kept_regions
+            .iter()
+            .any(|(it, index)| *it == after && old.is_within(leaves[*index], before))
+    };
     let runs = &record.runs;
     // Match from the outermost state inward, because nested states can use the same name.
-    let mut unmatched = new.active_invocations(leaf);
+    let mut unmatched = new.active_invocations(to);
     let mut active: Vec<_> = runs.active.iter().collect();
     active.sort_by_key(|run| (old.invocation(run.id).state, run.id));
     for active in active {
@@ -63,7 +79,10 @@ pub(crate) fn find_successors<'a>(
         let run = known_run(apply, instance.run_key(active.number));
         let earlier = old.invocation(active.id);
         let name = route.invocation(&earlier.name);
-        let position = unmatched.iter().position(|id| Some(&*new.invocation(*id).name) == name);
+        let position = unmatched
+            .iter()
+            .map(|id| new.invocation(*id))
+            .position(|later| Some(&*later.name) == name && !changes_region(earlier, later));
         let successor = position.ok_or(Mismatch::Removed).and_then(|position| {
             let id = unmatched.remove(position);
             check_handlers(apply, &run, active, earlier, new, new.invocation(id)).map(|()| id)
@@ -195,6 +214,7 @@ pub(super) fn migrate_runs(
     successors: &Successors<'_>,
 ) {
     let new = Arc::clone(&instance.definition);
+    instance.record.runs.spawned.clone_from(&successors.spawned);
     for (name, number) in std::mem::take(&mut instance.record.runs.latest) {
         let name = successors.route.invocation(&name).filter(|it| keeps_outcomes(&new, it));
         let key = instance.run_key(number);

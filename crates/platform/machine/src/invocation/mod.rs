@@ -23,6 +23,7 @@
 //! |---|---|
 //! | `record`, `capture` | what is stored |
 //! | `changes`, `open` | open and close runs as an instance moves |
+//! | `spawn` | the runs that belong to an instance instead of a state |
 //! | `start`, `item` | start items, and end or cancel them |
 //! | `tasks`, `children` | the handling of each kind of item |
 //! | `finish`, `decide` | select `onDone` and `onError` |
@@ -45,6 +46,7 @@ mod open;
 mod query;
 mod record;
 mod repair;
+mod spawn;
 mod start;
 mod tasks;
 mod undo_log;
@@ -71,28 +73,29 @@ pub(crate) use self::query::{count_open_items, describe_runs, list_items};
 pub(crate) use self::record::{Run, known_run, save_run};
 pub use self::repair::RepairAction;
 pub(crate) use self::repair::{apply_item_repair, apply_run_repair, input_of, is_retry_waiting};
+pub(crate) use self::spawn::{cancel_spawned, spawn_runs};
 pub(crate) use self::start::check_children_created;
 pub(crate) use self::tasks::{follow_run, is_cancelled, purge_tasks, settle_task};
 pub(crate) use self::undo_log::{
     drop_logged_runs, has_undo_entries, unlogged_step, unproven_entries,
 };
 pub(crate) use self::usage::recount_closed_runs;
-use crate::chart::{Cause, is_above};
+use crate::chart::{Cause, Exits};
 
-/// The kind of change that produced a revision of an instance. `exited` is the outermost state that
-/// was exited, even if re-entered. `commits` is whether a state with `commit` was entered.
+/// The kind of change that produced a revision of an instance. `commits` is whether
+/// a state with `commit` was entered.
 #[derive(Copy, Clone, Debug)]
 pub(crate) enum RevisionKind<'a> {
     Creation,
     Transition {
         cause: Cause,
-        exited: Option<StateId>,
+        exits: &'a Exits,
         commits: bool,
     },
-    /// A migration. `exited` is a state of the new version that an eventless transition has left.
+    /// A migration. `exits` has the states of the new version that eventless transitions have left.
     Migration {
         successors: &'a Successors<'a>,
-        exited: Option<StateId>,
+        exits: &'a Exits,
         commits: bool,
     },
 }
@@ -102,8 +105,8 @@ impl RevisionKind<'_> {
     pub(crate) fn stays_in(self, definition: &Definition, state: StateId) -> bool {
         match self {
             RevisionKind::Creation => false,
-            RevisionKind::Transition { exited, .. } | RevisionKind::Migration { exited, .. } => {
-                is_above(definition, state, exited)
+            RevisionKind::Transition { exits, .. } | RevisionKind::Migration { exits, .. } => {
+                exits.keeps(definition, state)
             }
         }
     }
@@ -118,7 +121,7 @@ impl RevisionKind<'_> {
 
     /// Whether the set of active states may have changed.
     pub(crate) fn may_change_state(self) -> bool {
-        !matches!(self, RevisionKind::Transition { exited: None, .. })
+        !matches!(self, RevisionKind::Transition { exits, .. } if exits.is_empty())
     }
 
     /// Returns the value of `actor` in expressions. It is `None` for timers, compensations and

@@ -11,8 +11,7 @@ use super::item::stop_run;
 use super::migration::migrate_runs;
 use super::record::{Phase, Run, release_run, save_run, update_run};
 use super::start::start_first_task;
-use super::{RevisionKind, compensation, undo_log};
-use crate::choice::{Choice, RunChoice};
+use super::{RevisionKind, compensation, spawn, undo_log};
 use crate::cost::MACROSTEP_BUDGET;
 use crate::events::EndedTask;
 use crate::instance::{ActiveRun, Apply, Instance, Runs, unblock_steps};
@@ -21,7 +20,7 @@ use crate::job::Step;
 /// Whether an instance keeps the latest run of `invocation` after leaving its state. True for
 /// fan-outs and children; the outcome of a single task is in the history instead.
 pub(super) fn keeps_latest(invocation: &Invocation) -> bool {
-    invocation.for_each.is_some() || invocation.work.child().is_some()
+    invocation.for_each.is_some() || (invocation.work.child().is_some() && !invocation.is_spawned)
 }
 
 /// Closes and opens the runs of an instance after a revision, and returns the tasks that the
@@ -39,8 +38,8 @@ pub(crate) fn update_runs(
         return Vec::new();
     }
     let definition = Arc::clone(&instance.definition);
-    let leaf = instance.record.state;
-    let changes = RunChanges::of(&instance.record.runs.active, &definition, leaf, revision);
+    let to = &instance.configuration;
+    let changes = RunChanges::of(&instance.record.runs.active, &definition, to, revision);
     instance.record.runs.active = changes.kept;
     let closed = changes.closed.iter();
     let cancelled = closed.filter_map(|run| close_run(apply, instance, run.number)).collect();
@@ -53,14 +52,10 @@ pub(crate) fn update_runs(
     let max_spent = apply.meter.spent().saturating_add(MACROSTEP_BUDGET);
     let mut capture = None;
     for &id in &changes.opened {
-        let mut run = open_run(apply, instance, id);
-        (apply.on_step)(Choice::Run(run.key.number, RunChoice::Open));
-        let zones = Arc::clone(&apply.db.zones);
         let actor = revision.actor(apply.entry);
+        let mut run = open_run(apply, instance, id, actor);
+        let zones = Arc::clone(&apply.db.zones);
         let scope = instance.scope(actor, apply.entry.timestamp_ms, &zones, apply.meter);
-        if definition.invocation(id).reads_actor {
-            run.actor = scope.actor.map(str::to_owned);
-        }
         if apply.meter.spent() < max_spent {
             start_first_task(apply, &mut run, &definition, &scope);
         }
@@ -71,6 +66,8 @@ pub(crate) fn update_runs(
     }
     if revision.may_change_state() {
         unblock_steps(apply, instance, |step| step == Step::Compensation);
+        let compensates = definition.node(instance.record.state).compensate.is_some();
+        instance.set_compensation_trace(apply.trace.filter(|_| compensates));
     }
     compensation::schedule_step(apply, instance);
     cancelled
@@ -91,13 +88,18 @@ pub(crate) fn close_all_runs(apply: &mut Apply<'_>, instance: &mut Instance<'_>)
         release_run(apply, instance.run_key(number));
     }
     undo_log::clear(apply, instance);
+    spawn::cancel_all(apply, instance);
     cancelled
 }
 
-fn open_run(apply: &mut Apply<'_>, instance: &mut Instance<'_>, id: InvocationId) -> Run {
-    let number = apply.db.next_run_number();
-    let mut run = Run::new(instance, number, id);
-    run.slowed_ms = (instance.loop_pause_ms() > 0).then_some(apply.entry.timestamp_ms);
+fn open_run(
+    apply: &mut Apply<'_>,
+    instance: &mut Instance<'_>,
+    id: InvocationId,
+    actor: Option<&str>,
+) -> Run {
+    let mut run = Run::open(apply, instance, id, actor);
+    let number = run.key.number;
     let declared = instance.definition.invocation(id);
     let runs = &mut instance.record.runs;
     runs.active.push(ActiveRun { id, number, is_finished: false });

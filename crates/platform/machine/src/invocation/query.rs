@@ -12,6 +12,8 @@ use crate::instance::{Database, Instance};
 
 /// The maximum number of cancelling runs in the description of an instance.
 const MAX_DESCRIBED: usize = 512;
+/// The maximum number of spawned runs in the description of an instance.
+const MAX_DESCRIBED_SPAWNS: usize = 100;
 /// The maximum number of runs from the undo log in the description of an instance.
 const MAX_DESCRIBED_LOG: usize = 100;
 
@@ -32,6 +34,7 @@ impl Run {
             state: self.state.to_string(),
             machine,
             task,
+            spawned: self.is_spawned,
             status: match self.phase {
                 Phase::Running => api::InvocationStatus::Running,
                 Phase::Undoing => api::InvocationStatus::Undoing,
@@ -122,6 +125,10 @@ pub(crate) fn describe_runs(
             runs_from(db, instance, 0, meter).filter(|run| run.phase == Phase::Cancelling);
         runs.extend(stopping.take(own.stopping.min(MAX_DESCRIBED)));
     }
+    if !own.spawned.is_empty() {
+        let all = runs_from(db, instance, 0, meter).take_while(|_| !meter.is_exhausted());
+        runs.extend(all.filter(|run| run.is_spawned).take(MAX_DESCRIBED_SPAWNS));
+    }
     runs.sort_by_key(|run| (run.phase as u8, run.key.number));
     runs.dedup_by_key(|run| run.key);
 
@@ -174,6 +181,7 @@ pub(crate) fn count_open_items(
         };
         count(kind, run.running().into());
     }
+    count(kind::SPAWNED, own.spawned.iter().map(|group| group.open).sum());
     if own.stopping > 0 {
         let runs = runs_from(db, instance, 0, meter).take_while(|_| !meter.is_exhausted());
         let stopping = runs.filter(|run| run.phase == Phase::Cancelling);

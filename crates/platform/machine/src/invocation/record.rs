@@ -16,13 +16,16 @@ use quorate_definition::Definition;
 use quorate_definition::expr::Data;
 use quorate_definition::invocation::{Invocation, InvocationId, OutcomeKind, Work};
 use quorate_definition::meter::Meter;
+use quorate_replica::request::TraceParent;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
 use super::changes::path_of;
+use super::spawn::group_of;
 use super::usage::count_closed_run;
 use crate::blocked::{BlockHandle, Subject};
 use crate::catalog::MachineId;
+use crate::choice::{Choice, RunChoice};
 use crate::cost::{LOOKUP_COST, record_cost};
 use crate::error::Failure;
 use crate::events::{Address, EndedTask, EventId, Origin};
@@ -51,6 +54,10 @@ pub(crate) struct Run {
     pub(super) declaration: Declaration,
     /// Whether the parent has migrated since the run was opened.
     pub(super) is_migrated: bool,
+    /// Whether the run belongs to its parent instead of a state; see `spawn`.
+    pub(super) is_spawned: bool,
+    /// Whether the items keep their inputs for the `event.input` of their handlers.
+    keeps_inputs: bool,
     pub(super) key: RunKey,
     pub(super) parent: Origin,
     pub(super) ancestors: Vec<EventId>,
@@ -59,6 +66,8 @@ pub(crate) struct Run {
     pub(super) capture: Option<u64>,
     /// The `actor` for the run's expressions. It is stored only if they read it.
     pub(super) actor: Option<String>,
+    /// The trace in which the run was opened. Its items and the transition for its outcome continue it.
+    pub(crate) trace: Option<TraceParent>,
     #[serde(deserialize_with = "shared_text")]
     pub(super) name: Arc<str>,
     /// The path of the invoking state, or empty at the top level.
@@ -165,7 +174,8 @@ pub(super) struct Item {
     pub(super) status: ItemStatus,
     /// A copy of the child's output while the item is an incident, in case the child is deleted.
     pub(super) reported: Option<String>,
-    /// The input as JSON, if an operator has given it to a child, or if an undo task will need it.
+    /// The input as JSON, if an operator has given it to a child, or if the run [needs](Run::needs_inputs)
+    /// it later.
     pub(super) input: Option<String>,
     /// The key and the priority of a task that has ended, if an undo task will need them.
     pub(super) placement: Option<Placement>,
@@ -241,6 +251,15 @@ pub(super) fn run_key(key: RunKey) -> Key {
     Key::new(kind::RUN).number(key.owner.0).number(key.number)
 }
 
+pub(super) fn tombstone_key(owner: EventId) -> Key {
+    Key::new(kind::TOMBSTONE).number(owner.0)
+}
+
+/// Whether the instance `owner` was deleted, and some of its spawned runs have yet to be cancelled.
+pub(super) fn has_tombstone(storage: &Storage, owner: EventId) -> bool {
+    storage.get(&tombstone_key(owner)).is_some()
+}
+
 /// Returns the table key of an item. The key omits the parent instance, because keys that differ
 /// within their first 16 bytes compare fastest.
 pub(super) fn item_key(key: ItemKey) -> Key {
@@ -248,8 +267,14 @@ pub(super) fn item_key(key: ItemKey) -> Key {
 }
 
 impl Run {
+    /// Reads a run. A spawned run whose parent was deleted is cancelled from then on, even if the job
+    /// that cancels it has not run yet.
     pub(crate) fn read(storage: &Storage, key: RunKey, meter: &Meter) -> Option<Run> {
-        storage.get(&run_key(key)).map(|record| Run::decode(&record, meter))
+        let mut run = Run::decode(&storage.get(&run_key(key))?, meter);
+        if run.is_spawned && run.phase != Phase::Ended && has_tombstone(storage, key.owner) {
+            run.phase = Phase::Cancelling;
+        }
+        Some(run)
     }
 
     pub(super) fn decode(record: &[u8], meter: &Meter) -> Run {
@@ -286,8 +311,15 @@ impl Run {
         RunKey { number, ..self.key }
     }
 
-    /// Returns a run without items, for the invocation `id` of `parent`.
-    pub(super) fn new(parent: &Instance<'_>, number: u64, id: InvocationId) -> Run {
+    /// Returns a new run without items, for the invocation `id` of `parent`.
+    pub(super) fn open(
+        apply: &mut Apply<'_>,
+        parent: &Instance<'_>,
+        id: InvocationId,
+        actor: Option<&str>,
+    ) -> Run {
+        let number = apply.db.next_run_number();
+        (apply.on_step)(Choice::Run(number, RunChoice::Open));
         let definition = &parent.definition;
         let declared = definition.invocation(id);
         let declaration = Declaration { version: definition.version(), id };
@@ -295,6 +327,12 @@ impl Run {
             state: path_of(definition, declared),
             max_running: declared.max_concurrency.unwrap_or(u32::MAX),
             fail_fast: declared.fail_fast,
+            is_spawned: declared.is_spawned,
+            keeps_inputs: declared.reads_input(),
+            references: (!declared.is_spawned).into(),
+            actor: actor.filter(|_| declared.reads_actor).map(str::to_owned),
+            trace: apply.trace,
+            slowed_ms: (parent.loop_pause_ms() > 0).then_some(apply.entry.timestamp_ms),
             ..Run::empty(
                 parent,
                 number,
@@ -316,6 +354,7 @@ impl Run {
         Run {
             phase: Phase::Undoing,
             state: parent.definition.shared_state(parent.record.state),
+            trace: parent.compensation_trace().or(source.trace),
             total: Some(source.begun),
             references: 0,
             ..Run::empty(parent, number, source.declaration, name, work)
@@ -333,12 +372,15 @@ impl Run {
             phase: Phase::Running,
             declaration,
             is_migrated: false,
+            is_spawned: false,
+            keeps_inputs: false,
             key: parent.run_key(number),
             parent: parent.next_origin(EventCauseKind::Parent),
             ancestors: parent.ancestors().to_vec(),
             machine_id: parent.machine_id,
             capture: None,
             actor: None,
+            trace: None,
             name: Arc::clone(name),
             state: Arc::default(),
             work,
@@ -395,6 +437,11 @@ impl Run {
     /// Whether the run has exactly one item, and that item has started.
     pub(super) fn is_single(&self) -> bool {
         self.total == Some(1) && self.started == 1
+    }
+
+    /// Whether an undo task or the handlers of a spawn will read the inputs of the items.
+    pub(super) fn needs_inputs(&self) -> bool {
+        self.logged.is_some() || self.keeps_inputs
     }
 
     /// The name of the task, unless the items are children.
@@ -491,10 +538,14 @@ impl Run {
 }
 
 /// Returns the invocation whose `onDone` and `onError` handle the outcome of `run`, in the current
-/// version of its parent `instance`.
-pub(super) fn handlers_of(instance: &Instance<'_>, run: &Run) -> InvocationId {
-    let active = instance.record.runs.active.iter().find(|it| it.number == run.key.number);
-    active.unwrap_or_else(|| broken_invariant("a parent has lost a run")).id
+/// version of its parent `instance`. Only a spawned run can lose them, in a migration.
+pub(super) fn handlers_of(instance: &Instance<'_>, run: &Run) -> Option<InvocationId> {
+    let runs = &instance.record.runs;
+    if run.is_spawned {
+        return runs.spawned[group_of(instance, run)].handlers;
+    }
+    let active = runs.active.iter().find(|it| it.number == run.key.number);
+    Some(active.unwrap_or_else(|| broken_invariant("a parent has lost a run")).id)
 }
 
 /// Reads a run that must exist because another record refers to it. Panics if it is missing.

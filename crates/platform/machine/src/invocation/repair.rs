@@ -8,7 +8,7 @@ use super::capture::with_capture;
 use super::children::{final_outcome, open_item, report_to_parent};
 use super::item::{
     accept_output, cancel_item, check_output, end_item, output_text, raise_item_incident,
-    resume_item, settle_item,
+    resume_item, settle_item, stop_run,
 };
 use super::record::{
     Item, ItemStatus, Phase, Run, RunWork, Target, definition_of, handlers_of, known_item,
@@ -94,6 +94,10 @@ fn try_repair(
     let rerun = !matches!(action, RepairAction::Retry { rerun: false });
     match (action, item.target.clone()) {
         _ if !is_wanted => cancel_item(apply, run, item),
+        (RepairAction::Discard, _) if run.is_spawned => {
+            cancel_item(apply, run, item);
+            discard_spawned(apply, run);
+        }
         (RepairAction::Discard, _) if run.fail_fast && !run.is_cancelled() => {
             return Err(Reason::CannotDiscard.into());
         }
@@ -104,6 +108,13 @@ fn try_repair(
         (_, Target::None) => recreate_child(apply, run, item, create)?,
     }
     Ok(())
+}
+
+/// Gives up the outcome of a spawned run, for which no state waits.
+fn discard_spawned(apply: &mut Apply<'_>, run: &mut Run) {
+    if run.phase != Phase::Cancelling {
+        stop_run(apply, run, Phase::Cancelling);
+    }
 }
 
 pub(crate) fn is_retry_waiting(apply: &Apply<'_>, key: ItemKey) -> bool {
@@ -160,7 +171,11 @@ fn accept_resolution(apply: &Apply<'_>, run: &Run, output: &Output) -> Result<St
         return accept_output(apply, run, &output);
     }
     let parent = known_parent(apply, run.parent());
-    check_output(apply, parent.definition.invocation(handlers_of(&parent, run)), &output)
+    let handlers = handlers_of(&parent, run).map(|id| parent.definition.invocation(id));
+    match handlers.filter(|it| !run.is_spawned || it.transitions().next().is_some()) {
+        Some(declared) => check_output(apply, declared, &output),
+        None => accept_output(apply, run, &output),
+    }
 }
 
 fn resolve_item(
@@ -271,6 +286,7 @@ pub(crate) fn apply_run_repair(
         }
         RepairAction::Resolve(_) => return Err(Reason::NeedsNoOutput.into()),
         RepairAction::Discard if run.total.is_none() && run.is_abandoning() => run.total = Some(0),
+        RepairAction::Discard if run.is_spawned => discard_spawned(apply, run),
         RepairAction::Discard => return Err(Reason::CannotDiscard.into()),
     }
     Ok(())

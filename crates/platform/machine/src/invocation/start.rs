@@ -30,7 +30,7 @@ pub(crate) type CreateChild = fn(&mut Apply<'_>, NewInstance<'_>) -> Result<(), 
 
 /// Returns the id for a child whose invocation declares none: the parent's id, the run number and,
 /// in a fan-out, the item index. Run numbers are unique, so the id never repeats.
-fn default_id(run: &Run, index: Option<u32>) -> String {
+pub(super) fn default_id(run: &Run, index: Option<u32>) -> String {
     let parent = truncated(&run.parent().id, MAX_PARENT_ID_BYTES);
     let number = run.key.number;
     match index {
@@ -169,7 +169,8 @@ fn count_items(
     Ok(items)
 }
 
-/// Calls `eval` with a copy of `template` in which the variables `index` and `item` are set.
+/// Calls `eval` with a copy of `template` in which the variables `index` and `item` are set. A
+/// spawn has none, and reads the event of its transition instead.
 pub(super) fn with_variables<T>(
     apply: &Apply<'_>,
     item: &Item,
@@ -177,7 +178,8 @@ pub(super) fn with_variables<T>(
     eval: impl FnOnce(Template<'_>) -> T,
 ) -> T {
     apply.meter.start_instance();
-    let event = &[Data::Int(item.index.into()), item.value[0].clone()];
+    let variables = &[Data::Int(item.index.into()), item.value[0].clone()];
+    let event = if template.declared.is_spawned { template.scope.event } else { variables };
     eval(Template { scope: Scope { event, ..template.scope }, ..template })
 }
 
@@ -210,6 +212,7 @@ pub(super) fn create_task(
         state: run.state.clone(),
         delay_ms,
         item: run.item_key(item.index),
+        trace: run.trace,
     };
     item.target = Target::Task { number: apply.tasks_mut().create(new, arguments), epoch };
     match checked {
@@ -229,7 +232,7 @@ pub(super) fn start_child(
     match create_child_instance(apply, run, &item, template, create) {
         Ok((id, context)) => {
             item.target = Target::Child { id };
-            if run.logged.is_some() {
+            if run.needs_inputs() {
                 item.input = Some(context);
             }
             if run.is_abandoning() {
@@ -252,6 +255,9 @@ pub(super) fn start_child(
             } else {
                 OutcomeKind::NotStarted
             };
+            if run.is_spawned && run.needs_inputs() && item.input.is_none() {
+                item.input = with_variables(apply, &item, template, |it| it.eval_input()).ok();
+            }
             if run.is_abandoning() {
                 raise_item_incident(apply, run, item, kind, failure);
             } else {
@@ -298,6 +304,7 @@ fn create_child_instance(
         parent: Some(&parent),
     };
     let entry = apply.anonymous_entry().with_actor(Some(run.parent.actor()));
+    let apply = &mut apply.with_trace(run.trace);
     match apply.with_entry(&entry).in_machine(&child.machine, |apply| create(apply, new)) {
         Ok(()) => Ok((id, context)),
         // Report an invalid context as an input error: the input of a child is its context.

@@ -4,7 +4,7 @@ use quorate_api::stream::AttemptEnd;
 use quorate_api::task::TaskOutcome;
 
 use super::item::{accept_output, end_item, output_text, settle_item};
-use super::record::{Item, Run, known_item, phase_of, update_run};
+use super::record::{Item, Run, has_tombstone, known_item, phase_of, update_run};
 use crate::error::Failure;
 use crate::events::Attempt;
 use crate::instance::{Apply, write_attempt_end};
@@ -39,10 +39,10 @@ pub(crate) fn settle_task(
     Ok(())
 }
 
-/// Copies the arguments of a task that is about to be removed into its item, if its undo task
-/// will need them.
+/// Copies the arguments of a task that is about to be removed into its item, if its run will
+/// need them.
 pub(super) fn with_arguments(apply: &Apply<'_>, run: &Run, item: Item, task: &Task) -> Item {
-    if run.logged.is_none() {
+    if !run.needs_inputs() {
         return item;
     }
     Item { input: apply.tasks().input_text(task), placement: Some(task.placement()), ..item }
@@ -56,7 +56,6 @@ pub(super) fn remove_ended_task(
     ending: Ending<'_>,
     attempts: Vec<Attempt>,
 ) {
-    apply.tasks_mut().remove(task);
     let outcome = match ending {
         _ if task.is_cancelling() => TaskOutcome::Cancelled,
         Ending::Completed(_) => {
@@ -69,6 +68,7 @@ pub(super) fn remove_ended_task(
     if run.is_single() {
         run.ended_task = Some(apply.tasks().ended_task(task, outcome, attempts));
     }
+    apply.tasks_mut().remove(task);
 }
 
 pub(super) fn cancel_task(apply: &mut Apply<'_>, run: &mut Run, item: Item, task: &Task) {
@@ -100,7 +100,9 @@ fn cancel_in_run(apply: &mut Apply<'_>, task: &Task) {
 
 /// Whether a task has been cancelled, or belongs to a cancelled run that has yet to cancel it.
 pub(crate) fn is_cancelled(apply: &Apply<'_>, task: &Task) -> bool {
-    task.is_cancelling() || (task.item.index > 0 && phase_of(apply, task.item.run).is_cancelled())
+    task.is_cancelling()
+        || (task.item.index > 0 && phase_of(apply, task.item.run).is_cancelled())
+        || (task.state.is_empty() && has_tombstone(&apply.db.storage, task.item.run.owner))
 }
 
 /// Cancels `task` if its run is being cancelled, and returns the task unless that removed it.

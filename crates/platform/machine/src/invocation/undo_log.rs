@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use quorate_definition::invocation::OutcomeKind;
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, StateId};
+use quorate_definition::{Configuration, Definition, StateId};
 
 use super::record::{LogLink, Run, RunWork, Target, update_run};
 use crate::cost::MACROSTEP_BUDGET;
@@ -130,12 +130,12 @@ pub(crate) fn has_undo_entries(
 }
 
 /// Returns an invocation in the undo log that `definition` is not proved to undo or commit after an
-/// operator puts the instance in `leaf`. `rename` maps invocation names to those of `definition`,
+/// operator puts the instance in the states `to`. `rename` maps invocation names to those of `definition`,
 /// and `is_entered` says which states the move enters.
 pub(crate) fn unproven_entries<'a>(
     instance: &'a Instance<'_>,
     definition: &Definition,
-    leaf: StateId,
+    to: &Configuration,
     rename: impl Fn(&'a str) -> Option<&'a str>,
     is_entered: impl Fn(StateId) -> bool,
     entry_meter: &Meter,
@@ -144,21 +144,21 @@ pub(crate) fn unproven_entries<'a>(
     let meter = &Meter::default();
     let unproven = instance.record.runs.undo_log.iter().find(|stack| {
         let name = rename(&stack.name).unwrap_or_default();
-        !definition.proves_undo(name, stack.is_undoing, leaf, &is_entered, meter)
+        !definition.proves_undo(name, stack.is_undoing, to, &is_entered, meter)
     });
     entry_meter.charge(meter.spent());
     unproven.map(|stack| stack.name.to_string())
 }
 
-/// Returns the name of a step with `undo` that can precede `leaf`. An instance that is imported
-/// into `leaf` would lack that step in its undo log.
+/// Returns the name of a step with `undo` that can precede the states `to`. An instance that is imported
+/// there would lack that step in its undo log.
 pub(crate) fn unlogged_step(
     definition: &Definition,
-    leaf: StateId,
+    to: &Configuration,
     entry_meter: &Meter,
 ) -> Option<String> {
     let meter = &Meter::default();
-    let step = definition.undo_steps_before(leaf, meter).first().map(|name| (*name).to_owned());
+    let step = definition.undo_steps_before(to, meter).first().map(|name| (*name).to_owned());
     entry_meter.charge(meter.spent());
     step
 }

@@ -1,5 +1,5 @@
-//! Counts the runs that keep a version in use after their parent may have left it: migrated runs,
-//! runs that cancel children, and runs in an undo log. Other runs are covered by their parent.
+//! Counts the runs that keep a version in use after their parent may have left it: migrated and
+//! spawned runs, runs that cancel children, and runs in an undo log. Other runs are covered by their parent.
 
 use quorate_definition::meter::Meter;
 
@@ -12,14 +12,15 @@ use crate::storage::key::{Key, kind};
 impl Run {
     /// Returns why the run keeps the version that opened it in use, or `None` if it does not.
     pub(super) fn dependency_kind(&self) -> Option<DependencyKind> {
+        let may_be_outdated = self.is_migrated || self.is_spawned;
         match (self.phase, &self.work) {
             (Phase::Cancelling, RunWork::Children { .. }) => {
                 Some(DependencyKind::Children { creates: self.is_abandoning() })
             }
-            (Phase::Running | Phase::Failed, RunWork::Children { .. }) if self.is_migrated => {
+            (Phase::Running | Phase::Failed, RunWork::Children { .. }) if may_be_outdated => {
                 Some(DependencyKind::Children { creates: true })
             }
-            (Phase::Running | Phase::Failed, _) if self.is_migrated => Some(DependencyKind::Tasks),
+            (Phase::Running | Phase::Failed, _) if may_be_outdated => Some(DependencyKind::Tasks),
             // A run of undo tasks is not counted, because the run that it undoes still is.
             _ => self.logged.map(|_| DependencyKind::Tasks),
         }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use quorate_api::relations::EventCauseKind;
+use quorate_replica::request::TraceParent;
 use serde::{Deserialize, Serialize};
 
 use crate::chart::Outgoing;
@@ -18,6 +19,8 @@ pub(crate) struct Message {
     pub(crate) roles: Option<Vec<String>>,
     /// When the event was sent or, for a caller's event, deferred.
     pub(crate) time_ms: u64,
+    /// The trace in which the event was sent. The transition that handles it continues that trace.
+    pub(crate) trace: Option<TraceParent>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -51,6 +51,8 @@ pub(crate) enum Job {
     DropUndoLog(RunKey),
     /// Gives the free slots of a state with a limit to the instances that have waited longest.
     ServeQueue(LimitKey),
+    /// Cancels the spawned runs of a deleted instance, starting with this one.
+    CancelSpawned(RunKey),
 }
 
 /// Identifies a state's limit and its wait queue, across the versions of a machine.

@@ -33,7 +33,7 @@ pub(crate) enum DependencyKind {
     },
     /// An undelivered message with this event name.
     Message(Arc<str>),
-    /// An open run of tasks whose parent has migrated, or a run in an undo log. For this kind,
+    /// An open run of tasks that was spawned or whose parent has migrated, or a run in an undo log. For this kind,
     /// `Dependency::peer` is the owning machine itself.
     Tasks,
 }

@@ -2,12 +2,12 @@
 
 use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, StateId, Transition};
+use quorate_definition::{Configuration, Definition, StateId, Transition};
 
 use super::MigrateCommand;
 use crate::catalog::{Edge, Route};
 use crate::chart::timers::{self, MigratedTimers};
-use crate::chart::{AwaitedLimits, EvalContext, Macrostep, Mode, fields, scope};
+use crate::chart::{AwaitedLimits, Effects, EvalContext, Exits, Macrostep, Mode, fields, scope};
 use crate::cost::LOOKUP_COST;
 use crate::error::{Hazard, Reason};
 use crate::events::EventId;
@@ -17,8 +17,8 @@ use crate::invocation::{RunChanges, Successors, find_successors, interrupted_run
 /// The computed result of migrating one instance, before it is written.
 pub(super) struct Plan<'a> {
     pub(super) to: MigratingInstance,
-    /// The instance's state in the new version, before any eventless transition.
-    pub(super) mapped_leaf: StateId,
+    /// The instance's states in the new version, before any eventless transition.
+    pub(super) mapped: Configuration,
     pub(super) successors: Successors<'a>,
     pub(super) runs: RunChanges,
     /// The number of timers that the migration starts or reschedules.
@@ -48,15 +48,16 @@ pub(super) fn plan<'a>(
         allow_data_loss: command.allow_data_loss,
     };
     let new = route.0.last().expect("the instance has an older version").new;
-    let plan = fixed.map(instance, route, new).and_then(|(mapped, changed_timers, of_timers)| {
-        let mapped_leaf = mapped.state;
+    let plan = fixed.map(instance, route, new).and_then(|(migrated, changed_timers, of_timers)| {
+        let mapped = migrated.configuration.clone();
         let (successors, mut hazards) =
-            find_successors(apply, instance, (new, mapped_leaf), route, command.restart);
+            find_successors(apply, instance, (new, &mapped), route, command.restart);
         hazards.extend(of_timers);
-        let to = fixed.settle(instance, new, mapped, &successors)?;
-        let runs = RunChanges::in_migration(instance, new, to.state, to.exited, &successors);
+        let to = fixed.settle(instance, new, migrated, &successors)?;
+        let runs =
+            RunChanges::in_migration(instance, new, &to.configuration, &to.exits, &successors);
         hazards.extend(interrupted_run(apply, instance, &runs, &successors));
-        Ok(Plan { to, mapped_leaf, successors, runs, changed_timers, hazards })
+        Ok(Plan { to, mapped, successors, runs, changed_timers, hazards })
     });
     apply.meter.charge(meter.spent());
     plan
@@ -79,13 +80,13 @@ impl Circumstances<'_> {
     /// Returns the inputs for the expressions of a migration, which has no actor.
     fn eval_context<'a>(
         &'a self,
-        state: StateId,
+        configuration: &'a Configuration,
         context: &'a [Data],
         streams: &'a [u64],
     ) -> EvalContext<'a> {
         EvalContext {
             id: self.id,
-            state,
+            configuration,
             revision: 0,
             context,
             actor: None,
@@ -104,7 +105,7 @@ impl Circumstances<'_> {
     fn convert(
         &self,
         edge: Edge<'_>,
-        state: StateId,
+        state: &Configuration,
         context: &[Data],
     ) -> Result<Box<[Data]>, Reason> {
         let Edge { old, new, rules } = edge;
@@ -113,7 +114,7 @@ impl Circumstances<'_> {
             return Err(Reason::OverBudget);
         }
         let streams = self.db.stream_lengths(self.created, new, self.meter);
-        let old_scope = scope(old, &self.eval_context(state, context, &streams), &[]);
+        let old_scope = scope(&self.eval_context(state, context, &streams), &[]);
         let converted = fields::migrated_context(old, new, rules, &old_scope)?;
         if !self.allow_data_loss
             && let Some(field) = old.lost_value(context, new, rules, self.meter)
@@ -133,42 +134,43 @@ impl Circumstances<'_> {
         new: &Definition,
     ) -> Result<(MigratingInstance, u64, Vec<Hazard>), Reason> {
         let Instance { record, definition: old, .. } = instance;
-        let (mut state, mut context) = (record.state, record.context.clone());
+        let (mut state, mut context) = (instance.configuration.clone(), record.context.clone());
         for edge in &route.0 {
-            (state, context) = (edge.leaf(state)?, self.convert(*edge, state, &context)?);
+            (state, context) =
+                (edge.configuration(&state)?, self.convert(*edge, &state, &context)?);
         }
         let before = timers::Migrating {
             definition: old,
-            state: record.state,
+            configuration: &instance.configuration,
             context: &record.context,
             timers: &record.timers,
             ended_ms: record.ended_ms,
         };
         let streams = self.db.stream_lengths(self.created, new, self.meter);
-        let eval = self.eval_context(state, &context, &streams);
+        let eval = self.eval_context(&state, &context, &streams);
         let predecessor = |id| {
             self.meter.charge(route.0.len());
-            before.predecessor(new, state, id, |path| route.state(path))
+            before.predecessor(new, &state, id, |path| route.state(path))
         };
         let MigratedTimers { timers, changed, hazards } =
             timers::migrate(&before, new, &eval, predecessor)?;
-        let successor = |id| new.timers(state).find(|later| predecessor(*later) == Some(id));
+        let successor = |id| new.timers(&state).find(|later| predecessor(*later) == Some(id));
         let blocked = instance.blocked_steps().iter().filter_map(|it| it.migrated(successor));
-        let ended_ms = match (instance.is_final(), new.is_final(state)) {
+        let ended_ms = match (instance.is_final(), new.is_final(state.state())) {
             (_, false) => 0,
             (false, true) => self.now_ms,
             (true, true) => record.ended_ms,
         };
         let mapped = MigratingInstance {
-            state,
             blocked_steps: blocked.collect(),
+            kept_regions: route.kept_regions((old, &instance.configuration), (new, &state)),
+            configuration: state,
             context,
             ended_ms,
             timers,
-            exited: None,
+            exits: Exits::default(),
             commits: false,
-            messages: Vec::new(),
-            appends: Vec::new(),
+            effects: Effects::default(),
             awaited: AwaitedLimits::default(),
         };
         Ok((mapped, changed, hazards))
@@ -184,40 +186,61 @@ impl Circumstances<'_> {
         successors: &Successors<'_>,
     ) -> Result<MigratingInstance, Reason> {
         // Check whether `onDone` is enabled: the new version may lack the last pending invocation.
-        let runs = RunChanges::in_migration(instance, definition, migrated.state, None, successors);
-        let leaf = definition.node(migrated.state);
-        let done = (runs.is_done(definition, migrated.state).then_some(migrated.state))
-            .or(leaf.parent.filter(|_| leaf.is_final))
-            .filter(|done| !has_handled_done(instance, &definition.node(*done).on_done));
-        if done.is_none() && !definition.may_continue(migrated.state) {
+        let to = &migrated.configuration;
+        let runs =
+            RunChanges::in_migration(instance, definition, to, &Exits::default(), successors);
+        let is_handled =
+            |leaf, done| has_handled_done(instance, leaf, &definition.node(done).on_done);
+        let mut done = Vec::new();
+        for &leaf in to.leaves() {
+            let node = definition.node(leaf);
+            let state = runs
+                .is_done(definition, leaf)
+                .then_some(leaf)
+                .or(node.parent.filter(|_| node.is_final));
+            // Compare with the old leaf of the same region. A new region has handled nothing.
+            let kept = migrated.kept_regions.iter().find(|(it, _)| node.region == Some(*it));
+            let old = &instance.configuration;
+            let earlier = match kept {
+                Some((_, index)) => Some(old.regions()[*index]),
+                None => (node.region.is_none() || old.regions().is_empty()).then_some(old.state()),
+            };
+            done.extend(state.filter(|state| !earlier.is_some_and(|it| is_handled(it, *state))));
+        }
+        if definition.are_regions_done(to) && !is_handled(instance.record.state, to.state()) {
+            done.push(to.state());
+        }
+        if done.is_empty() && !definition.may_continue(to) {
             return Ok(migrated);
         }
         self.meter.start_instance();
         let streams = self.db.stream_lengths(self.created, definition, self.meter);
-        let eval = self.eval_context(migrated.state, &migrated.context, &streams);
-        let change = Macrostep::new(definition, &eval, Mode::Full).resume(done)?;
+        let eval = self.eval_context(to, &migrated.context, &streams);
+        let mut step = Macrostep::new(definition, &eval, Mode::Full);
+        done.into_iter().for_each(|state| step.raise_done(state));
+        let change = step.finish()?;
         change.update_timers(definition, &mut migrated.timers);
-        migrated.state = change.to;
-        migrated.exited = change.exited;
+        if !change.exits.is_empty() && change.is_final(definition) {
+            migrated.ended_ms = self.now_ms;
+        }
+        migrated.configuration = change.to;
+        migrated.exits = change.exits;
         migrated.commits = change.commits;
-        migrated.messages = change.messages;
-        migrated.appends = change.appends;
+        migrated.effects = change.effects;
         migrated.awaited = change.awaited;
         if let Some(context) = change.context {
             migrated.context = context.into();
-        }
-        if change.exited.is_some() && definition.is_final(change.to) {
-            migrated.ended_ms = self.now_ms;
         }
         Ok(migrated)
     }
 }
 
-/// Whether the instance has already evaluated its state's `onDone`, so that a migration must not
-/// evaluate it again. It is evaluated again only if the `new` transitions have different guards and
+/// Whether the instance has already evaluated the `onDone` for its leaf or parallel state `state`,
+/// so that a migration must not evaluate it again. It is evaluated again only if the `new` transitions have different guards and
 /// no old transition is targetless, since a targetless one's actions would be repeated.
 fn has_handled_done(
-    Instance { record, definition, .. }: &Instance<'_>,
+    Instance { record, definition, configuration, .. }: &Instance<'_>,
+    state: StateId,
     new: &[Transition],
 ) -> bool {
     fn guard(transition: &Transition) -> Option<&str> {
@@ -226,13 +249,15 @@ fn has_handled_done(
     let is_spent = |old: &[Transition]| {
         old.iter().any(|it| it.target.is_none()) || old.iter().map(guard).eq(new.iter().map(guard))
     };
-    let leaf = definition.node(record.state);
+    let leaf = definition.node(state);
+    if leaf.is_parallel {
+        return definition.are_regions_done(configuration) && is_spent(&leaf.on_done);
+    }
     if let Some(parent) = leaf.parent.filter(|_| leaf.is_final) {
         return is_spent(&definition.node(parent).on_done);
     }
-    let is_pending = |run: &ActiveRun| {
-        !run.is_finished && definition.invocation(run.id).state == Some(record.state)
-    };
+    let is_pending =
+        |run: &ActiveRun| !run.is_finished && definition.invocation(run.id).state == Some(state);
     leaf.compensate.is_none()
         && is_spent(&leaf.on_done)
         && !record.runs.active.iter().any(is_pending)

@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 use quorate_api::migration::MigrationOverride;
 use quorate_definition::Position;
 use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
-use quorate_definition::{Definition, Handler, StateId};
+use quorate_definition::{Configuration, Definition, Handler};
 
 use super::MigrateCommand;
 use super::chain::Plan;
 use crate::catalog::{Machine, Route};
 use crate::deployment::incompatible_messages;
 use crate::error::{Hazard, Reason};
-use crate::instance::{Apply, Instance, Leaf};
+use crate::instance::{Apply, Instance};
 use crate::invocation::unproven_entries;
 
 /// Checks whether instances are safe to migrate, and caches the results that many instances share.
 pub(super) struct Guard<'a> {
     machine: &'a Machine,
     command: &'a MigrateCommand,
-    /// Cached by old leaf state: an invocation that would be repeated, skipped or not undone.
-    order: BTreeMap<Leaf, Option<Hazard>>,
+    /// Cached by old version and states: an invocation that would be repeated, skipped or not undone.
+    order: BTreeMap<(u64, Configuration), Option<Hazard>>,
     /// Cached by old version: in-flight messages that it accepts and the new version does not.
     messages: BTreeMap<u64, Option<Hazard>>,
 }
@@ -37,35 +37,39 @@ impl<'a> Guard<'a> {
         route: &Route<'_>,
         plan: &Plan<'_>,
     ) -> Result<(), Reason> {
-        let Plan { to, mapped_leaf, .. } = plan;
-        let leaf = Leaf { version: instance.record.version, state: instance.record.state };
-        let old = self.machine.definition(leaf.version);
+        let Plan { to, mapped, .. } = plan;
+        let version = instance.record.version;
+        let old = self.machine.definition(version);
         let new = self.machine.latest();
 
         let mut hazards = plan.hazards.clone();
-        let order = self.order.entry(leaf).or_insert_with(|| {
-            let bytes = old.canonical_json().len() + new.canonical_json().len();
-            apply
-                .meter
-                .charge(bytes / JSON_BYTES_PER_UNIT + old.invocations().len() * route.cost());
-            let (old, new) = ((&**old, leaf.state), (&**new, *mapped_leaf));
-            order_hazard(old, new, route).or_else(|| unlogged_step(old, new, route, apply.meter))
-        });
+        let order =
+            self.order.entry((version, instance.configuration.clone())).or_insert_with(|| {
+                let bytes = old.canonical_json().len() + new.canonical_json().len();
+                apply.meter.charge(
+                    mapped.leaves().len() * bytes / JSON_BYTES_PER_UNIT
+                        + old.invocations().len() * route.cost(),
+                );
+                let (old, new) = ((&**old, &instance.configuration), (&**new, mapped));
+                order_hazard(old, new, route)
+                    .or_else(|| unlogged_step(old, new, route, apply.meter))
+            });
         hazards.extend(order.clone());
+        hazards.extend(skipped_entry(instance, (new, mapped), route, apply.meter));
         // Check that the new version will undo or commit the undo log. A migration enters no state,
         // so it commits nothing. Restarted runs are covered by `Hazard::Started`.
         let unproven = unproven_entries(
             instance,
             new,
-            *mapped_leaf,
+            mapped,
             |name| route.invocation(name),
             |_| false,
             apply.meter,
         );
         hazards.extend(unproven.map(|invocation| Hazard::UndoUnproven { invocation }));
         if !instance.is_final() && !self.command.force {
-            hazards.extend(deferred_hazard(apply, instance, new, to.state)?);
-            let messages = self.messages.entry(leaf.version).or_insert_with(|| {
+            hazards.extend(deferred_hazard(apply, instance, new, &to.configuration)?);
+            let messages = self.messages.entry(version).or_insert_with(|| {
                 let (sender, version, event) =
                     incompatible_messages(apply.db, old, new, apply.meter)?;
                 Some(Hazard::Messages { sender, version, event })
@@ -88,15 +92,15 @@ impl<'a> Guard<'a> {
 /// Finds an invocation that precedes the instance's state in one version, and follows it in the
 /// other.
 fn order_hazard(
-    (old, old_leaf): (&Definition, StateId),
-    (new, new_leaf): (&Definition, StateId),
+    (old, from): (&Definition, &Configuration),
+    (new, to): (&Definition, &Configuration),
     route: &Route<'_>,
 ) -> Option<Hazard> {
-    if old.invocations().is_empty() || new.is_final(new_leaf) {
+    if old.invocations().is_empty() || new.is_final(to.state()) {
         return None;
     }
-    let after = new.invocation_positions(new_leaf);
-    old.invocation_positions(old_leaf).into_iter().find_map(|(name, before)| {
+    let after = new.invocation_positions(to);
+    old.invocation_positions(from).into_iter().find_map(|(name, before)| {
         let (name, after) = after.get_key_value(route.invocation(name)?)?;
         let has_moved = before != *after && ![before, *after].contains(&Position::Both);
         has_moved.then(|| Hazard::Reordered { invocation: (*name).to_owned() })
@@ -106,38 +110,57 @@ fn order_hazard(
 /// Finds a step with `undo` that precedes the instance's state in the new version, but that cannot
 /// be in the instance's undo log under the old version.
 fn unlogged_step(
-    (old, old_leaf): (&Definition, StateId),
-    (new, new_leaf): (&Definition, StateId),
+    (old, from): (&Definition, &Configuration),
+    (new, to): (&Definition, &Configuration),
     route: &Route<'_>,
     entry_meter: &Meter,
 ) -> Option<Hazard> {
     // Use a fresh budget, so that the result does not depend on other work in the same log entry.
     let meter = &Meter::default();
-    let mut steps = new.undo_steps_before(new_leaf, meter);
+    let mut steps = new.undo_steps_before(to, meter);
     if !steps.is_empty() {
-        let logged =
-            old.may_have_logged(old_leaf, meter).into_iter().filter(|_| !meter.is_exhausted());
+        let logged = old.may_have_logged(from, meter).into_iter().filter(|_| !meter.is_exhausted());
         logged.filter_map(|name| route.invocation(name)).for_each(|name| _ = steps.remove(name));
     }
     entry_meter.charge(meter.spent());
     steps.first().map(|name| Hazard::Unlogged { invocation: (*name).to_owned() })
 }
 
-/// Finds a deferred event that an instance would have to reject in `leaf` of `new`.
+/// Finds an active state with an `entry` in a region to which no leaf of the instance is mapped.
+fn skipped_entry(
+    instance: &Instance<'_>,
+    (new, to): (&Definition, &Configuration),
+    route: &Route<'_>,
+    meter: &Meter,
+) -> Option<Hazard> {
+    meter.charge(to.regions().len() * route.cost());
+    let mut added = to.regions().to_vec();
+    for leaf in instance.configuration.leaves().iter().filter(|_| !to.regions().is_empty()) {
+        let successor = new.successor(&route.state(instance.definition.state_name(*leaf)));
+        added.retain(|it| new.region(*it) != successor.and_then(|state| new.region(state)));
+    }
+    let mut states = added.into_iter().flat_map(|leaf| new.ancestors(leaf));
+    let state = states.find(|it| new.region(*it).is_some() && !new.node(*it).entry.is_empty())?;
+    Some(Hazard::SkippedEntry { state: new.state_name(state).to_owned() })
+}
+
+/// Finds a deferred event that an instance would have to reject in the states `to` of `new`.
 fn deferred_hazard(
     apply: &Apply<'_>,
     instance: &Instance<'_>,
     new: &Definition,
-    leaf: StateId,
+    to: &Configuration,
 ) -> Result<Option<Hazard>, Reason> {
     let old = &instance.definition;
     // Use a fresh budget, so that the result does not depend on other work in the same log entry.
     let meter = Meter::default();
     let find = || {
         for event in instance.deferred_names() {
-            let stays_deferred =
-                old.matching(instance.record.state, event).any(|(_, it)| *it == Handler::Defer);
-            let is_taken = !new.is_final(leaf) && new.matching(leaf, event).next().is_some();
+            let mut handlers =
+                instance.configuration.leaves().iter().flat_map(|it| old.matching(*it, event));
+            let stays_deferred = handlers.any(|(_, it)| *it == Handler::Defer);
+            let is_taken =
+                to.leaves().iter().any(|leaf| new.matching(*leaf, event).next().is_some());
             if !new.knows_event(event) || (stays_deferred && !is_taken) {
                 return Ok(Some(Hazard::DeferredEvent { event: event.to_owned() }));
             }

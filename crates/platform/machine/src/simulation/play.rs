@@ -35,7 +35,7 @@ pub enum Played {
     },
     /// The action was rejected.
     Rejected {
-        /// The rejection code, or the error code if the action was a repair that failed.
+        /// The rejection code, or else the code of a guard's `error` or of a repair that failed.
         code: String,
         /// A human-readable reason.
         detail: String,
@@ -44,7 +44,8 @@ pub enum Played {
 
 impl From<Rejection> for Played {
     fn from(rejection: Rejection) -> Played {
-        Played::Rejected { code: rejection.code.as_str().to_owned(), detail: rejection.detail }
+        let code = rejection.error_code.unwrap_or_else(|| rejection.code.as_str().to_owned());
+        Played::Rejected { code, detail: rejection.detail }
     }
 }
 

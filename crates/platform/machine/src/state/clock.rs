@@ -76,7 +76,7 @@ impl Registry {
         self.view.db.test_clock = Some(TestClock { now_ms, log_ms });
         // Run the work that is now due within this log entry, because a separate wake entry would
         // cost a Raft tick and a second disk write.
-        let mut timer_entry = entry.clone().with_actor(None).with_request_id(None);
+        let mut timer_entry = entry.clone().with_actor(None).with_request_id(None).with_trace(None);
         timer_entry.timestamp_ms = log_ms;
         self.wake(&timer_entry);
         TableOutcome::Done

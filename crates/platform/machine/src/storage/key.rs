@@ -58,6 +58,7 @@ pub(crate) mod kind {
     pub(crate) const ITEM: u8 = 65;
     pub(crate) const CAPTURE: u8 = 66;
     pub(crate) const CAPTURE_USAGE: u8 = 67;
+    pub(crate) const TOMBSTONE: u8 = 68;
     /// The first of the 16 key kinds that are reserved for blocked work.
     pub(crate) const BLOCKED: u8 = 80;
 }

@@ -6,6 +6,7 @@ use quorate_definition::Definition;
 use quorate_definition::expr::Scope;
 use quorate_definition::invocation::{Invocation, OutcomeKind};
 use quorate_definition::task::InputError;
+use quorate_replica::request::TraceParent;
 use serde::{Deserialize, Serialize};
 
 use super::TaskWriter;
@@ -28,6 +29,7 @@ pub(crate) struct NewTask<'a> {
     pub(crate) delay_ms: u64,
     pub(crate) item: ItemKey,
     pub(crate) declaration: Declaration,
+    pub(crate) trace: Option<TraceParent>,
 }
 
 /// A declared invocation, with the scope in which its expressions are evaluated.
@@ -125,6 +127,7 @@ impl TaskWriter<'_> {
             item: new.item,
             declaration: new.declaration,
             appends: Appends::default(),
+            trace: new.trace,
         };
         let number = task.number;
         match arguments.input {

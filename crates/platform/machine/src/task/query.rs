@@ -176,6 +176,7 @@ impl TaskReader<'_> {
                 expires_in_ms: self.tasks.lease_end_ms(task.queue, terms).saturating_sub(now_ms),
                 timeout_ms: terms.timeout_at_ms.saturating_sub(now_ms),
                 progress: self.json_part(&task, Part::Progress),
+                traceparent: task.trace.map(|trace| trace.to_string()),
             })
         };
         reading(|| Ok(leases.iter().filter_map(describe).collect()))

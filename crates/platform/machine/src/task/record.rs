@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_api::task::{Lease, TaskId, TaskOutcome, TaskStatus};
 use quorate_definition::invocation::OutcomeKind;
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
+use quorate_replica::request::TraceParent;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ use super::streams::Appends;
 use super::{TaskReader, keys};
 use crate::cost::LOOKUP_COST;
 use crate::error::Failure;
-use crate::events::{Attempt, EndedTask};
+use crate::events::{Attempt, EndedTask, Recorded};
 use crate::job::{Declaration, ItemKey};
 use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, text_of};
@@ -32,9 +33,9 @@ pub(crate) struct Task {
     #[serde(deserialize_with = "shared_text")]
     pub(crate) instance: Arc<str>,
 
-    /// The path of the invoking state.
+    /// The path of the invoking state. Empty at the top level, and for a spawned task.
     #[serde(deserialize_with = "shared_text")]
-    pub(super) state: Arc<str>,
+    pub(crate) state: Arc<str>,
     #[serde(deserialize_with = "shared_text")]
     pub(super) key: Arc<str>,
     pub(super) priority: i64,
@@ -58,6 +59,8 @@ pub(crate) struct Task {
     /// The invocation in the definition from which the task's input, key and priority came.
     pub(super) declaration: Declaration,
     pub(crate) appends: Appends,
+    /// A copy of its run's trace, so that a lease can be described without reading the run.
+    pub(super) trace: Option<TraceParent>,
 }
 
 /// The status of a task, with the data that is specific to that status.
@@ -219,7 +222,9 @@ impl TaskReader<'_> {
         attempts: Vec<Attempt>,
     ) -> EndedTask {
         let name = Arc::clone(&self.tasks.queue(task.queue).name);
-        EndedTask { number: task.number, epoch: task.epoch, task: name, outcome, attempts }
+        let input = Recorded::new(task.part_bytes[Part::Input as usize], || self.input_text(task));
+        let Task { number, epoch, created_ms, .. } = *task;
+        EndedTask { number, epoch, task: name, created_ms, input, outcome, attempts }
     }
 
     pub(crate) fn input_text(&self, task: &Task) -> Option<String> {

@@ -46,6 +46,7 @@ pub(super) fn compensate(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
         &TaskEvent::empty(COMPENSATED_EVENT),
     ) {
         Ok(decided) => {
+            let apply = &mut apply.with_trace(instance.compensation_trace());
             finish_compensation(apply, instance);
             write_decided(apply, instance, decided);
         }

@@ -13,6 +13,7 @@ use crate::chart::{Cause, Decision, Trigger, fire};
 use crate::choice::Choice;
 use crate::error::Reason;
 use crate::events::Address;
+use crate::events::Details;
 use crate::instance::{
     Apply, Instance, LinkStatus, Offer, block_step, next_offer, pop_deferred, record_rejection,
     save_without_revision, skip_offer, take_offer, unblock_steps,
@@ -28,6 +29,7 @@ pub(super) fn offer_deferred(apply: &mut Apply<'_>, instance: &mut Instance<'_>)
         return save_without_revision(apply, instance);
     };
     let entry = apply.anonymous_entry().with_actor(offer.message.actor());
+    let apply = &mut apply.with_trace(offer.message.trace);
     if offer.message.is_cancellation() {
         offer_cancellation(&mut apply.with_entry(&entry), instance, &offer);
     } else {
@@ -36,7 +38,13 @@ pub(super) fn offer_deferred(apply: &mut Apply<'_>, instance: &mut Instance<'_>)
 }
 
 fn offer_event(apply: &mut Apply<'_>, instance: &mut Instance<'_>, offer: Offer) {
-    let decision = decide_deferred(apply, instance, &offer.message);
+    let mut decision = decide_deferred(apply, instance, &offer.message);
+    // Another region can release an event while a timeout is blocked. The event must then wait.
+    if let Decision::Transition { event: Some(event), change } = &decision
+        && instance.check_not_timed_out(Some(change)).is_err()
+    {
+        decision = Decision::Defer { event: *event };
+    }
     if matches!(decision, Decision::Defer { .. }) {
         skip_offer(apply, instance, &offer);
     } else {
@@ -55,6 +63,7 @@ fn offer_event(apply: &mut Apply<'_>, instance: &mut Instance<'_>, offer: Offer)
         Decision::Reject { reason } => {
             apply.db.statistics.count_rejection(Some(instance.machine_id), reason.code());
             let trigger = Trigger::Event(offer.message.event.event.to_string());
+            let details = Details { error_code: reason.error_code(), ..details };
             record_rejection(apply, instance, &trigger, reason.code(), details);
             return_later(apply, offer.message, reason);
         }
@@ -101,10 +110,11 @@ fn decide_deferred(apply: &Apply<'_>, instance: &Instance<'_>, message: &Message
 fn offer_cancellation(apply: &mut Apply<'_>, child: &mut Instance<'_>, offer: &Offer) {
     let is_awaited = child.parent().is_some_and(|link| link.status == LinkStatus::Awaited);
     let decision = is_awaited.then(|| {
-        match (decide_deferred(apply, child, &offer.message), child.check_not_timed_out()) {
-            (Decision::Transition { .. }, Err(reason)) => Decision::Reject { reason },
-            (decision, _) => decision,
-        }
+        let decision = decide_deferred(apply, child, &offer.message);
+        let Decision::Transition { change, .. } = &decision else { return decision };
+        child
+            .check_not_timed_out(Some(change))
+            .map_or_else(|reason| Decision::Reject { reason }, |()| decision)
     });
     match &decision {
         Some(Decision::Reject { reason }) if !is_unhandled(reason) => {

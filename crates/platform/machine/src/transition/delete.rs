@@ -36,8 +36,8 @@ pub(crate) fn delete_instance(
     Ok(Deleted { machine, id, state, revision, index, term: entry.entry.term.0 })
 }
 
-/// Refuses to delete an unfinished instance without `force`, and one with entries in its undo
-/// log without `skip_undo`.
+/// Refuses to delete an instance that is unfinished or has spawned work without `force`, and one
+/// with entries in its undo log without `skip_undo`.
 pub(crate) fn check_deletable(
     apply: &Apply<'_>,
     instance: &Instance<'_>,
@@ -46,6 +46,9 @@ pub(crate) fn check_deletable(
 ) -> Result<(), Reason> {
     if !force && !instance.is_final() {
         return Err(Reason::NotFinal { state: instance.state_name().to_owned() });
+    }
+    if !force && !instance.record.runs.spawned.is_empty() {
+        return Err(Reason::SpawnedWorkOpen);
     }
     if !skip_undo && has_undo_entries(apply.db, instance, apply.meter) {
         return Err(Reason::UndoLogNotEmpty);

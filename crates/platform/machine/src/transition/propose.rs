@@ -6,7 +6,7 @@ use quorate_definition::Definition;
 use super::timers::{check_ready_for, load_current};
 use super::write::{write_creation, write_transition};
 use crate::chart::{
-    Cause, Decision, EvalContext, Payload, StateChange, Trigger, fields, fire, is_above,
+    Cause, Decision, EvalContext, Mode, Payload, StateChange, Trigger, fields, fire,
     start_instance, started_by, timers,
 };
 use crate::error::{Applied, Reason, Rejected};
@@ -80,10 +80,13 @@ fn decide_creation(
     definition: &Definition,
     new: NewInstance<'_>,
 ) -> Result<StateChange, Reason> {
-    let find = |name: &str| {
-        definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })
+    let (configuration, mode) = match new.import {
+        None => (definition.configuration(definition.initial()), Mode::Full),
+        Some(import) => {
+            let unknown = || Reason::UnknownState { to: import.state.clone() };
+            (definition.parse_configuration(&import.state).ok_or_else(unknown)?, Mode::Forced)
+        }
     };
-    let state = new.import.map(|import| find(&import.state)).transpose()?;
     // Skip the quota check for a child, because it was done when the parent's run started the item.
     if new.parent.is_none() {
         apply.db.admit(if new.origin.is_some() { Demand::Receiver } else { Demand::NewData })?;
@@ -94,7 +97,7 @@ fn decide_creation(
     let (created_ms, entered_ms) = new.times_ms(apply.entry.timestamp_ms);
     let mut eval = EvalContext {
         id: new.id,
-        state: state.unwrap_or(definition.initial()),
+        configuration: &configuration,
         revision: 0,
         context: &[],
         streams: &streams,
@@ -107,14 +110,13 @@ fn decide_creation(
         occupancy: Some(apply.db),
         ticket: None,
     };
-    let values = fields::initial_context(definition, new.context, &eval)?;
+    let values = fields::initial_context(definition, new.context, new.import.is_some(), &eval)?;
     eval.context = &values;
-    let mut change = start_instance(definition, &eval, state)?;
+    let mut change = start_instance(definition, &eval, mode)?;
     if let Some(import) = new.import {
-        let eval = EvalContext { state: change.to, ..eval };
         change.started = timers::import(definition, &eval, entered_ms, import.allow_overdue)?;
         if !import.skip_undo
-            && let Some(invocation) = unlogged_step(definition, change.to, apply.meter)
+            && let Some(invocation) = unlogged_step(definition, &change.to, apply.meter)
         {
             return Err(Reason::Unlogged { invocation });
         }
@@ -220,6 +222,7 @@ fn apply_proposal(
         Decision::Reject { reason } => reason,
     };
     if apply.db.is_within_quota() && !source.tries_again_after(&reason) {
+        let details = Details { error_code: reason.error_code(), ..details };
         record_rejection(apply, instance, trigger, reason.code(), details);
     }
     Err(instance.reject(entry, reason))
@@ -237,12 +240,13 @@ pub(crate) fn take_transition(
 ) -> Result<Committed, Reason> {
     let definition = &instance.definition;
     if event.is_some() {
-        apply.db.admit(Demand::Step(instance, change.to))?;
+        instance.check_not_timed_out(Some(&change))?;
+        apply.db.admit(Demand::Step(instance, change.to.state()))?;
     }
     if let Trigger::Force { skip_undo: false, .. } = trigger {
-        let is_entered = |state| !is_above(definition, state, change.exited);
+        let is_entered = |state| !change.exits.keeps(definition, state);
         let unproven =
-            unproven_entries(instance, definition, change.to, Some, is_entered, apply.meter);
+            unproven_entries(instance, definition, &change.to, Some, is_entered, apply.meter);
         if let Some(invocation) = unproven {
             return Err(Reason::UndoUnproven { invocation });
         }

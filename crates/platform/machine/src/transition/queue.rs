@@ -33,7 +33,7 @@ pub(crate) fn serve_queue(apply: &mut Apply<'_>, machine: &Arc<str>, limit: Limi
         let must_yield = instance.as_ref().is_some_and(is_behind);
         if let Some(mut instance) = instance.filter(|_| !must_yield) {
             (apply.on_step)(Choice::Instance(name, InstanceChoice::Dequeue));
-            take_always(apply, &mut instance);
+            take_always(&mut apply.with_trace(instance.queued_trace()), &mut instance);
         }
         if must_yield || apply.meter.is_exhausted() {
             return apply.jobs_mut().push(machine, &Job::ServeQueue(limit));
@@ -64,12 +64,13 @@ pub(super) fn take_always(apply: &mut Apply<'_>, instance: &mut Instance<'_>) {
 }
 
 fn decide_always(apply: &Apply<'_>, instance: &Instance<'_>) -> Result<StateChange, Reason> {
-    instance.check_not_timed_out()?;
+    instance.check_not_timed_out(None)?;
     apply.meter.start_instance();
     let eval = apply.db.eval_context(instance, apply.entry, None, apply.meter);
-    let change = Macrostep::new(&instance.definition, &eval, Mode::Full).resume(None)?;
+    let change = Macrostep::new(&instance.definition, &eval, Mode::Full).finish()?;
     if change.has_effect() {
-        apply.db.admit(Demand::Step(instance, change.to))?;
+        instance.check_not_timed_out(Some(&change))?;
+        apply.db.admit(Demand::Step(instance, change.to.state()))?;
     }
     Ok(change)
 }

@@ -40,6 +40,7 @@ pub(crate) fn conclude_run(apply: &mut Apply<'_>, run: Run) -> Option<Reason> {
 
 fn take_outcome(apply: &mut Apply<'_>, run: Run) -> Option<Reason> {
     let address = run.parent().clone();
+    let apply = &mut apply.with_trace(run.trace);
     match finish_run(apply, run, &address) {
         Ok(Some((mut parent, decided))) => write_decided(apply, &mut parent, decided),
         Ok(None) => {}
@@ -123,7 +124,7 @@ fn ask_child_to_stop(
     key: ItemKey,
     cancellation: &Cancellation,
 ) -> Result<(), Reason> {
-    let Cancellation { parent, machine, id, event, roles } = cancellation;
+    let Cancellation { parent, machine, id, event, roles, trace } = cancellation;
     // Do nothing unless this item still awaits the child. A child that has ended or was deleted has
     // already sent its outcome, and its id may have been reused.
     let is_awaited = |link: &ParentLink| link.item == key && link.status == LinkStatus::Awaited;
@@ -139,7 +140,7 @@ fn ask_child_to_stop(
     };
     if !child.has_deferred_cancellation() {
         let details = Details { origin: Some(parent.clone().into()), ..Details::default() };
-        defer_event(apply, &mut child, event, None, Some(roles), &details)?;
+        defer_event(&mut apply.with_trace(*trace), &mut child, event, None, Some(roles), &details)?;
     }
     // Reload the child: catching up delivers the deferred cancel event.
     load_current(apply, machine, id);

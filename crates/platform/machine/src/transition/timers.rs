@@ -97,7 +97,7 @@ pub(crate) fn check_ready_for(
         return Ok(());
     }
     check_caught_up(instance, now_ms)?;
-    instance.check_not_timed_out()
+    instance.check_not_timed_out(None)
 }
 
 /// Fires an instance's overdue timers and deferred events, if it exists. Fails if some remain.
@@ -130,7 +130,8 @@ pub(crate) fn load_current<'a>(
         return Some(instance);
     }
     let outer = apply.db.suspensions.begin_work(&instance.definition.shared_name());
-    let instance = fire_expired(apply, instance);
+    // The request that finds a timer overdue has not caused it.
+    let instance = fire_expired(&mut apply.with_trace(None), instance);
     apply.db.suspensions.end_work(outer);
     instance
 }
@@ -187,7 +188,15 @@ fn fire_expired<'a>(apply: &mut Apply<'_>, mut instance: Instance<'a>) -> Option
         }
         let Some(due) = timer else { break };
         if instance.definition.timer(due.id).kind == TimerKind::Retain {
-            if instance.record.runs.stopping > 0 || has_undo_entries(apply.db, &instance, meter) {
+            let runs = &instance.record.runs;
+            if !runs.spawned.is_empty() {
+                // The end of the last spawned run starts the timer again.
+                instance.record.timers.stop(due.id);
+                instance.record.timers.extend([RunningTimer::off(due.id, due.started_ms)]);
+                save_without_revision(apply, &mut instance);
+                continue;
+            }
+            if runs.stopping > 0 || has_undo_entries(apply.db, &instance, meter) {
                 instance.record.timers.postpone(now_ms, now_ms.saturating_add(RETAIN_PAUSE_MS));
                 save_without_revision(apply, &mut instance);
                 continue;
@@ -235,8 +244,10 @@ fn fire_timer(
         timers::retry(&definition, &eval, due, &instance.record.timers)
     };
     // While a failed timeout is blocked, only another timeout may take a transition.
-    if !instance.is_timeout(Step::Timer(id)) && matches!(expiry.result, Ok(Some(_))) {
-        expiry.result = instance.check_not_timed_out().and(expiry.result);
+    if !instance.is_timeout(Step::Timer(id))
+        && let Ok(Some(change)) = &expiry.result
+    {
+        expiry.result = instance.check_not_timed_out(Some(change)).and(expiry.result);
     }
     let Expiry { result, next } = expiry;
     settle_timer(apply, instance, due, result.as_ref().err());
@@ -248,13 +259,13 @@ fn fire_timer(
         instance.record.timers.extend(next);
         return save_without_revision(apply, instance);
     };
-    if change.started.find(id).is_none() && definition.timers(change.to).any(|it| it == id) {
+    if change.started.find(id).is_none() && definition.timers(&change.to).any(|it| it == id) {
         change.started.extend(next);
     }
-    if let Some(pause_ms) = apply.db.pause_after_step_ms(instance, change.to) {
+    if let Some(pause_ms) = apply.db.pause_after_step_ms(instance, change.to.state()) {
         let earliest_ms = entry.timestamp_ms.saturating_add(pause_ms);
         change.started.postpone(earliest_ms, earliest_ms);
-    } else if is_loop && !definition.is_final(change.to) {
+    } else if is_loop && !change.is_final(&definition) {
         change.started.postpone(after_pause_ms, after_pause_ms);
     }
     write_transition(apply, instance, Cause::Timer(id), change, Details::default());

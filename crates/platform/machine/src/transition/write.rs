@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use quorate_api::relations::EventCauseKind;
 
-use crate::chart::{Appended, Cause, Outgoing, StateChange};
+use crate::chart::{Cause, Effects, Outgoing, StateChange};
 use crate::error::Failure;
-use crate::events::{Details, EventKind};
+use crate::events::{Details, EventKind, Recorded, SentMessage, SpawnedWork};
 use crate::instance::{
     Apply, Instance, MigratingInstance, NewInstance, change_state, change_version, count_revision,
     new_instance, remove_instance, save_revision, unblock_steps, write_appends,
 };
 use crate::invocation::{
     Decided, RevisionKind, Successors, close_all_runs, detach_child, runs_with_named_children,
-    update_parent, update_runs,
+    spawn_runs, update_parent, update_runs,
 };
 use crate::job::{Job, Message, Sender, Step};
 
@@ -25,18 +25,17 @@ pub(super) fn write_creation<'a>(
     new: NewInstance<'a>,
     mut change: StateChange,
 ) -> Instance<'a> {
-    let messages = std::mem::take(&mut change.messages);
-    let appends = std::mem::take(&mut change.appends);
+    let effects = std::mem::take(&mut change.effects);
     let mut instance = new_instance(apply, new, change);
 
-    let definition = Arc::clone(&instance.definition);
-    let kind = EventKind::Created { to: definition.state_name(instance.record.state) };
+    let to = instance.configuration.shared_name();
+    let kind = EventKind::Created { to: &to };
     let details = Details {
         created_ms: new.import.map(|_| instance.record.created_ms),
         origin: new.origin.cloned().map(Box::new),
         ..Details::of(apply.entry, None)
     };
-    write_revision(apply, &mut instance, RevisionKind::Creation, messages, appends, kind, details);
+    write_revision(apply, &mut instance, RevisionKind::Creation, effects, kind, details);
     instance
 }
 
@@ -48,18 +47,20 @@ pub(crate) fn write_transition(
     details: Details<'_>,
 ) {
     let definition = Arc::clone(&instance.definition);
-    let from = definition.state_name(instance.record.state);
-    let to = definition.state_name(change.to);
+    let from = &*instance.configuration.shared_name();
     change_state(apply, instance, cause, &mut change);
+    let to = change.to.name();
 
-    let messages = std::mem::take(&mut change.messages);
-    let appends = std::mem::take(&mut change.appends);
+    let effects = std::mem::take(&mut change.effects);
     let label = cause.label(&definition);
     let kind = match cause {
         Cause::Event(event) => {
             EventKind::Committed { event: change.event_name(&definition, event), from, to }
         }
         Cause::Timer(id) => EventKind::TimedOut { timer: &definition.timer(id).name, from, to },
+        Cause::Recorded => {
+            EventKind::Recorded { event: change.event_name.as_deref().unwrap_or(&label), state: to }
+        }
         Cause::Force => EventKind::Forced { from, to },
         Cause::Done(_)
         | Cause::Error(_)
@@ -71,9 +72,8 @@ pub(crate) fn write_transition(
     write_revision(
         apply,
         instance,
-        RevisionKind::Transition { cause, exited: change.exited, commits: change.commits },
-        messages,
-        appends,
+        RevisionKind::Transition { cause, exits: &change.exits, commits: change.commits },
+        effects,
         kind,
         details,
     );
@@ -93,15 +93,13 @@ pub(crate) fn write_migration(
     mut to: MigratingInstance,
     successors: &Successors<'_>,
 ) {
-    let revision_kind =
-        RevisionKind::Migration { exited: to.exited, commits: to.commits, successors };
-    let messages = std::mem::take(&mut to.messages);
-    let appends = std::mem::take(&mut to.appends);
+    let exits = &to.exits.clone();
+    let revision_kind = RevisionKind::Migration { exits, commits: to.commits, successors };
+    let effects = std::mem::take(&mut to.effects);
     change_version(apply, instance, to);
 
-    let new = Arc::clone(&instance.definition);
-    let kind = EventKind::Migrated { to: new.state_name(instance.record.state) };
-    write_revision(apply, instance, revision_kind, messages, appends, kind, Details::default());
+    let kind = EventKind::Migrated { to: &instance.configuration.shared_name() };
+    write_revision(apply, instance, revision_kind, effects, kind, Details::default());
 }
 
 /// Deletes an instance, and cancels its work.
@@ -118,6 +116,8 @@ pub(crate) fn write_deletion(
     unblock_steps(apply, &mut instance, |_| true);
     detach_child(apply, &mut instance, Failure::Deleted);
     details.tasks = close_all_runs(apply, &mut instance);
+    // A deletion records no inputs, which would otherwise outlive the instance's own events.
+    details.tasks.iter_mut().for_each(|task| task.input = None);
     remove_instance(apply, &mut instance, details);
 }
 
@@ -125,8 +125,7 @@ fn write_revision(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
     revision: RevisionKind<'_>,
-    messages: Vec<Outgoing>,
-    appends: Vec<Appended>,
+    Effects { appends, messages, spawns }: Effects,
     kind: EventKind<'_>,
     mut details: Details<'_>,
 ) {
@@ -140,7 +139,9 @@ fn write_revision(
     // Queue the jobs of runs, then messages, then the report to the parent. Jobs run in order, so
     // children exist before they receive messages, and a child's messages precede its outcome.
     details.tasks.append(&mut update_runs(apply, instance, revision));
-    messages.into_iter().for_each(|event| send_message(apply, instance, event));
+    details.spawned = spawn_runs(apply, instance, &spawns, revision.actor(apply.entry));
+    let send = |event| send_message(apply, instance, event, &details.spawned);
+    details.sent = messages.into_iter().map(send).collect();
     // Append to streams after `update_runs`, so new records follow the ends of cancelled attempts.
     write_appends(apply, instance, appends);
     update_parent(apply, instance, revision);
@@ -168,16 +169,36 @@ fn unblock_stopped_timers(
     });
 }
 
-fn send_message(apply: &mut Apply<'_>, sender: &Instance<'_>, event: Outgoing) {
-    apply.meter.charge(sender.definition.invocations().len());
+/// Queues a message, and describes it for the history. `spawned` is the work of the same revision.
+fn send_message(
+    apply: &mut Apply<'_>,
+    sender: &Instance<'_>,
+    event: Outgoing,
+    spawned: &[SpawnedWork],
+) -> SentMessage {
+    let sent = SentMessage {
+        machine: Arc::clone(&event.machine),
+        id: event.id.clone(),
+        event: Arc::clone(&event.event),
+        data: event.data.as_ref().and_then(|it| Recorded::new(it.len(), || Some(it.clone()))),
+    };
+    apply.meter.charge(sender.definition.invocations().len() + spawned.len());
+    let mut creating_runs = runs_with_named_children(sender, &event.machine);
+    let creates = |it: &&SpawnedWork| {
+        it.machine.as_ref() == Some(&event.machine)
+            && it.id.as_ref().is_none_or(|id| *id == event.id)
+    };
+    creating_runs.extend(spawned.iter().filter(creates).map(|it| it.invocation));
     let message = Message {
         sender: Sender::Instance {
             origin: sender.next_origin(EventCauseKind::Message),
-            creating_runs: runs_with_named_children(sender, &event.machine),
+            creating_runs,
         },
         event,
         roles: Some(sender.definition.send_roles().to_vec()),
         time_ms: apply.entry.timestamp_ms,
+        trace: apply.trace,
     };
     apply.jobs_mut().push(&sender.definition.shared_name(), &Job::Deliver(message.into()));
+    sent
 }

@@ -503,7 +503,7 @@ fn replies() -> Vec<Reply> {
         Reason::CatchingUp,
         Reason::StateLimit { state: text("Init"), max: 1, group: Some(text("7")) },
         Reason::MissingRole { event: text("start"), roles: vec![text("a"), text("b")] },
-        Reason::GuardFalse { event: text("start"), guard: text("false") },
+        Reason::GuardFalse { event: text("start"), guard: text("false"), error: None },
         Reason::InvalidCondition { condition: text("1") },
         Reason::NotFinal { state: text("Init") },
         Reason::InUse { instances: 2 },

@@ -96,8 +96,10 @@ fn the_incident_machine_has_two_unreachable_dead_ends() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../testing/e2e/data/incident.toml");
     let checked = parse(&std::fs::read_to_string(path).unwrap(), Format::Toml);
     let definition = checked.definition.unwrap();
-    let transitions: usize =
-        definition.states().map(|state| definition.allowed(state).count()).sum();
+    let transitions: usize = definition
+        .states()
+        .map(|state| definition.allowed(&definition.configuration(state)).count())
+        .sum();
     assert_eq!((definition.state_count(), transitions), (14, 51));
     let warnings: Vec<&str> =
         checked.warnings.iter().map(|warning| warning.message.as_str()).collect();

@@ -168,7 +168,8 @@ async fn get_instance(
 #[derive(Deserialize)]
 #[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 struct DeleteParams {
-    /// Delete the instance even if its state is not final. Requires the operator role and a
+    /// Delete the instance even if its state is not final, or if it has spawned work.
+    /// Requires the operator role and a
     /// `reason`.
     #[serde(default, deserialize_with = "flag")]
     force: bool,

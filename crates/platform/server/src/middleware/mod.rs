@@ -64,7 +64,7 @@ impl App {
             browser::check(hosts, route, &request)?;
             let (mut head, body) = request.into_parts();
             let (mut context, _permit) = context::build(service, route, connection, &head).await?;
-            context.trace = observation.trace_context();
+            context.trace = observation.trace_context(&head.headers);
             let (body, _memory) = body::read(service, route, &mut context, body).await?;
             let needs_leader = !route.is_public && context.consistency == Consistency::Linearizable;
             head.extensions.insert(context);

@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use axum::extract::Request;
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
+use quorate_api::header::TRACEPARENT;
 use tracing::Span;
 
 use super::route::Route;
@@ -28,8 +29,9 @@ impl Observation {
         }
     }
 
-    pub(super) fn trace_context(&self) -> Option<ProposalContext> {
-        ProposalContext::of(&self.span)
+    pub(super) fn trace_context(&self, headers: &HeaderMap) -> Option<ProposalContext> {
+        let traceparent = headers.get(const { HeaderName::from_static(TRACEPARENT) });
+        ProposalContext::of(&self.span, traceparent.and_then(|value| value.to_str().ok()))
     }
 
     /// Records the status of the response.

@@ -27,7 +27,9 @@ pub(crate) use self::metrics::{OPENMETRICS, Telemetry};
 pub use self::trace::{
     ProposalContext, SPANS_DROPPED, SpanLayer, TraceExport, TraceExporter, otel_variable,
 };
-pub(crate) use self::trace::{call_span, export_proposal_traces, record_status, request_span};
+pub(crate) use self::trace::{
+    call_span, export_proposal_traces, exports_traces, record_status, request_span,
+};
 use crate::config::{ConfigError, ServerConfig, missing};
 
 /// Sets up the export of traces to the collector at `url`.

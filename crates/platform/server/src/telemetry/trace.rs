@@ -1,10 +1,12 @@
 //! The span of an HTTP request, linked to the caller's by W3C Trace Context. An integration exports
-//! the spans. Without one, a span only adds the caller's trace id to log lines.
+//! the spans. Without one, a span only adds the caller's trace id to log lines, and proposals carry
+//! the caller's context to the tasks that they start.
 
 use std::sync::{LazyLock, OnceLock};
 
 use axum::http::{HeaderMap, HeaderName, Method};
 use prometheus_client::metrics::counter::Counter;
+use quorate::TraceParent;
 use quorate::trace::ProposalTrace;
 use quorate_api::header::{BAGGAGE, TRACEPARENT, TraceContext};
 use tokio::sync::broadcast::Receiver;
@@ -50,17 +52,27 @@ pub trait TraceExporter: Send + Sync {
 /// The trace context that a proposal carries to the leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProposalContext {
-    /// The W3C `traceparent` of the request's span.
+    /// The W3C `traceparent` of the request's span or, if that is not exported, of the caller's.
     pub traceparent: String,
     /// The W3C `baggage` of the request.
     pub baggage: Option<String>,
 }
 
 impl ProposalContext {
-    /// Returns `None` unless `span` is exported.
-    pub(crate) fn of(span: &Span) -> Option<ProposalContext> {
-        EXPORTER.get().filter(|_| !span.is_disabled())?.proposal_context(span)
+    /// Returns the context of `span` if it is exported, and else the caller's `traceparent` if that is
+    /// valid and sampled.
+    pub(crate) fn of(span: &Span, traceparent: Option<&str>) -> Option<ProposalContext> {
+        let exporter = EXPORTER.get().filter(|_| !span.is_disabled());
+        exporter.and_then(|exporter| exporter.proposal_context(span)).or_else(|| {
+            let traceparent = TraceParent::parse_sampled(traceparent?)?.to_string();
+            Some(ProposalContext { traceparent, baggage: None })
+        })
     }
+}
+
+/// Whether this process exports traces.
+pub(crate) fn exports_traces() -> bool {
+    EXPORTER.get().is_some()
 }
 
 /// Reads an `OTEL_*` variable. The OpenTelemetry specification treats an empty one as unset.

@@ -10,6 +10,7 @@ use crate::model::Model;
 use crate::model::blocked::Work;
 use crate::model::coverage::{
     COMPENSATION_WAITED, LIST_DONE, ON_ERROR_BEFORE_END, ON_ERROR_BLOCKED, ON_ERROR_TAKEN,
+    SPAWN_HANDLED, SPAWN_RECORDED,
 };
 use crate::model::macrostep::{Macrostep, first_enabled};
 use crate::model::observe::Cause;
@@ -59,6 +60,7 @@ impl Model {
                 self.run_mut(number).has_ended = run.is_complete();
                 self.blocked.remove(&Work::Run(number));
                 self.commit(step);
+                self.resume_retention(run.parent);
                 None
             }
             Err(code) => {
@@ -71,6 +73,7 @@ impl Model {
 
     pub(super) fn end_run(&mut self, number: u64) {
         self.run_mut(number).has_ended = true;
+        self.resume_retention(self.runs[&number].parent);
         self.blocked.remove(&Work::Run(number));
     }
 
@@ -84,23 +87,37 @@ impl Model {
             None => (&invoke.on_done[..], outputs.sum()),
         };
         let parent = &self.instances[&run.parent.key];
+        if run.is_spawned() {
+            let handlers = run
+                .handlers()
+                .map(|it| if run.error.is_some() { &it.on_error } else { &it.on_done });
+            let is_unmatched = run.error.is_none()
+                && self.check_not_timed_out(parent).is_ok()
+                && matches!(first_enabled(transitions, parent, Some(payload)), Ok(None));
+            if handlers.is_none_or(Vec::is_empty) || parent.has_ended() || is_unmatched {
+                let step = Macrostep::new(parent, self.now_ms);
+                self.count(SPAWN_RECORDED, true);
+                return Ok(step);
+            }
+        }
         let state = run.current.state.as_str();
-        let is_last = state == parent.leaf
+        let is_last = parent.leaves().contains(&state)
             && parent.invocations.open.iter().filter(|other| **other != number).all(|other| {
                 self.runs[other].is_finished || self.runs[other].current.state != state
             });
-        let step = self.decide(parent, &[(state, transitions)], payload, is_last)?;
+        let step = self.decide(parent, (state, transitions), payload, is_last)?;
         self.count(LIST_DONE, is_last && run.current.chart.states[state].invoke.len() > 1);
-        step.ok_or(RejectionCode::GuardFailed)
+        self.count(SPAWN_HANDLED, run.is_spawned());
+        Ok(step)
     }
 
     /// Checks that a guard of `onError` holds for a failure. Otherwise returns the code of the
     /// incident.
     pub(super) fn match_on_error<'a>(&self, number: u64, code: &'a str) -> Result<(), &'a str> {
         let run = &self.runs[&number];
-        let context = &self.instances[&run.parent.key].context;
-        let on_error = &run.current.invoke().on_error;
-        let matched = first_enabled(on_error, context, Some(error_payload(code)));
+        let parent = &self.instances[&run.parent.key];
+        let on_error = &run.handlers().filter(|_| !parent.has_ended()).ok_or(code)?.on_error;
+        let matched = first_enabled(on_error, parent, Some(error_payload(code)));
         matched.map_err(|_| error_code::TRANSITION_FAILED)?.map(drop).ok_or(code)
     }
 }

@@ -7,59 +7,56 @@ use quorate_api::migration::MigrationCounts;
 
 use super::open::{is_kept, keeps_name};
 use super::{Declaration, Run};
-use crate::definitions::chart::{Chart, Invoke, ROOT, is_within, lineage};
+use crate::definitions::chart::{Chart, Invoke, ROOT, is_within, kept_state, parent};
 use crate::definitions::data::Effect;
 use crate::model::blocked::Work;
 use crate::model::coverage::{RUN_MIGRATED, RUN_RENAMED};
-use crate::model::macrostep::{Macrostep, kept_state};
+use crate::model::macrostep::Macrostep;
 use crate::model::migration::Hazard;
 use crate::model::{Instance, Model, proof};
 
-/// The states that an instance may have entered so far, to judge by its chart without the guards.
-fn past_states(Instance { chart, leaf, .. }: &Instance) -> BTreeSet<&str> {
-    let mut past: BTreeSet<&str> = lineage(leaf).chain([ROOT]).collect();
-    loop {
-        let len = past.len();
-        for (source, transition) in chart.transitions() {
-            let Some(target) = &transition.target else { continue };
-            let kept = kept_state(source, target, transition.reenter);
-            let mut entered = lineage(chart.initial_leaf(target)).take_while(|path| *path != kept);
-            if entered.any(|path| past.contains(path)) {
-                past.extend(
-                    chart.paths().filter(|path| is_within(path, source) || is_within(source, path)),
-                );
-            }
-        }
-        if past.len() == len {
-            return past;
-        }
-    }
+/// The source of each transition, and the states that it enters. One that leaves a region can be taken
+/// anywhere in the parallel state.
+fn edges(chart: &Chart) -> Vec<(&str, BTreeSet<&str>)> {
+    let all = chart.transitions().filter_map(|(source, transition)| {
+        let target = transition.target.as_ref()?;
+        let entered = chart.entered(kept_state(source, target, transition.reenter), target);
+        let left = chart.region_of(source).filter(|_| chart.leaves_region(source, transition));
+        Some((left.map_or(source, parent), entered))
+    });
+    all.collect()
 }
 
-/// The states that an instance may enter later, likewise.
-fn future_states(Instance { chart, leaf, .. }: &Instance) -> BTreeSet<&str> {
-    let mut future: BTreeSet<&str> = lineage(leaf).chain([ROOT]).collect();
+/// The states that an instance may have left so far, and those that it is in or may enter later, to judge
+/// by its chart without the guards.
+fn past_and_future(instance: &Instance) -> [BTreeSet<&str>; 2] {
+    let edges = edges(&instance.chart);
+    let active: BTreeSet<&str> = instance.active().into_iter().chain([ROOT]).collect();
+    let (mut past, mut future) = (active.clone(), active.clone());
     loop {
-        let len = future.len();
-        for (source, transition) in chart.transitions() {
-            let Some(target) = transition.target.as_ref().filter(|_| future.contains(source))
-            else {
-                continue;
-            };
-            let kept = kept_state(source, target, transition.reenter);
-            future.extend(lineage(chart.initial_leaf(target)).take_while(|path| *path != kept));
+        let len = past.len() + future.len();
+        for (source, entered) in &edges {
+            if !past.is_disjoint(entered) {
+                past.extend(
+                    instance
+                        .chart
+                        .paths()
+                        .filter(|it| is_within(it, source) || is_within(source, it)),
+                );
+            }
+            if future.contains(source) {
+                future.extend(entered);
+            }
         }
-        if future.len() == len {
-            return future;
+        if past.len() + future.len() == len {
+            return [&past - &active, future];
         }
     }
 }
 
 /// Whether an invocation with this name may be behind an instance, and whether one may be ahead of it.
-fn position(instance: &Instance, name: &str) -> [bool; 2] {
-    let mut past = past_states(instance);
-    past.retain(|path| !is_within(&instance.leaf, path));
-    [past, future_states(instance)].map(|paths| {
+fn position(instance: &Instance, states: &[BTreeSet<&str>; 2], name: &str) -> [bool; 2] {
+    states.each_ref().map(|paths| {
         paths.iter().flat_map(|path| &instance.chart.states[*path].invoke).any(|it| it.name == name)
     })
 }
@@ -106,7 +103,18 @@ impl Model {
                 *open.iter().find(|it| self.runs[it].current == declaration).expect("it is open");
             let run = &self.runs[&number];
             let name = self.new_name(&old.chart, run.name);
-            let position = unmatched.iter().position(|it| Some(it.invoke().name) == name);
+            // Several regions can use the same name, so a run stays in its own.
+            let stays = |later: &Declaration| {
+                let regions =
+                    old.chart.region_of(&declaration.state).zip(new.chart.region_of(&later.state));
+                regions.is_none_or(|(region, _)| {
+                    self.earlier_leaves(old, new, &later.state)
+                        .iter()
+                        .any(|it| is_within(it, region))
+                })
+            };
+            let position =
+                unmatched.iter().position(|it| Some(it.invoke().name) == name && stays(it));
             let successor =
                 position.map(|it| unmatched.remove(it)).filter(|it| can_continue(run, it));
             hazards.extend(successor.is_none().then_some(Hazard::Mismatch));
@@ -119,9 +127,11 @@ impl Model {
             }
         }
         hazards.extend((!unmatched.is_empty()).then_some(Hazard::Mismatch));
+        let [old_states, new_states] = [old, new].map(past_and_future);
         let is_reordered = old.chart.invocations().any(|it| {
-            let before = position(old, it.name);
-            let after = self.new_name(&old.chart, it.name).map(|name| position(new, name));
+            let before = position(old, &old_states, it.name);
+            let after =
+                self.new_name(&old.chart, it.name).map(|name| position(new, &new_states, name));
             before[0] != before[1] && after == Some(before.map(|it| !it))
         });
         hazards.extend((is_reordered && !new.has_ended()).then_some(Hazard::Reordered));
@@ -129,13 +139,15 @@ impl Model {
             stack.name = stack.name.and_then(|name| self.new_name(&old.chart, name));
         }
         hazards.extend((!new.is_log_proven(&BTreeSet::new())).then_some(Hazard::UndoUnproven));
-        let logged: Vec<_> = proof::logged_names(&old.chart, &old.leaf)
+        let logged: Vec<_> = proof::logged_names(&old.chart, &old.leaves())
             .into_iter()
             .filter_map(|name| self.new_name(&old.chart, name))
             .collect();
-        let is_unlogged =
-            proof::passed_names(&new.chart, &new.leaf).iter().any(|name| !logged.contains(name));
+        let is_unlogged = proof::passed_names(&new.chart, &new.leaves())
+            .iter()
+            .any(|name| !logged.contains(name));
         hazards.extend(is_unlogged.then_some(Hazard::Unlogged));
+        hazards.extend(self.loses_handlers(new).then_some(Hazard::SpawnHandlers));
         hazards
     }
 
@@ -209,6 +221,7 @@ impl Model {
         kept: Vec<(u64, Declaration)>,
     ) {
         new.invocations.successors.clear();
+        self.migrate_spawned(new);
         let latest = &mut new.invocations.latest;
         *latest = latest
             .iter()

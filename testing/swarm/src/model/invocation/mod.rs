@@ -8,6 +8,7 @@ mod item;
 mod migration;
 mod open;
 mod remedy;
+mod spawn;
 mod start;
 mod undo;
 
@@ -47,6 +48,7 @@ struct Declaration {
     chart: Arc<Chart>,
     state: String,
     position: usize,
+    is_spawned: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -57,6 +59,8 @@ pub(super) struct Run {
     name: &'static str,
     /// The declaration in the parent's version, until the run is closed.
     current: Declaration,
+    /// Whether it is spawned, and its parent has migrated to a version without that spawn.
+    is_orphaned: bool,
     /// The declaration and the context with which it was opened. Its items come from these.
     origin: Declaration,
     context: Context,
@@ -134,7 +138,8 @@ impl Ending {
 
 impl Declaration {
     fn invoke(&self) -> &Invoke {
-        &self.chart.states[&self.state].invoke[self.position]
+        let state = &self.chart.states[&self.state];
+        &(if self.is_spawned { &state.spawns } else { &state.invoke })[self.position]
     }
 }
 
@@ -216,7 +221,7 @@ impl Model {
     /// Whether an instance has cancelled work that has not ended. A run whose `onError` is blocked
     /// does not count yet.
     pub(super) fn is_stopping(&self, parent: Address) -> bool {
-        let mut own = self.runs.values().filter(|run| run.parent == parent);
+        let mut own = self.runs.values().filter(|run| run.parent == parent && !run.is_spawned());
         own.any(|run| run.is_cancelled && !run.has_ended && !run.owes_transition())
     }
 

@@ -12,14 +12,14 @@ use crate::model::{Instance, Model};
 impl Instance {
     /// The invocations of its active states, outermost first.
     pub(super) fn declarations(&self) -> Vec<Declaration> {
-        let paths: Vec<&str> = self.chart.active(&self.leaf).collect();
         let mut all = Vec::new();
-        for path in paths.into_iter().rev() {
+        for path in self.active().into_iter().rev() {
             for position in 0..self.chart.states[path].invoke.len() {
                 all.push(Declaration {
                     chart: Arc::clone(&self.chart),
                     state: path.to_owned(),
                     position,
+                    is_spawned: false,
                 });
             }
         }
@@ -59,15 +59,16 @@ impl Model {
         (kept, unmatched)
     }
 
-    /// Whether an instance, which may be migrating, is in a leaf whose invocations have all
-    /// finished.
-    pub(in crate::model) fn is_leaf_done(&self, instance: &Instance) -> bool {
+    /// Whether an instance, which may be migrating, has finished all invocations of `leaf`.
+    pub(in crate::model) fn is_leaf_done(&self, instance: &Instance, leaf: &str) -> bool {
         let (kept, _) = self.match_runs(instance, &BTreeSet::new());
         let ended = kept
             .iter()
-            .filter(|(number, it)| it.state == instance.leaf && self.runs[number].is_finished)
+            .filter(|(number, it)| it.state == leaf && self.runs[number].is_finished)
             .count();
-        ended > 0 && ended == instance.chart.states[&instance.leaf].invoke.len()
+        instance.chart.is_leaf(leaf)
+            && ended > 0
+            && ended == instance.chart.states[leaf].invoke.len()
     }
 
     /// Closes and opens runs after a macrostep that has `entered` these states.
@@ -106,9 +107,10 @@ impl Model {
         for number in instance.invocations.open.iter().chain(&undo_run) {
             self.close_run(*number);
         }
+        self.cancel_spawned(instance.address());
     }
 
-    fn close_run(&mut self, number: u64) {
+    pub(in crate::model) fn close_run(&mut self, number: u64) {
         self.run_mut(number).is_closed = true;
         if self.runs[&number].has_ended {
             return;
@@ -149,6 +151,7 @@ impl Run {
             depth: parent.parent.map_or(0, |link| link.depth),
             name: declaration.invoke().name,
             current: declaration.clone(),
+            is_orphaned: false,
             origin: declaration,
             context: parent.context,
             undo: None,

@@ -18,6 +18,10 @@ impl Model {
         match (remedy, item.task) {
             _ if !is_wanted => self.cancel_item(id),
             (RepairAction::Discard, _) if run.undo.is_some() => {}
+            (RepairAction::Discard, _) if run.is_spawned() => {
+                self.cancel_item(id);
+                self.close_run(id.run);
+            }
             // Without this item, the parent would wait for ever.
             (RepairAction::Discard, _) if run.current.invoke().fail_fast && !run.is_cancelled => {}
             (RepairAction::Discard, _) => self.cancel_item(id),
@@ -68,6 +72,7 @@ impl Model {
             {
                 self.run_mut(number).total = Some(0)
             }
+            RepairAction::Discard if self.runs[&number].is_spawned() => self.close_run(number),
             RepairAction::Discard | RepairAction::RetryWith { .. } => return,
         }
         self.advance_run(number, true);

@@ -81,6 +81,7 @@ impl Model {
             | RunChoice::Advance
             | RunChoice::CancelItem(_)
             | RunChoice::CancelChild(_)
+            | RunChoice::CancelSpawned
             | RunChoice::RetryItem(_)
             | RunChoice::TakeReport(_)
             | RunChoice::Erase(_) => self.require(false, ONLY_ACCEPTED_WORK, choice),

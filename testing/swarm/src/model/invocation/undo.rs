@@ -41,7 +41,7 @@ impl Instance {
     pub(in crate::model) fn is_log_proven(&self, entered: &BTreeSet<String>) -> bool {
         let entered: Vec<&str> = entered.iter().map(String::as_str).collect();
         (self.invocations.undo_log.iter())
-            .all(|it| proof::holds_from(&self.chart, it.name, it.status, &self.leaf, &entered))
+            .all(|it| proof::holds_from(&self.chart, it.name, it.status, &self.leaves(), &entered))
     }
 }
 
@@ -165,8 +165,7 @@ impl Model {
 
     fn finish_compensation(&mut self, instance: &Instance) -> Result<(), RejectionCode> {
         let state = &instance.chart.states[&instance.leaf];
-        let step = self.decide(instance, &[(&instance.leaf, &state.on_done)], 0, false)?;
-        let mut step = step.ok_or(RejectionCode::GuardFailed)?;
+        let mut step = self.decide(instance, (&instance.leaf, &state.on_done), 0, false)?;
         let log = &mut step.instance.invocations.undo_log;
         log.retain(|it| !state.compensates(it.name));
         let has_undone = log.len() < instance.invocations.undo_log.len();

@@ -190,7 +190,7 @@ impl Model {
         self.count(TASK_IN_TRANSACTION, true);
         self.tasks.receipts.insert(lease);
         let instance = &self.instances[&task.instance.key];
-        Ok(text::moved(&instance.leaf, instance.revision))
+        Ok(text::moved(&instance.state(), instance.revision))
     }
 
     /// Passes the last attempt of a task to its run. Returns false if the task becomes an incident.

@@ -375,8 +375,7 @@ impl Model {
             |task: &Task| task.is_cancelled && was_active.contains(&task.id.number);
         let owed = self.tasks.open.values().filter(|task| !is_newly_cancelled(task));
         let overdue_ms = owed.filter_map(Task::due_ms).find(|due_ms| *due_ms <= self.now_ms);
-        let is_excused = self.has_small_steps()
-            || self.limits.background_budget < Limits::default().background_budget;
+        let is_excused = self.has_small_steps() || !self.has_budget_left();
         self.require(overdue_ms.is_none() || is_excused, NOTHING_STARVES, overdue_ms);
     }
 }

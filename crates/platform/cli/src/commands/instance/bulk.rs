@@ -43,7 +43,7 @@ pub(crate) enum BulkCommand {
     Delete {
         #[command(flatten)]
         args: BulkArgs,
-        /// Also delete instances that are not in a final state (operators only)
+        /// Also delete instances that are not in a final state, or have spawned work (operators only)
         #[arg(long, requires = "reason")]
         force: bool,
         /// Why --force is needed; written to the node's log
@@ -172,8 +172,8 @@ async fn list(context: &mut Context, machine: Option<&str>) -> Result<Exit, CliE
 async fn note_forced_tasks(context: &Context, machine: &str, state: &str) -> Result<(), CliError> {
     let mut tasks = BTreeSet::new();
     for definition in all_definitions(&context.client, machine).await?.values() {
-        if let Some(state) = definition.state(state) {
-            let active = definition.active_invocations(definition.initial_leaf(state));
+        if let Some(state) = definition.parse_configuration(state) {
+            let active = definition.active_invocations(&state);
             // The invocations of the top level are running already.
             let entered =
                 active.iter().map(|id| definition.invocation(*id)).filter(|it| it.state.is_some());

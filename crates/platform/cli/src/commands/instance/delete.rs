@@ -18,8 +18,8 @@ pub(crate) struct DeleteArgs {
     /// The instance or machine to delete
     #[arg(value_name = "MACHINE[/ID]")]
     target: String,
-    /// Delete an instance even if it is not in a final state (operators only; needs --reason), or a
-    /// machine even if others name it
+    /// Delete an instance even if it is not in a final state or has spawned work (operators only;
+    /// needs --reason), or a machine even if others name it
     #[arg(long)]
     force: bool,
     /// Why --force is needed; written to the node's log
@@ -95,7 +95,7 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
                 print_rejection(context, rejection)?;
             }
             let hint = (!force && rejection.state.is_some())
-                .then(|| "use --force --reason TEXT to delete it in any state".to_owned());
+                .then(|| "use --force --reason TEXT to delete it and cancel its work".to_owned());
             report_rejection(rejection, skip_undo_hint(rejection).or(hint));
         }
     }

@@ -12,6 +12,9 @@ use crate::error::CliError;
 use crate::output::{number, pluralize, timestamp};
 use crate::target::Target;
 
+/// The number of spawned tasks and children above which only their count is shown.
+const MAX_SHOWN_SPAWNS: u64 = 10;
+
 #[derive(clap::Args, Debug)]
 pub(crate) struct GetArgs {
     /// The instance
@@ -22,7 +25,7 @@ pub(crate) struct GetArgs {
 pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, CliError> {
     let GetArgs { target } = args;
     let Target { machine, id } = Target::parse(&target)?;
-    let instance = context
+    let mut instance = context
         .client
         .get(&machine, &id)
         .await
@@ -42,6 +45,9 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
         ("state since", timestamp(instance.since_ms)),
         ("changed", timestamp(instance.changed_ms)),
     ];
+    for region in &instance.regions {
+        rows.push(("region", format!("{} since {}", region.state, timestamp(region.since_ms))));
+    }
     for Timer { name, state, deadline_ms } in instance.timers {
         let (field, mut value) = match name.as_str() {
             "retain" => ("kept until", timestamp(deadline_ms)),
@@ -59,12 +65,23 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
     }
     rows.extend(instance.incidents.iter().map(|it| ("incident", describe_incident(it))));
     rows.extend(instance.waiting.iter().map(|it| ("waiting", describe_waiting(it))));
+    if let Some(count) = instance.spawned_count {
+        rows.push(("spawned", format!("{} open", number(count))));
+        if count > MAX_SHOWN_SPAWNS {
+            instance.invocations.retain(|it| !it.spawned);
+            instance.tasks.retain(|task| {
+                let mut invocations = instance.invocations.iter();
+                invocations.any(|it| it.state == task.state && it.task.as_ref() == Some(&task.task))
+            });
+        }
+    }
     for invocation in &instance.invocations {
         // A single open task has a table of its own below.
         let is_open = invocation.running + invocation.incidents > 0;
         let has_table = invocation.task.is_some() && invocation.total == 1 && is_open;
         if !has_table || invocation.status == InvocationStatus::Undoing {
-            rows.push(("invoked", describe_invocation(invocation)));
+            let field = if invocation.spawned { "spawned" } else { "invoked" };
+            rows.push((field, describe_invocation(invocation)));
         }
     }
     rows.extend(instance.undo_log.iter().map(|run| ("undo log", describe_logged_run(run))));

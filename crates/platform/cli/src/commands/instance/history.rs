@@ -2,10 +2,12 @@
 
 use std::cell::Cell;
 
-use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::history::{HistoryKind, HistoryRecord, SentMessage, SpawnedWork};
 use quorate_api::relations::{EventCause, EventCauseKind};
 use quorate_api::status_codes::Exit;
 use quorate_api::text::escape;
+use quorate_machine::is_within_path;
+use serde_json::json;
 
 use crate::commands::auth::key;
 use crate::commands::incident::describe::describe_work;
@@ -87,10 +89,22 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
     }
 }
 
-/// Describes the tasks that a record has ended, the run that it has undone, or its incident.
+/// Describes what a record has ended, undone, sent and spawned, or its incident.
 pub(crate) fn describe_details(record: &HistoryRecord) -> Vec<String> {
     let mut lines = Vec::from_iter(describe_undone(record));
+    lines.extend(record.error_code.as_ref().map(|code| format!("a guard reported {code}")));
     lines.extend(describe_ended(&record.tasks));
+    for SentMessage { machine, id, event, data, .. } in &record.sent {
+        let data = data.as_ref().map(|it| format!(" {}", json!(it))).unwrap_or_default();
+        lines.push(escape(&format!("sent {event} to {machine}/{id}{data}")).into_owned());
+    }
+    for SpawnedWork { name, task, machine, id, .. } in &record.spawned {
+        let id = id.as_deref().unwrap_or("(no id)");
+        lines.push(match machine {
+            Some(machine) => format!("spawned {machine}/{id}"),
+            None => format!("spawned task {} {id}", task.as_ref().unwrap_or(name)),
+        });
+    }
     if let HistoryKind::Incident { action, incident, work, name, code } = &record.kind {
         let work = describe_work(*work, name, None);
         let actor = record.actor.as_ref().map(|actor| format!(" by {actor}")).unwrap_or_default();
@@ -123,6 +137,12 @@ fn history_row(record: &HistoryRecord) -> Vec<String> {
     ]
 }
 
+/// Returns the leaves of `state` that `other` lacks, or all if no region has moved.
+fn moved(state: &str, other: &str) -> String {
+    let leaves: Vec<_> = state.split(',').filter(|leaf| !is_within_path(other, leaf)).collect();
+    if leaves.is_empty() { state.to_owned() } else { leaves.join(",") }
+}
+
 /// The outcome, event, old state and new state of a record.
 pub(crate) fn change(what: &HistoryKind) -> [String; 4] {
     match what {
@@ -130,14 +150,14 @@ pub(crate) fn change(what: &HistoryKind) -> [String; 4] {
             ["created".to_owned(), String::new(), String::new(), to.clone()]
         }
         HistoryKind::Committed { event, from, to } => {
-            ["committed".to_owned(), event.clone(), from.clone(), to.clone()]
+            ["committed".to_owned(), event.clone(), moved(from, to), moved(to, from)]
         }
         HistoryKind::TimedOut { timer, from, to } => {
             let event = if timer == "timeout" { String::new() } else { format!("after {timer}") };
-            ["timed out".to_owned(), event, from.clone(), to.clone()]
+            ["timed out".to_owned(), event, moved(from, to), moved(to, from)]
         }
         HistoryKind::Forced { from, to } => {
-            ["forced".to_owned(), String::new(), from.clone(), to.clone()]
+            ["forced".to_owned(), String::new(), moved(from, to), moved(to, from)]
         }
         HistoryKind::Migrated { to } => {
             ["migrated".to_owned(), String::new(), String::new(), to.clone()]

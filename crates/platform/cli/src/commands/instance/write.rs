@@ -108,7 +108,7 @@ pub(crate) fn print_rejection(
 
 /// Writes the reason of a rejection to stderr.
 pub(crate) fn report_rejection(rejection: &Rejection, hint: Option<String>) {
-    let failure =
-        CliError::new(Exit::Rejected, format!("{}: {}", rejection.code.as_str(), rejection.detail));
+    let code = rejection.error_code.as_deref().unwrap_or(rejection.code.as_str());
+    let failure = CliError::new(Exit::Rejected, format!("{code}: {}", rejection.detail));
     CliError { hint, ..failure }.report();
 }

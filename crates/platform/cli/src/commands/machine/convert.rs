@@ -17,6 +17,7 @@ const EXPORTING: &str = r#"A plain JSON.stringify loses guards and actions. Expo
 const exportConfig = (machine) =>
   JSON.stringify(machine.config, (key, value) => {
     if (typeof value === "function") {
+      if (value.stateValue) return { type: "stateIn", params: { stateValue: value.stateValue } };
       const isBuiltIn = "resolve" in value || "check" in value;
       return `$function ${isBuiltIn ? `${value.name}(...)` : value}`;
     }

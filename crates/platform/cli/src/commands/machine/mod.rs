@@ -118,7 +118,10 @@ async fn show(context: &mut Context, name: &str, version: Option<u64>) -> Result
     let counts = context.client.count(name).await.map_err(read_error)?.states;
     let row = |state| {
         let path = definition.state_name(state);
-        let events: Vec<_> = definition.allowed(state).collect();
+        // The events of other regions are left out.
+        let is_own = |event: &&str| definition.matching(state, event).next().is_some();
+        let configuration = definition.configuration(state);
+        let events: Vec<_> = definition.allowed(&configuration).filter(is_own).collect();
         vec![path.to_owned(), number(counts.get(path).copied().unwrap_or(0)), events.join(", ")]
     };
     let rows = definition.states().filter(|state| definition.is_leaf(*state)).map(row).collect();

@@ -134,6 +134,9 @@ pub(crate) fn describe_ended(tasks: &[EndedTask]) -> Vec<String> {
     let mut lines = Vec::new();
     for task in tasks {
         lines.push(format!("task {} {} {}", task.task, task.id, task.outcome.as_str()));
+        if let Some(input) = task.input.as_ref().filter(|input| !input.is_empty()) {
+            lines.push(format!("  input {}", escape(&serde_json::json!(input).to_string())));
+        }
         for attempt in &task.attempts {
             lines.push(format!(
                 "  attempt {} {}",

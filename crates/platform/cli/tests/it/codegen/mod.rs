@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use crate::support::dev::Dev;
 use crate::support::run::{quorate, write};
 
-const MACHINES: [&str; 3] = ["empty", "nasty", "wildcard"];
+const MACHINES: [&str; 4] = ["empty", "lamp", "nasty", "wildcard"];
 
 /// A path from the root of the repository.
 fn repository(path: &str) -> PathBuf {

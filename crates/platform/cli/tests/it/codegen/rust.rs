@@ -2,6 +2,8 @@
 
 #[path = "generated/empty.rs"]
 mod empty;
+#[path = "generated/lamp.rs"]
+mod lamp;
 #[path = "generated/nasty.rs"]
 mod nasty;
 #[path = "generated/ticket.rs"]
@@ -142,6 +144,27 @@ async fn an_undo_handler_gets_the_typed_input_and_output_of_its_item() -> Result
     let item = undone.borrow().clone().expect("the undo task has run");
     assert_eq!((item.outcome, item.input.items), (InputInputOutcome::Completed, vec![7]));
     assert_eq!((item.output.map(|it| it.id), item.error), (Some("receipt".to_owned()), None));
+    Ok(())
+}
+
+#[tokio::test]
+async fn regions_and_spawned_tasks_have_types() -> Result<(), ClientError> {
+    use lamp::{Event, FlashInput, FlashOutput, FlashTask, Input, Lamp, State, UpdateData};
+    use quorate_client::in_state;
+
+    let (_dir, _dev, client) = start(&[&definition("lamp")]);
+    // This compiles only if `Input` lacks the internal field.
+    client.create(Lamp, Input { tint: None }).id("1").await?;
+    let state = client.propose(Lamp, "1", Event::Ping).state(State::OnLinkDown).await?.state;
+    assert!(in_state(&state, State::OnLinkUp) && in_state(&state, State::OnLight));
+    assert!(!in_state(&state, State::OnLinkDown));
+
+    client.propose(Lamp, "1", Event::Update(UpdateData { to: "2".into() })).state(state).await?;
+    let worker = client.worker(Lamp).task(FlashTask, |task: Task<FlashInput>| async move {
+        Ok(FlashOutput { installed: task.input.version })
+    });
+    worker.run_until(tokio::time::timeout(quorate_e2e::TIMEOUT, client.wait(Lamp, "1"))).await?;
+    assert_eq!(client.get(Lamp, "1").await?.context.firmware, "2");
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use crate::check::draft::{Draft, DraftHandler, DraftState};
 use crate::foundation::names::is_wildcard;
 use crate::model::chart::{Handler, StateId};
 use crate::model::definition::Definition;
-use crate::model::reachability::consumes;
+use crate::model::reachability::{Move, Occasion, consumes};
 use crate::syntax::diagnostic::Report;
 use crate::syntax::wording::join;
 
@@ -45,7 +45,10 @@ pub(super) fn rejected_deferrals(
         .collect();
     let all_next: BTreeSet<StateId> = next.values().flatten().copied().collect();
     for event in definition.events().filter(|event| definition.knows_event(event)) {
-        let rejects = |leaf: &StateId| definition.matching(*leaf, event).next().is_none();
+        let rejects = |leaf: &StateId| {
+            let others = definition.tree.other_regions(*leaf).flat_map(|it| definition.leaves(it));
+            others.chain([*leaf]).all(|leaf| definition.matching(leaf, event).next().is_none())
+        };
         let rejecting: BTreeSet<StateId> = all_next.iter().copied().filter(rejects).collect();
         let mut deferring = next.iter().filter(|(leaf, _)| may_defer(definition, **leaf, event));
         let path =
@@ -77,13 +80,12 @@ fn resting_states(definition: &Definition, leaves: &BTreeSet<StateId>) -> BTreeS
     let mut seen = leaves.clone();
     let mut pending = Vec::from_iter(leaves.iter().copied());
     while let Some(leaf) = pending.pop() {
-        let always = definition.active(leaf).flat_map(|state| &state.always);
+        let always = definition.enclosing(leaf).flat_map(|state| &state.always);
         for transition in always.chain(definition.raised_on_done(leaf)) {
-            let next = definition.next_leaf(leaf, transition);
-            if seen.insert(next) {
-                pending.push(next);
-            }
-            if next != leaf && definition.is_always_enabled(leaf, transition) {
+            let next =
+                Move { occasion: Occasion::Always, transition }.next_leaves(definition, leaf);
+            pending.extend(next.iter().filter(|it| seen.insert(**it)));
+            if !next.contains(&leaf) && definition.is_always_enabled(leaf, transition) {
                 break;
             }
         }

@@ -1,6 +1,6 @@
 //! Reports lists of transitions whose result for a full state is missing, or probably unintended.
 
-use crate::check::draft::DraftState;
+use crate::check::draft::{Draft, DraftState};
 use crate::foundation::names::SEND_REJECTED_EVENT;
 use crate::model::chart::{StateId, TimerKind, Transition};
 use crate::model::definition::Definition;
@@ -9,7 +9,12 @@ use crate::syntax::wording::{assignment, join};
 
 /// Requires a fallback in each `onDone`, `onError`, timer and `send.rejected` of `state` that enters a
 /// state with a `limit`.
-pub(super) fn missing_fallbacks(definition: &Definition, state: &DraftState, report: &mut Report) {
+pub(super) fn missing_fallbacks(
+    definition: &Definition,
+    draft: &Draft,
+    state: &DraftState,
+    report: &mut Report,
+) {
     let mut check = |span, path: String, what: &str, transitions: &[Transition]| {
         accidental_fallback(definition, transitions, span, &path, report);
         let Some(limited) = limit_without_fallback(definition, transitions) else { return };
@@ -25,8 +30,9 @@ pub(super) fn missing_fallbacks(definition: &Definition, state: &DraftState, rep
     let node = definition.tree.node(state.id);
     let key = |key| join(&state.key_path, key);
     check(state.key_span, key("onDone"), "`onDone`", &node.on_done);
-    for (draft, id) in state.invocations.iter().zip(&node.invocations) {
-        let invocation = definition.invocation(*id);
+    let drafts = state.invocations.iter().chain(&draft.spawns);
+    for (draft, id) in drafts.zip(definition.invocations_of(node)) {
+        let invocation = definition.invocation(id);
         check(draft.key_span, join(&draft.key_path, "onDone"), "`onDone`", &invocation.on_done);
         check(draft.key_span, join(&draft.key_path, "onError"), "`onError`", &invocation.on_error);
     }

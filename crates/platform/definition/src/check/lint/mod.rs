@@ -1,10 +1,11 @@
 //! Finds mistakes in a definition that a node could run: warnings, and errors for unknown time zones,
-//! for transitions that certainly never end or that lack a fallback for a full state, and for effects
-//! that are neither kept nor undone.
+//! for transitions that certainly never end or that lack a fallback for a full state, for effects that
+//! are neither kept nor undone, and for regions that interfere with each other.
 
 mod compensation;
 mod deferrals;
 mod limits;
+mod regions;
 mod stale_timers;
 
 use std::collections::BTreeSet;
@@ -15,11 +16,15 @@ use crate::foundation::meter::Meter;
 use crate::foundation::quote::quoted;
 use crate::model::chart::{Repeat, Schedule, Setting, StateId, TimerKind, Transition};
 use crate::model::definition::Definition;
-use crate::model::reachability::{Move, Occasion, is_certain, moves};
+use crate::model::reachability::{Occasion, is_certain, moves};
 use crate::syntax::diagnostic::{Report, Span};
-use crate::syntax::members::find;
+use crate::syntax::members::{find, root_span};
 use crate::syntax::tree::{Item, KeyPath, Value};
 use crate::syntax::wording::{assignment, join};
+
+/// The cost up to which the graph of the states is built: about two units for each transition and
+/// each leaf in which it applies. It bounds the other lints too, which walk the same graph.
+const GRAPH_BUDGET: usize = 10_000_000;
 
 /// A handler: its state (`None` for the root), and its event or wildcard.
 type HandlerKey = (Option<StateId>, u16);
@@ -27,7 +32,13 @@ type HandlerKey = (Option<StateId>, u16);
 /// Examines `definition`. Its `draft` and the `root` of its source supply the positions.
 pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: &mut Report) {
     let mut used = BTreeSet::new();
-    let exits: Vec<_> = definition.states().map(|it| exits(definition, it, &mut used)).collect();
+    let meter = &Meter::new(GRAPH_BUDGET);
+    let exits = definition.states().map(|it| exits(definition, it, &mut used, meter));
+    let Some(exits) = exits.collect::<Option<Vec<_>>>() else {
+        let message = "checking the transitions takes too much work";
+        let hint = "let fewer transitions apply in many states, or split the machine".to_owned();
+        return report.error(root_span(root), "", message, Some(hint));
+    };
     let reached = reachable(definition, &exits);
     for ((id, state), exits) in definition.states().zip(&draft.states).zip(&exits) {
         let node = definition.node(id);
@@ -38,9 +49,17 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
             let initial = definition.state_name(definition.initial());
             warn(format!("state {name:?} is unreachable from {initial:?}"), None);
         }
-        let has_final = node.children.iter().any(|child| definition.node(*child).is_final);
-        if !node.on_done.is_empty() && !has_final && !node.children.is_empty() {
-            warn(format!("`onDone` is never taken, because {name:?} has no final child"), None);
+        let parents = if node.is_parallel { &node.children[..] } else { &[id] };
+        let has_final = |it| definition.children(it).iter().any(|it| definition.node(*it).is_final);
+        if let Some(parent) = parents.iter().find(|it| !has_final(**it))
+            && !(node.on_done.is_empty() || node.children.is_empty())
+        {
+            let parent = definition.state_name(*parent);
+            warn(format!("`onDone` is never taken, because {parent:?} has no final child"), None);
+        }
+        // A region may come to rest, because the others keep the instance moving.
+        if node.region == Some(id) || definition.completes_region(id) {
+            continue;
         }
         if is_stranded_by_success(definition, id) {
             let message = format!("an instance never leaves {name:?} once its work is done");
@@ -73,8 +92,10 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
         missing_reentries(definition, state, report);
         unknown_task_events(definition, state, report);
         deferrals::unhandled_deferrals(definition, state, report);
-        limits::missing_fallbacks(definition, state, report);
+        limits::missing_fallbacks(definition, draft, state, report);
+        regions::restarted_regions(definition, state, report);
     }
+    regions::conflicting_events(definition, draft, report);
     for ZonedExpression { expression, span, path } in &draft.zoned {
         for name in expression.zones().into_iter().flatten() {
             check_zone(name, *span, path, report);
@@ -90,29 +111,33 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
 }
 
 /// Returns the leaves into which a transition can lead from `state`, or nothing if `state` is not a
-/// leaf. Adds the handlers that an event can reach in `state` to `used`.
+/// leaf. Adds the handlers that an event can reach in `state` to `used`. Returns `None` if `meter` is
+/// exhausted.
 fn exits(
     definition: &Definition,
     state: StateId,
     used: &mut BTreeSet<HandlerKey>,
-) -> BTreeSet<StateId> {
+    meter: &Meter,
+) -> Option<BTreeSet<StateId>> {
     let mut leaves = BTreeSet::new();
     if !definition.is_leaf(state) {
-        return leaves;
+        return Some(leaves);
     }
-    for Move { occasion, transition } in moves(definition, state, &Meter::default()) {
-        if let Occasion::Event(event) = occasion {
-            used.insert((transition.source, event));
+    for step in moves(definition, state, meter) {
+        if let Occasion::Event(event) = step.occasion {
+            used.insert((step.transition.source, event));
         }
-        leaves.insert(definition.next_leaf(state, transition));
+        let next = step.next_leaves(definition, state);
+        meter.charge(next.len());
+        leaves.extend(next);
     }
-    leaves
+    (!meter.is_exhausted()).then_some(leaves)
 }
 
 /// The leaves that an instance can reach, and their ancestors.
 fn reachable(definition: &Definition, exits: &[BTreeSet<StateId>]) -> BTreeSet<StateId> {
     let mut reached = BTreeSet::new();
-    let mut waiting = vec![definition.initial_leaf(definition.initial())];
+    let mut waiting = definition.tree.target_leaves(None, definition.initial());
     while let Some(leaf) = waiting.pop() {
         if !reached.contains(&leaf) {
             reached.extend(definition.ancestors(leaf));
@@ -183,9 +208,9 @@ fn is_stranded_by_success(definition: &Definition, state: StateId) -> bool {
     let has_target = |transition: &&Transition| transition.target.is_some();
     let on_error = own.iter().flat_map(|id| &definition.invocation(*id).on_error);
     // The `onDone` of an ancestor needs a final child, which this leaf is not.
-    let outer_on_done = definition.active(state).skip(1).flat_map(|node| &node.on_done);
+    let outer_on_done = definition.enclosing(state).skip(1).flat_map(|node| &node.on_done);
     let unavailable = on_error.chain(outer_on_done).filter(has_target).count();
-    let all = definition.active(state).flat_map(|node| definition.transitions_of(node));
+    let all = definition.enclosing(state).flat_map(|node| definition.transitions_of(node));
     all.filter(has_target).nth(unavailable).is_none()
 }
 
@@ -303,7 +328,7 @@ fn endless_chains(definition: &Definition, draft: &Draft, report: &mut Report) {
 /// The leaf to which an instance moves on from `leaf` whatever its context is.
 fn certain_next(definition: &Definition, leaf: StateId) -> Option<StateId> {
     let node = Some(definition.node(leaf)).filter(|node| node.children.is_empty())?;
-    let Some(always) = definition.active(leaf).find_map(|state| state.always.first()) else {
+    let Some(always) = definition.enclosing(leaf).find_map(|state| state.always.first()) else {
         if node.compensate.is_some() {
             let on_done = node.on_done.first().filter(|it| is_certain(definition, it))?;
             return Some(definition.initial_leaf(on_done.target?));

@@ -43,10 +43,15 @@ pub(super) fn stale_timers(definition: &Definition, draft: &Draft, report: &mut 
 }
 
 /// Returns the fields that are assigned by the transitions that leave a timer running, including the
-/// `exit` and the `entry` of the states below the timer's own.
+/// `exit` and the `entry` of the states below the timer's own, and of those in other regions.
 fn assigned_meanwhile(definition: &Definition, timer: TimerId, meter: &Meter) -> BTreeSet<usize> {
     let own = definition.timer(timer).state;
-    let is_inside = |state: StateId| own.is_none_or(|own| definition.is_within(state, own));
+    let regions: Vec<_> =
+        own.into_iter().flat_map(|it| definition.tree.other_regions(it)).collect();
+    let is_inside = |state: StateId| {
+        own.is_none_or(|own| definition.is_within(state, own))
+            || definition.region(state).is_some_and(|region| regions.contains(&region))
+    };
     let mut assigned = BTreeSet::new();
     for leaf in definition.states().filter(|it| definition.is_leaf(*it) && is_inside(*it)) {
         if meter.is_exhausted() {
@@ -61,7 +66,7 @@ fn assigned_meanwhile(definition: &Definition, timer: TimerId, meter: &Meter) ->
                 let domain = step.domain(definition, leaf, target);
                 let keeps_timer = domain.map_or(own.is_none(), is_inside);
                 // `always` or `onDone` may exit the state within the same step.
-                let may_continue = definition.may_continue(definition.initial_leaf(target));
+                let may_continue = definition.may_continue(&definition.configuration(target));
                 if !keeps_timer || may_continue || definition.is_final(target) {
                     continue;
                 }

@@ -42,21 +42,23 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let has_limit = |id: &StateId| find(sources[usize::from(id.0)].members, "limit").is_some();
     let mut reader = Reader {
         tree: &tree,
-        names: tree.states.iter().map(|state| &*state.path).collect(),
+        paths: tree.paths(),
         limited: tree.ids().filter(has_limit).collect(),
         context: &context,
         payloads: &payloads,
         streams: &streams,
         stream_names: streams.iter().map(|stream| Arc::clone(&stream.name)).collect(),
+        tasks: Vec::new(),
+        spawns: Vec::new(),
         zoned: Vec::new(),
         report: &mut *report,
     };
     reader.note_zones_of_defaults(members);
-    let tasks = reader.read_tasks(members, &sources);
+    reader.tasks = reader.read_tasks(members, &sources);
     let mut states: Vec<_> =
         tree.ids().zip(&sources).map(|(id, source)| reader.start_state(id, source)).collect();
 
-    for draft in reader.invocations(members, &sources, &tasks) {
+    for draft in reader.invocations(members, &sources) {
         let state = draft.invocation.state.map_or(&mut top, |id| &mut states[usize::from(id.0)]);
         state.invocations.push(draft);
     }
@@ -71,17 +73,20 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     // The checks across states take time in proportion to these numbers.
     if reader.check_sizes(root, members, &top, &states) {
         reader.entries(&top, &mut states, &sources);
+        reader.check_spawns(&states);
         reader.check_timers(&top, &states);
         reader.check_inferred_inputs(&top, &states);
         reader.check_compensation(&states, &sources);
     }
+    let spawns = std::mem::take(&mut reader.spawns);
     let migrations =
         find(members, "migrate").zip(version).map_or_else(Vec::new, |(found, version)| {
             let invocations = states.iter().chain([&top]).flat_map(|state| &state.invocations);
-            reader.migrations(found, version, &invocations.map(|it| &*it.invocation.name).collect())
+            let names = invocations.chain(&spawns).map(|it| &*it.invocation.name);
+            reader.migrations(found, version, &names.collect())
         });
     let indexes = reader.indexes(members);
-    let zoned = reader.zoned;
+    let Reader { zoned, tasks, .. } = reader;
     if report.meter.is_exhausted() && !report.is_blocked() {
         report.error(root_span(root), "", TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
     }
@@ -92,6 +97,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         context,
         indexes,
         tasks,
+        spawns,
         streams,
         zoned,
         send_roles: send_roles.unwrap_or_default(),
@@ -256,6 +262,15 @@ impl Reader<'_, '_> {
         self.limit(members, path, draft);
         self.compensation(members, path, draft);
         draft.result = self.final_result(members, draft);
+        for key in ["limit", "commit", "compensate"] {
+            if let Some(found) = find(members, key).filter(|_| node.region.is_some()) {
+                let message =
+                    format!("`{key}` applies to the whole instance, so no region can have it");
+                let hint =
+                    "move it to a state outside the regions, or let the region invoke a child";
+                self.report.error(found.key_span, &join(path, key), message, Some(hint.to_owned()));
+            }
+        }
     }
 
     /// Reads the keys that the top level has in common with states.

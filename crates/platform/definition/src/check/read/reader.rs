@@ -3,26 +3,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::check::draft::ZonedExpression;
+use crate::check::draft::{DraftInvocation, ZonedExpression};
 use crate::check::schema::keys::unfinished;
 use crate::expr::field::Field;
 use crate::foundation::quote::quoted;
 use crate::model::chart::{State, StateId, Tree};
 use crate::model::stream::Stream;
+use crate::model::task::Task;
 use crate::syntax::diagnostic::{Report, Span};
 
-/// Reads and validates the parts of a definition. Only `zoned` and `report` change while reading;
-/// whatever differs from one part to the next is passed as an argument.
+/// Reads and validates the parts of a definition. Only `zoned`, `spawns` and `report` change while
+/// reading; whatever differs from one part to the next is passed as an argument.
 pub(crate) struct Reader<'a, 'r> {
     pub(crate) tree: &'a Tree,
-    /// The paths of all states.
-    pub(crate) names: BTreeSet<&'a str>,
+    /// The paths of all states, sorted.
+    pub(crate) paths: Vec<Arc<str>>,
     /// The states that have a `limit`.
     pub(crate) limited: BTreeSet<StateId>,
     pub(crate) context: &'a [Field],
     pub(crate) payloads: &'a BTreeMap<String, Vec<Field>>,
     pub(crate) streams: &'a [Stream],
     pub(crate) stream_names: Vec<Arc<str>>,
+    pub(crate) tasks: Vec<Arc<Task>>,
+    pub(crate) spawns: Vec<DraftInvocation>,
     pub(crate) zoned: Vec<ZonedExpression>,
     pub(crate) report: &'r mut Report,
 }
@@ -62,7 +65,7 @@ impl Reader<'_, '_> {
 
     /// Checks that `target` is the full path of a state.
     pub(crate) fn is_target(&mut self, target: &str, span: Span, path: &str) -> bool {
-        let exists = self.names.contains(target);
+        let exists = self.tree.find(target).is_some();
         if !exists {
             self.unknown_target(target, span, path, self.state_hint(target, ""));
         }
@@ -90,7 +93,7 @@ impl Reader<'_, '_> {
             Some(format!("did you mean \"{prefix}{}\"?", state.path))
         };
         let similar = self.report.similar(name, self.tree.states.iter().map(State::name));
-        let by_path = || self.report.suggestion(text, self.names.iter().copied());
+        let by_path = || self.report.suggestion(text, self.paths.iter().map(AsRef::as_ref));
         if name == text {
             similar.and_then(at_any_depth)
         } else {

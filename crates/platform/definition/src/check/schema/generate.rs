@@ -61,7 +61,8 @@ fn document() -> Value {
     }
 
     // A named timer can share its table with one transition, which has no event.
-    for key in TransitionTable::KEYS.known.iter().filter(|key| !["from", "roles"].contains(key)) {
+    let event_keys = ["error", "from", "roles"];
+    for key in TransitionTable::KEYS.known.iter().filter(|key| !event_keys.contains(key)) {
         let value = definitions["transition"]["properties"][key].clone();
         definitions["timer"]["properties"][key] = value;
     }
@@ -88,7 +89,7 @@ fn shared_values() -> Value {
     let mut fields = map_by(FIELD, shared("field"));
     fields["maxProperties"] = json!(MAX_FIELDS);
     let mut actions = map(string());
-    for key in ["append", "send"] {
+    for key in ["append", "send", "spawn"] {
         actions["properties"][key] = either([string(), shared(key)]);
     }
     json!({
@@ -120,7 +121,7 @@ fn shared_values() -> Value {
             map(string()),
         ),
         "actions": described(
-            "Like `assign`, but the last table can also have `append` and `send`.",
+            "Like `assign`, but the last table can also have `append`, `send` and `spawn`.",
             one_or_list(actions, 0..=MAX_TABLES + 1),
         ),
         "append": described(
@@ -128,6 +129,10 @@ fn shared_values() -> Value {
             map(one_or_list(string(), 1..=MAX_APPENDED_ITEMS)),
         ),
         "expressions": described("A CEL expression for each field.", map(string())),
+        "spawn": described(
+            "Tasks or children that belong to the instance, and keep running when its state changes.",
+            one_or_list(shared("invoke"), 1..=MAX_INVOCATIONS_PER_STATE),
+        ),
         "send": described(
             "Messages to other instances. They are delivered once, after the transition.",
             one_or_list(shared("message"), 0..=MAX_MESSAGES_PER_TRANSITION),

@@ -141,9 +141,9 @@ tables! {
         after: shared("after"),
         /// Transitions without an event, taken as soon as their guard is true.
         always: shared("transitions"),
-        /// Assignments, `append` and `send` for when an instance is created.
+        /// Assignments, `append`, `send` and `spawn` for when an instance is created.
         entry: shared("actions"),
-        /// Assignments, `append` and `send` for when an instance ends.
+        /// Assignments, `append`, `send` and `spawn` for when an instance ends.
         exit: shared("actions"),
         /// A task or a child machine, or a list of them, that runs until the instance ends.
         invoke: one_or_list(shared("invoke"), 1..=MAX_INVOCATIONS_PER_STATE),
@@ -163,8 +163,9 @@ tables! {
         description: shared("description"),
         tags: shared("tags"),
         meta: shared("meta"),
-        /// A final state handles no events; at the top level, it ends the instance.
-        kind as "type": json!({ "enum": ["atomic", "compound", "final"] }),
+        /// A final state handles no events; at the top level, it ends the instance. The children of
+        /// a parallel state are regions, which are all active.
+        kind as "type": json!({ "enum": ["atomic", "compound", "final", "parallel"] }),
         /// The child state that is entered first.
         initial: string(),
         states: shared("states"),
@@ -172,12 +173,12 @@ tables! {
         after: shared("after"),
         /// Transitions without an event, taken as soon as their guard is true.
         always: shared("transitions"),
-        /// Transitions that are taken when a final child is entered, or in a state without
-        /// children, when all its invocations are done or its compensation has finished.
+        /// Transitions that are taken when a final child is entered, when all regions are in one, or
+        /// in a state without children, when all its invocations are done or its compensation has finished.
         on_done as "onDone": shared("transitions"),
-        /// Assignments, `append` and `send` for when the state is entered.
+        /// Assignments, `append`, `send` and `spawn` for when the state is entered.
         entry: shared("actions"),
-        /// Assignments, `append` and `send` for when the state is left.
+        /// Assignments, `append`, `send` and `spawn` for when the state is left.
         exit: shared("actions"),
         /// The maximum time in this state: a duration such as `15m`, or an expression.
         timeout: string(),
@@ -306,7 +307,7 @@ tables! {
     }
     rules { "required": ["per"], "anyOf": [{ "required": ["max"] }, { "required": ["perKey"] }] }
 
-    /// The work that runs while the state is active: a task or a child machine.
+    /// A task or a child machine. Under `spawn`, it cannot have `forEach` or `undo`.
     InvokeTable("`invoke`") {
         /// The name of the task.
         task: matching(NAME),
@@ -343,9 +344,9 @@ tables! {
     // The settings of the task are easily put here by mistake.
     unsupported TaskTable::KEYS.known;
 
-    /// The failure that the parent of an instance gets.
+    /// The failure that the parent of an instance gets, or the reason why a guard rejects an event.
     ErrorTable("`error`") {
-        /// What the parent's guards compare.
+        /// What the parent's guards or the caller compare.
         code: string(),
         /// A CEL expression for the message.
         message: string(),
@@ -381,6 +382,8 @@ tables! {
         default_expr as "defaultExpr": string(),
         /// The field can be omitted, and is then unset.
         optional: boolean(),
+        /// No value can be given at creation. Only for the top-level fields of the context.
+        internal: boolean(),
         /// The inclusive lower bound of a number, a timestamp or a duration.
         min: types(["number", "string"]),
         /// The inclusive upper bound of a number, a timestamp or a duration.
@@ -424,10 +427,13 @@ tables! {
         meta: shared("meta"),
         /// A CEL expression that must be true.
         guard: string(),
+        /// What the caller is told if the guard is false: a code, or a table with `code` and `message`.
+        error: either([string(), shared("error")]),
         /// Updates of the context.
         assign: shared("assignments"),
         append: shared("append"),
         send: shared("send"),
+        spawn: shared("spawn"),
         /// The caller must have one of these roles. Only under `on`.
         roles: list(string(), 1..=MAX_ROLES),
         /// Leave the state and enter it again, even if the target is the state itself or a
@@ -436,7 +442,7 @@ tables! {
     }
     unsupported &[
         "actions", "context", "delay", "emit", "in", "internal", "limit", "payload", "propose",
-        "spawn", "timeout",
+        "timeout",
     ];
 }
 
@@ -447,10 +453,10 @@ pub(crate) const ITEM_KEYS: Keys = Keys {
     unsupported: FieldTable::KEYS.unsupported,
 };
 
-/// Whether a member of an `entry` or `exit` is an `append` or a `send`. An assignment to a field with
-/// such a name has a string as its value.
+/// Whether a member of an `entry` or `exit` is an `append`, a `send` or a `spawn`. An assignment to a
+/// field with such a name has a string as its value.
 pub fn is_effect(member: &Member) -> bool {
-    matches!(member.key.as_str(), "append" | "send")
+    matches!(member.key.as_str(), "append" | "send" | "spawn")
         && matches!(member.item.value, Value::Object(_) | Value::Array(_))
 }
 
@@ -475,14 +481,18 @@ fn alternative(key: &str, keys: &Keys) -> &'static str {
         "actions" | "activities" | "effects" | "emit" => {
             "update the context with `assign`, `entry` or `exit`; to run code, `invoke` a task"
         }
-        "actors" | "spawn" => "let a state `invoke` a task, which a worker runs, or a `machine`",
+        "actors" => "let a state `invoke` a task, which a worker runs, or a `machine`",
+        "spawn" => "move it into `entry`, `exit` or a transition",
         "onError" => "move it into the `invoke` of the state",
         "order" => "let the state `invoke` a task, and set `priority` under `tasks.NAME`",
         "sequence" => "let a state `invoke` a task, and set `key` and `ordered` under `tasks.NAME`",
-        "parallel" => "use one machine per region, or a context field for each",
+        "parallel" => "set `type` to \"parallel\"",
+        "type" if keys.what == MachineTable::KEYS.what => {
+            "put the regions into one state whose `type` is \"parallel\", and make that `initial`"
+        }
         "history" => "store the last child in the context, and return with `always`",
         "id" => "states need no id; a target can be a full path, such as \"#Parent.Child\"",
-        "in" => "use a guard, such as `state == 'Parent.Child'`",
+        "in" => "use a guard, such as `stateIn('Parent.Child')`",
         "internal" => "transitions are internal by default; use `reenter` for the opposite",
         "delay" | "delays" => {
             "use `after`, with a duration as the key or with a name and a `delay`"

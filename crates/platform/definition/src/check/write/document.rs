@@ -11,6 +11,7 @@ use crate::check::write::{fields, streams, tasks};
 use crate::expr::field::Field;
 use crate::model::chart::{Actions, Assignments, Limit, StateId, TimerKind};
 use crate::model::definition::Migration;
+use crate::model::invocation::InvocationId;
 use crate::syntax::members::find;
 use crate::syntax::tree::{Item, Member, Value, member};
 
@@ -83,9 +84,11 @@ impl Draft {
             description: state.description.as_deref().map(Value::string),
             tags: Value::strings(&state.tags).non_empty(),
             meta: state.meta.clone(),
-            kind: state.is_final.then(|| Value::string("final")),
+            kind: (state.is_final.then_some("final"))
+                .or(node.is_parallel.then_some("parallel"))
+                .map(Value::string),
             initial: node.initial.map(|initial| Value::string(self.tree.get(initial).name())),
-            states: node.initial.map(|_| Value::Object(node.children.iter().map(child).collect())),
+            states: Value::Object(node.children.iter().map(child).collect()).non_empty(),
             on: Value::Object(state.on.iter().filter_map(handler).collect()).non_empty(),
             after: Value::Object(after.collect()).non_empty(),
             always: self.transitions(&state.always),
@@ -142,22 +145,24 @@ impl Draft {
         all.iter().map(|assignments| table(assignments, &name)).collect()
     }
 
-    /// `append` and `send` get a table of their own, because context fields can have these names.
+    /// `append`, `send` and `spawn` get a table of their own, because context fields can have these names.
     fn state_actions(&self, actions: &Actions) -> Option<Value> {
         let mut tables = self.tables(&actions.assign);
         tables.extend(self.effects(actions).into_value().non_empty());
         one_or_many(tables)
     }
 
-    /// Returns a table with only `append` and `send`.
+    /// Returns a table with only `append`, `send` and `spawn`.
     fn effects(&self, actions: &Actions) -> TransitionTable {
         let streams = actions.append.chunk_by(|a, b| a.0 == b.0).filter_map(|items| {
             let texts = items.iter().map(|(_, item)| Value::string(item.text()));
             Some(member(&self.streams[items[0].0].name, one_or_many(texts.collect())?))
         });
+        let spawn = |id: &InvocationId| self.invocation(&self.spawns[usize::from(id.0)]);
         TransitionTable {
             append: Value::Object(streams.collect()).non_empty(),
             send: one_or_many(actions.send.iter().map(work::send_value).collect()),
+            spawn: one_or_many(actions.spawn.iter().map(spawn).collect()),
             ..TransitionTable::default()
         }
     }
@@ -169,16 +174,21 @@ impl Draft {
             let prefix = if is_hidden { "#" } else { "" };
             Value::String(format!("{prefix}{path}"))
         });
-        let TransitionTable { append, send, .. } = self.effects(&transition.actions);
+        let TransitionTable { append, send, spawn, .. } = self.effects(&transition.actions);
         TransitionTable {
             target,
             from: Value::strings(from.iter().map(|state| &self.tree.get(*state).path)).non_empty(),
             description: transition.description.as_deref().map(Value::string),
             meta: meta.clone(),
             guard: transition.guard.as_ref().map(|guard| Value::string(&guard.text)),
+            error: transition
+                .error
+                .as_ref()
+                .map(|it| work::error_table(&it.code, it.message.as_deref())),
             assign: one_or_many(self.tables(&transition.actions.assign)),
             append,
             send,
+            spawn,
             roles: Value::strings(transition.roles.iter()).non_empty(),
             reenter: transition.reenter.then_some(Value::Bool(true)),
         }

@@ -25,6 +25,7 @@ fn field_value(field: &Field) -> Value {
         default: field.default.as_ref().filter(|_| !is_optional).map(source_of),
         default_expr: field.computed_default.as_ref().map(|it| Value::string(it.text())),
         optional: is_optional.then_some(Value::Bool(true)),
+        internal: field.is_internal.then_some(Value::Bool(true)),
         min: field.min.as_ref().map(source_of),
         max: field.max.as_ref().map(source_of),
         max_length: field.max_length.map(Value::Int),

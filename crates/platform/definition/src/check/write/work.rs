@@ -62,8 +62,12 @@ pub(crate) fn output_value(result: &FinalResult) -> Option<Value> {
 /// Returns the canonical form of the `error` of a final state.
 pub(crate) fn error_value(result: &FinalResult) -> Option<Value> {
     let FinalResult::Error { code, message } = result else { return None };
-    let message = message.as_ref().map(|it| Value::string(it.text()));
-    Some(ErrorTable { code: Some(Value::string(code)), message }.into_value())
+    Some(error_table(code, message.as_deref()))
+}
+
+pub(crate) fn error_table(code: &str, message: Option<&Expression>) -> Value {
+    let message = message.map(|it| Value::string(it.text()));
+    ErrorTable { code: Some(Value::string(code)), message }.into_value()
 }
 
 pub(crate) fn send_value(action: &SendAction) -> Value {

@@ -46,6 +46,8 @@ pub struct Field {
     /// The `defaultExpr` of a context field. The expression reads only fields without a
     /// `defaultExpr`.
     pub computed_default: Option<Arc<Expression>>,
+    /// Whether the context field is `internal`, so that no value can be given for it at creation.
+    pub is_internal: bool,
     /// What the field means, for readers of the definition.
     pub description: Option<String>,
     pub(crate) min: Option<Data>,
@@ -97,6 +99,9 @@ pub enum FieldErrorKind {
     /// A computed key is one that serde_json reserves.
     #[error("has a reserved key")]
     ReservedKey,
+    /// A value is given for an internal field of a new instance.
+    #[error("is internal, and cannot be set at creation")]
+    Internal,
 }
 
 fn expected(kind: Kind) -> &'static str {
@@ -127,6 +132,7 @@ impl Field {
             kind,
             default: None,
             computed_default: None,
+            is_internal: false,
             min: None,
             max: None,
             max_length: None,

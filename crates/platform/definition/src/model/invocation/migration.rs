@@ -26,6 +26,12 @@ impl Invocation {
         unreadable(reads, &self.output, &earlier.output, meter)
     }
 
+    /// Likewise for the `event.input` of a spawn, which `earlier` has kept only if it reads it too.
+    pub fn unreadable_input(&self, earlier: &Invocation, meter: &Meter) -> Option<String> {
+        let path = incompatibility(self.input_field()?, earlier.input_field(), meter)?;
+        Some(format!("input{path}"))
+    }
+
     /// What `onDone` reads of one member of the entries of `event.outcomes`.
     fn collected(&self, member: &str) -> Option<&Reads> {
         self.done_reads.member("outcomes")?.items().member(member)

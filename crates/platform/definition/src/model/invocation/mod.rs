@@ -3,6 +3,8 @@
 //! An invocation has a name and *items*, each of which is a task or a child instance. With `forEach`
 //! it has one item for each element of a list. Otherwise it has a single item.
 //!
+//! A `spawn` is an invocation too. An action starts it, and it belongs to the instance instead of a state.
+//!
 //! ```
 //! use quorate_definition::invocation::Work;
 //! use quorate_definition::{Format, parse};
@@ -42,7 +44,7 @@ use crate::expr::reads::Reads;
 use crate::expr::{Data, Expression, Scope};
 use crate::foundation::meter::Meter;
 use crate::model::chart::{StateId, Transition};
-use crate::model::task::event::{ERROR_FIELDS, error_value, parse_output};
+use crate::model::task::event::{error_value, parse_output};
 use crate::model::task::input::{eval, eval_fields, eval_id};
 use crate::model::task::{Input, InputError, OutputError, Task, TaskEvent};
 
@@ -52,6 +54,8 @@ pub const MAX_FAN_OUT_ITEMS: u32 = 100_000;
 pub const MAX_COLLECTED_ITEMS: u32 = 4_096;
 /// The maximum number of invocations in one state.
 pub const MAX_INVOCATIONS_PER_STATE: usize = 16;
+/// The maximum number of `spawn` tables in a definition.
+pub const MAX_SPAWNS: usize = 1_024;
 /// The maximum number of ancestors of an instance.
 pub const MAX_DEPTH: u8 = 16;
 /// The event with which children are cancelled, unless `cancelEvent` names another.
@@ -61,15 +65,17 @@ pub const DEFAULT_CANCEL_EVENT: &str = "cancel";
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct InvocationId(pub u16);
 
-/// One entry of `invoke`.
+/// One entry of `invoke` or `spawn`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Invocation {
     /// The `name`, or else that of the task or the machine. It is unique within the state.
     pub name: Arc<str>,
     /// The state that declares the invocation, and is the source of `on_done` and `on_error`.
-    /// `None` for the top level.
+    /// `None` for the top level, and for a spawn.
     pub state: Option<StateId>,
+    /// Whether a `spawn` declares it. It then has neither `for_each` nor `undo`.
+    pub is_spawned: bool,
     /// What runs for each item.
     pub work: Work,
     /// The expression for a list of items or for their count. `None` for a single item.
@@ -96,7 +102,9 @@ pub struct Invocation {
     pub(crate) done_fields: Vec<Field>,
     /// What `on_done` and the `entry` of its targets read of `done_fields`.
     pub(crate) done_reads: Reads,
-    /// The variables that `forEach` declares.
+    /// The fields of `event` in `onError`.
+    pub(crate) error_fields: Vec<Field>,
+    /// The variables that `forEach` declares, or the fields of the event that a spawn can read.
     pub(crate) variable_fields: Vec<Field>,
     pub(crate) done_name: Arc<str>,
     pub(crate) error_name: Arc<str>,
@@ -269,8 +277,32 @@ impl Invocation {
 
     /// Returns the event for `onError`.
     pub fn error_event(&self, code: &str, message: &str) -> TaskEvent<'_> {
-        let values = vec![error_value(code, message)];
-        TaskEvent { name: Arc::clone(&self.error_name), fields: &*ERROR_FIELDS, values }
+        let mut values = vec![error_value(code, message)];
+        values.resize(self.error_fields.len(), Data::Null);
+        TaskEvent { name: Arc::clone(&self.error_name), fields: &self.error_fields, values }
+    }
+
+    /// Whether this is a spawn whose handlers read `event.input`; see [`TaskEvent::with_input`].
+    pub fn reads_input(&self) -> bool {
+        self.input_field().is_some()
+    }
+
+    /// Returns the declaration of `event.input`.
+    fn input_field(&self) -> Option<&Field> {
+        self.error_fields.get(1)
+    }
+
+    /// Declares the fields of the input of an item, sorted by name.
+    pub(crate) fn input_fields(&self, context: &[Field]) -> Vec<Field> {
+        let event = if self.is_spawned { &self.variable_fields[..] } else { &[] };
+        match (self.work.task().map(|task| &task.declared_input), &self.input) {
+            (Some(Some(declared)), _) => declared.clone(),
+            (_, Some(input)) => {
+                input.iter().map(|(name, value)| value.to_field(name, context, event)).collect()
+            }
+            (Some(None), None) => context.to_vec(),
+            (None, None) => Vec::new(),
+        }
     }
 }
 

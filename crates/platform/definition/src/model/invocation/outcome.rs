@@ -99,6 +99,19 @@ fn stored_output(
     Ok(declared.restore(parse_output(declared, output, meter)?, meter)?)
 }
 
+impl TaskEvent<'_> {
+    /// Sets `event.input` to the JSON object `input`, if the handlers of a spawn read it.
+    ///
+    /// # Errors
+    /// If the input is not compatible with this version.
+    pub fn with_input(mut self, input: Option<&str>, meter: &Meter) -> Result<Self, OutputError> {
+        if let Some(index) = field::position(self.fields, "input") {
+            self.values[index] = stored_output(&self.fields[index], input, meter)?;
+        }
+        Ok(self)
+    }
+}
+
 /// Declares the field `outcome`, with all kinds but one that cannot occur there.
 pub(super) fn outcome_kinds(impossible: OutcomeKind) -> Field {
     let possible = OutcomeKind::ALL.into_iter().filter(|kind| *kind != impossible);
@@ -164,7 +177,9 @@ impl Invocation {
             self.collect(completed, failed, items, meter)?
         } else {
             let item = if self.output().is_empty() { None } else { items.next() };
-            vec![stored_output(&self.output, item.and_then(|it| it.output).as_deref(), meter)?]
+            let output =
+                stored_output(&self.output, item.and_then(|it| it.output).as_deref(), meter)?;
+            self.input_field().map(|_| Data::Null).into_iter().chain([output]).collect()
         };
         field::check_size(&self.done_fields, &values)?;
         Ok(TaskEvent { name: Arc::clone(&self.done_name), fields: &self.done_fields, values })
@@ -200,7 +215,7 @@ impl Invocation {
 
     /// Returns the declaration of `item`, or `None` without `forEach`.
     pub(super) fn item_field(&self) -> Option<&Field> {
-        self.variable_fields.iter().find(|field| field.name == "item")
+        self.for_each.as_ref().and(self.variable_fields.iter().find(|field| field.name == "item"))
     }
 
     /// Declares the fields of `event` in `onDone`, sorted by name.

@@ -7,9 +7,8 @@ use crate::expr::Type;
 use crate::expr::field::Field;
 use crate::model::definition::Definition;
 use crate::model::invocation::outcome::{outcome_kinds, result_members};
-use crate::model::invocation::{Invocation, OutcomeKind, Work};
+use crate::model::invocation::{Invocation, OutcomeKind};
 use crate::model::task::Task;
-use crate::model::task::input::inferred_fields;
 
 /// The event under which the history records the `onDone` of a `compensate` state.
 pub const COMPENSATED_EVENT: &str = "(compensated)";
@@ -44,14 +43,7 @@ impl Definition {
 
     /// Declares the input of the task that undoes an item of `invocation`, sorted by name.
     pub(crate) fn undo_input_fields(&self, invocation: &Invocation) -> Vec<Field> {
-        let input = match &invocation.work {
-            Work::Task(task) => task
-                .declared_input
-                .clone()
-                .unwrap_or_else(|| inferred_fields(invocation.input.as_ref(), self.context())),
-            Work::Machine(_) if invocation.input.is_none() => Vec::new(),
-            Work::Machine(_) => inferred_fields(invocation.input.as_ref(), self.context()),
-        };
+        let input = invocation.input_fields(self.context());
         let [error, output] = result_members(&invocation.output);
         vec![
             error,

@@ -120,12 +120,6 @@ fn given(
     Ok(given)
 }
 
-/// Describes what an invocation passes to a task that declares no input.
-pub(crate) fn inferred_fields(input: Option<&Input>, context: &[Field]) -> Vec<Field> {
-    let Some(input) = input else { return context.to_vec() };
-    input.iter().map(|(name, expression)| expression.to_field(name, context)).collect()
-}
-
 impl Definition {
     /// Checks an input that an operator has given to `task`, and returns it with its defaults, as the
     /// text of a JSON object.
@@ -155,7 +149,7 @@ impl Definition {
         self.invocations()
             .iter()
             .filter(|it| it.work.task().is_some_and(|invoked| invoked.name == task.name))
-            .map(|it| inferred_fields(it.input.as_ref(), self.context()))
+            .map(|it| it.input_fields(self.context()))
             .chain(self.undone_by(task).map(|it| self.undo_input_fields(it)))
             // Validation has made sure that all invocations pass the same names and types.
             .reduce(|all, next| all.iter().zip(&next).map(|(one, other)| one.or(other)).collect())

@@ -1,6 +1,6 @@
 // Exports a machine with every kind of inline function. `exportConfig` comes from docs/guides/xstate.md.
 import { readFileSync } from "node:fs";
-import { and, assign, createMachine, fromPromise, not, raise } from "xstate";
+import { and, assign, createMachine, fromPromise, not, raise, stateIn } from "xstate";
 
 readFileSync(0);
 const machine = createMachine({
@@ -14,6 +14,7 @@ const machine = createMachine({
         SHIP: { guard: and(["paid", not("blocked")]), target: "b" },
         HOLD: { guard: not("paid"), target: "b" },
         STOP: { guard: ({ context }) => context.n > 1, target: "b" },
+        WAIT: { guard: stateIn("a"), target: "b" },
         INC: { actions: assign({ n: 1 }) },
         SKIP: undefined,
       },

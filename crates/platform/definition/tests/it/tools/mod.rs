@@ -181,6 +181,7 @@ fn the_documented_export_loses_no_function() {
         r#"on.SHIP = { target = "b", guard = "TODO: guard and(...)" }"#,
         r#""TODO: guard not(...)""#,
         r#""TODO: guard ({ context }) => context.n > 1""#,
+        r#"guard = "stateIn('a')""#,
         r#""action assign(...)""#,
         r#""action raise(...)""#,
         r#""action () => track()""#,

@@ -1,4 +1,6 @@
 //! The age index: the instances in each state, ordered by the time at which they entered it.
+//!
+//! An instance in a parallel state has an entry under that state, and one under each leaf.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,7 +11,7 @@ use quorate_definition::meter::Meter;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
-use super::Reindexing;
+use super::{Indexed, Reindexing};
 use crate::catalog::{DefinitionId, Machine};
 use crate::cost::SEEK_COST;
 use crate::events::EventId;
@@ -36,6 +38,10 @@ impl Entered {
         Entered((u128::from(time_ms.min((1 << 48) - 1)) << 56) | u128::from(event.0))
     }
 
+    pub(crate) fn time_ms(self) -> u64 {
+        u64::try_from(self.0 >> 56).expect("a time has 48 bits")
+    }
+
     fn of_key(key: &[u8]) -> Entered {
         let bytes = &key[key.len() - Entered::BYTES..];
         Entered(bytes.iter().fold(0, |number, byte| (number << 8) | u128::from(*byte)))
@@ -52,21 +58,29 @@ fn age_key(definition: DefinitionId, state: StateId, entered: Entered) -> Slice 
     Slice::new(&key)
 }
 
+/// Returns the parts of the keys that an instance has.
+fn entries(instance: Indexed<'_>) -> impl Iterator<Item = (DefinitionId, StateId, Entered)> {
+    let IndexPosition { definition_id, state, entered, .. } = instance.position;
+    let regions =
+        instance.regions.iter().map(|it| (it.leaf, Entered::new(it.since_ms, it.entered)));
+    regions.chain([(state, entered)]).map(move |(state, entered)| (definition_id, state, entered))
+}
+
 pub(super) fn update(storage: &mut Storage, counts: &mut Counts, change: &Reindexing<'_>) {
-    let entry =
-        |position: IndexPosition| (position.definition_id, position.state, position.entered);
-    if change.old.map(|old| entry(old.position)) == change.new.map(|new| entry(new.position)) {
-        return;
+    let lacks = |instance: Option<Indexed<'_>>, entry| {
+        !instance.is_some_and(|it| entries(it).any(|it| it == entry))
+    };
+    if let Some(new) = change.new {
+        for (definition_id, state, entered) in entries(new).filter(|it| lacks(change.old, *it)) {
+            counts.enter(new.definition, state, entered);
+            storage.insert(age_key(definition_id, state, entered), change.id.into());
+        }
     }
-    if let Some(new) = &change.new {
-        let IndexPosition { definition_id, state, entered, .. } = new.position;
-        counts.enter(new.definition, state, entered);
-        storage.insert(age_key(definition_id, state, entered), change.id.into());
-    }
-    if let Some(old) = &change.old {
-        let IndexPosition { definition_id, state, entered, .. } = old.position;
-        counts.leave(old.definition, state);
-        storage.delete(age_key(definition_id, state, entered));
+    if let Some(old) = change.old {
+        for (definition_id, state, entered) in entries(old).filter(|it| lacks(change.new, *it)) {
+            counts.leave(old.definition, state);
+            storage.delete(age_key(definition_id, state, entered));
+        }
     }
 }
 

@@ -24,7 +24,7 @@ use quorate_definition::meter::Meter;
 pub(super) use self::build::{IndexWork, Indexes};
 pub(super) use self::deadline::DeadlineCache;
 use super::Database;
-use super::record::{IndexPosition, Instance, Stored};
+use super::record::{IndexPosition, Instance, RegionRecord, Stored};
 use crate::catalog::MachineId;
 
 /// The parts of an instance on which its index entries depend.
@@ -32,6 +32,7 @@ use crate::catalog::MachineId;
 struct Indexed<'a> {
     definition: &'a Definition,
     position: IndexPosition,
+    regions: &'a [RegionRecord],
     context: &'a [Data],
 }
 
@@ -41,6 +42,7 @@ impl<'a> Indexed<'a> {
         Indexed {
             definition: &instance.definition,
             position: instance.record.index_position(instance.definition_id),
+            regions: &instance.record.regions,
             context: &instance.record.context,
         }
     }
@@ -51,6 +53,7 @@ impl<'a> Indexed<'a> {
         Some(Indexed {
             definition: stored.definition.as_ref().unwrap_or(&instance.definition),
             position: stored.position,
+            regions: &stored.regions,
             context: stored.context.as_ref().unwrap_or(&instance.record.context),
         })
     }
@@ -74,7 +77,7 @@ impl Database {
         let change =
             Reindexing { machine: instance.machine_id, id: instance.id, old, new: Some(new) };
         self.reindex(&change, meter);
-        instance.stored = Some(Stored::at(new.position));
+        instance.stored = Some(Stored::of(&instance.record, instance.definition_id));
     }
 
     pub(super) fn remove_from_indexes(&mut self, instance: &Instance<'_>, meter: &Meter) {

@@ -28,7 +28,7 @@ pub(super) fn table_key(kind: u8, machine: MachineId, limit: &LimitKey) -> Key {
 
 /// Returns the limits with `per` towards which an instance counts.
 pub(super) fn keyed_limits(instance: Indexed<'_>) -> impl Iterator<Item = LimitKey> {
-    let Indexed { definition, position, context } = instance;
+    let Indexed { definition, position, context, .. } = instance;
     definition
         .limits(position.state)
         .filter_map(|(state, _, per)| Some(limit_key(definition, state, Some(&context[per?]))))

@@ -9,6 +9,7 @@
 
 use quorate_api::incident::{self as api, WaitReason, WorkKind};
 use quorate_definition::Definition;
+use quorate_replica::request::TraceParent;
 use serde::{Deserialize, Serialize};
 
 use super::Indexed;
@@ -33,6 +34,8 @@ pub(crate) struct Queued {
     since_ms: u64,
     /// The state limits that the instance waits for, each with its `max`. Never empty.
     pub(in crate::instance) limits: Vec<(LimitKey, u64)>,
+    /// The trace of the transition after which the instance started to wait.
+    trace: Option<TraceParent>,
 }
 
 /// An entry in the wait queue of a state's limit.
@@ -48,6 +51,11 @@ impl Instance<'_> {
     /// Returns the instance's FIFO sequence number, if it waits for a slot in a state with a limit.
     pub(crate) fn ticket(&self) -> Option<u64> {
         self.record.relations().queued.as_ref().map(|queued| queued.ticket)
+    }
+
+    /// Returns the trace that the instance continues when it acquires the slot for which it waits.
+    pub(crate) fn queued_trace(&self) -> Option<TraceParent> {
+        self.record.relations().queued.as_ref()?.trace
     }
 }
 
@@ -148,6 +156,7 @@ pub(crate) fn set_queues(
             ticket: apply.db.instances.last_ticket,
             since_ms: apply.entry.timestamp_ms,
             limits,
+            trace: apply.trace,
         }
     });
     if old == new {

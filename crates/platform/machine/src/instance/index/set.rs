@@ -81,8 +81,9 @@ impl IndexSet {
 }
 
 impl Database {
-    /// Looks up the first of `equalities` that is on an indexed field, and yields the id and state
-    /// of each matching instance, in id order. Returns `None` if no index applies.
+    /// Looks up the first of `equalities` that is on an indexed field, and yields the id and the
+    /// leaf or parallel state of each matching instance, in id order. For a `state` in a region, it
+    /// yields the matches in the whole parallel state. Returns `None` if no index applies.
     pub(crate) fn find_equal<'a>(
         &'a self,
         population: Population<'a>,
@@ -93,7 +94,8 @@ impl Database {
         let set = population.counts.indexes.active.as_ref()?;
         let filter = set.filter(equalities)?;
         let leaves = population.occupied(state).into_iter();
-        let states: BTreeSet<&str> = leaves.map(|leaf| population.path(leaf)).collect();
+        // The keys have the parallel state instead of the leaves of its regions.
+        let states: BTreeSet<&str> = leaves.map(|leaf| population.outer_path(leaf)).collect();
         let after = after.map(|after| &after.as_bytes()[..after.len().min(MAX_ID_BYTES)]);
         let mut ranges = Vec::new();
         let mut fronts = BinaryHeap::new();

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorate_api::instance::Count;
-use quorate_definition::ancestor_paths;
 use quorate_definition::meter::Meter;
+use quorate_definition::{LEAF_SEPARATOR, ancestor_paths, is_within_path};
 
 use super::list::{Filter, MAX_LIST_SCAN, Selection};
 use crate::error::QueryError;
@@ -21,13 +21,18 @@ pub struct Tally {
     pub is_complete: bool,
 }
 
-/// Adds instances to the counts of their leaf and its ancestors.
-fn add_to_count(count: &mut Count, leaf: &str, instances: u64) {
-    count.total += instances;
-    count.states.get_mut(leaf).into_iter().for_each(|sum| *sum += instances);
-    // Add to `parents` too, because a leaf of one version may be a parent in another.
-    for path in ancestor_paths(leaf) {
-        count.parents.get_mut(path).into_iter().for_each(|sum| *sum += instances);
+/// Adds an instance in `state` to the counts of its leaves and their ancestors.
+fn add_to_count(count: &mut Count, state: &str) {
+    count.total += 1;
+    let mut previous = "";
+    for leaf in state.split(LEAF_SEPARATOR) {
+        count.states.get_mut(leaf).into_iter().for_each(|sum| *sum += 1);
+        // Add the leaf to `parents` too, because a leaf of one version may be a parent in another.
+        // The ancestors that regions share are counted only for the first.
+        for path in ancestor_paths(leaf).take_while(|path| !is_within_path(previous, path)) {
+            count.parents.get_mut(path).into_iter().for_each(|sum| *sum += 1);
+        }
+        previous = leaf;
     }
 }
 
@@ -37,11 +42,11 @@ impl Database {
     pub(crate) fn count(&self, machine: &str) -> Result<Count, QueryError> {
         let definition = self.catalog.find(machine)?.latest();
         let population = self.find_population(machine)?;
-        let occupied = population.occupied(None);
+        let occupied: Vec<_> = population.occupied_leaves().collect();
         let mut count = Count {
             machine: definition.name().to_owned(),
             version: definition.version(),
-            total: 0,
+            total: population.total(),
             states: BTreeMap::new(),
             parents: BTreeMap::new(),
             position: self.feed().end(),
@@ -50,10 +55,12 @@ impl Database {
         let paths = leaves.map(|leaf| definition.state_name(leaf));
         for path in paths.chain(occupied.iter().map(|leaf| population.path(*leaf))) {
             count.states.insert(path.to_owned(), 0);
-            count.parents.extend(ancestor_paths(path).skip(1).map(|it| (it.to_owned(), 0)));
+            let parents = ancestor_paths(path).skip(1);
+            count.parents.extend(parents.map(|it| (it.to_owned(), population.count_in(it))));
         }
         for leaf in occupied {
-            add_to_count(&mut count, population.path(leaf), population.occupants(leaf).count);
+            let sum = count.states.get_mut(population.path(leaf)).expect("it was added above");
+            *sum += population.occupants(leaf).count;
         }
         Ok(count)
     }
@@ -79,9 +86,13 @@ impl Database {
         let population = self.find_population(&count.machine)?;
         let meter = &Meter::new(MAX_LIST_SCAN);
         let mut selection = Selection::new(population, filter, meter)?;
-        let mut add = |leaf: &str| add_to_count(count, leaf, 1);
-        // If the condition is a single equality, try to count from an index alone.
-        let decisive = if selection.is_equality { &selection.equalities[..] } else { &[] };
+        let mut add = |state: &str| add_to_count(count, state);
+        // If the condition is a single equality, try to count from an index alone. That lacks the
+        // leaves of regions.
+        let has_regions =
+            population.occupied_leaves().any(|it| population.outer_path(it) != population.path(it));
+        let decisive =
+            if selection.is_equality && !has_regions { &selection.equalities[..] } else { &[] };
         if let Some(found) = self.find_equal(population, decisive, None, after.as_deref()) {
             let mut found = found.peekable();
             for (id, state) in found.by_ref().take(MAX_LIST_SCAN) {

@@ -27,8 +27,8 @@ impl Database {
             (&rejection.allowed, definition, &rejection.state)
         {
             rejection.allowed = definition
-                .state(state)
-                .map(|state| definition.allowed(state).map(str::to_owned).collect());
+                .parse_configuration(state)
+                .map(|state| definition.allowed(&state).map(str::to_owned).collect());
         }
         rejection
     }

@@ -117,7 +117,7 @@ impl Database {
                 revision: record.revision,
                 version: record.version,
                 created_ms: record.created_ms,
-                since_ms: record.since_ms,
+                since_ms: instance.entered(filter.state.as_deref()).time_ms(),
                 changed_ms: record.changed_ms,
                 etag: self.etag(record),
                 streams: context.iter().flat_map(|_| self.describe_streams(instance)).collect(),
@@ -196,12 +196,12 @@ impl Database {
         // Charge index seeks to a throwaway meter, or a page might end before its first instance.
         let seeks = Meter::default();
         let mut next = None;
-        let few = self.few_by_age(population, selection.prefix);
+        let few = self.few_by_age(population, selection);
         let all = few.is_none().then(|| self.by_age(population, &leaves, after, &seeks));
         let few = few.into_iter().flatten().filter(|(entered, _)| Some(*entered) > after);
         for (entered, id) in few.chain(all.into_iter().flatten()) {
             let instance = self.load_indexed(population.machine, &id, selection.meter);
-            if instance.record.since_ms > before_ms {
+            if instance.entered(selection.state).time_ms() > before_ms {
                 break;
             }
             if next.is_some() {
@@ -224,7 +224,7 @@ impl Database {
     ) -> Option<String> {
         let leaves = population.occupied(selection.state);
         let end = after.and_then(|cursor| cursor.parse().ok()).map(Entered);
-        let few = self.few_by_age(population, selection.prefix);
+        let few = self.few_by_age(population, selection);
         let all = few.is_none().then(|| self.newest_first(population, &leaves, end));
         let few = few.into_iter().flatten().rev();
         let few = few.filter(|(entered, _)| end.is_none_or(|end| *entered < end));
@@ -232,7 +232,7 @@ impl Database {
         let (last, _) = found.find(|(_, id)| {
             let instance = self.load_indexed(population.machine, id, selection.meter);
             selection.meter.charge(RANDOM_READ_COST);
-            let is_too_new = instance.record.since_ms > before_ms;
+            let is_too_new = instance.entered(selection.state).time_ms() > before_ms;
             !selection.offer(&instance, |instance| is_too_new || accept(instance))
         })?;
         found.next().map(|_| last.0.to_string())
@@ -242,7 +242,7 @@ impl Database {
     fn few_by_age(
         &self,
         population: Population<'_>,
-        prefix: &str,
+        &Selection { prefix, state, .. }: &Selection<'_>,
     ) -> Option<Vec<(Entered, String)>> {
         if prefix.is_empty() {
             return None;
@@ -252,12 +252,7 @@ impl Database {
             self.records_by_id(population.machine.id(), prefix, None).map(|(key, record)| {
                 meter.charge(1);
                 let instance = self.decode(population.machine, id_of(&key), &record, &meter);
-                (!meter.is_exhausted()).then(|| {
-                    (
-                        Entered::new(instance.record.since_ms, instance.record.entered),
-                        instance.id.to_owned(),
-                    )
-                })
+                (!meter.is_exhausted()).then(|| (instance.entered(state), instance.id.to_owned()))
             });
         let mut found: Vec<_> = with_age.collect::<Option<_>>()?;
         found.sort_unstable();

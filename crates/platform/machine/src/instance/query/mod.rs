@@ -18,7 +18,7 @@ pub use self::list::{Filter, MAX_LIST_SCAN};
 pub use self::usage::StateUsage;
 use super::Database;
 use super::population::Population;
-use super::record::Instance;
+use super::record::{Instance, RegionRecord};
 use super::relations::ParentLink;
 use crate::catalog::Machine;
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
@@ -33,20 +33,31 @@ impl Database {
     /// Describes an instance, without its invocations and its blocked work.
     pub(crate) fn describe_instance(&self, instance: &Instance<'_>) -> api::Instance {
         let Instance { record, definition, .. } = instance;
+        let describe_region = |region: &RegionRecord| api::Region {
+            name: definition
+                .region(region.leaf)
+                .map_or("", |it| definition.node(it).name())
+                .to_owned(),
+            state: definition.state_name(region.leaf).to_owned(),
+            since_ms: region.since_ms,
+        };
+        let spawned_count: u64 = record.runs.spawned.iter().map(|group| group.open).sum();
         api::Instance {
             machine: definition.name().to_owned(),
             id: instance.id.to_owned(),
             state: instance.state_name().to_owned(),
+            regions: record.regions.iter().map(describe_region).collect(),
             is_final: instance.is_final(),
             revision: record.revision,
             version: record.version,
-            allowed: definition.allowed(record.state).map(str::to_owned).collect(),
+            allowed: definition.allowed(&instance.configuration).map(str::to_owned).collect(),
             context: field::to_json(definition.context(), &record.context),
             deadline_ms: record.timers.scheduled().next().map(|timer| timer.at_ms),
             timers: record.timers.scheduled().map(|timer| timer.describe(definition)).collect(),
             tasks: Vec::new(),
             parent: record.relations().parent.as_ref().map(ParentLink::describe),
             invocations: Vec::new(),
+            spawned_count: (spawned_count > 0).then_some(spawned_count),
             undo_log: Vec::new(),
             incidents: Vec::new(),
             waiting: Vec::new(),

@@ -11,7 +11,6 @@ use crate::cost::SEEK_COST;
 use crate::error::QueryError;
 use crate::instance::Database;
 use crate::instance::population::{Leaf, Population};
-use crate::instance::record::InstanceRecord;
 use crate::statistics::{MAX_SERIES, MAX_SERIES_PER_MACHINE, OVERFLOW_LABEL};
 
 /// The budget for finding the oldest instances. A state needs one seek for each version in use.
@@ -64,11 +63,10 @@ impl Database {
             unlisted -= population.total();
             let states = states_in_use(population);
             let has_overflow = states.len() > capacity;
-            let mut rest = population.total();
+            let rest = states.values().skip(capacity).map(|it| it.instances).sum();
             for (state, PathUsage { instances, open }) in states.into_iter().take(capacity) {
-                rest -= instances;
                 let oldest = self.oldest(population, &open, &meter);
-                let oldest_since_ms = oldest.map(|record| record.since_ms);
+                let oldest_since_ms = oldest.map(|(since_ms, _)| since_ms);
                 usage.push(StateUsage {
                     machine: Arc::clone(&name),
                     state,
@@ -94,8 +92,8 @@ impl Database {
             StateStatistics {
                 state: state.to_string(),
                 instances: usage.instances,
-                oldest_since_ms: oldest.as_ref().map(|record| record.since_ms),
-                oldest_version: oldest.map(|record| record.version),
+                oldest_since_ms: oldest.map(|(since_ms, _)| since_ms),
+                oldest_version: oldest.map(|(_, version)| version),
             }
         });
         let mut statistics = api::Statistics {
@@ -111,25 +109,26 @@ impl Database {
         Ok(statistics)
     }
 
-    /// The instance in `leaves` that entered its state first, unless the budget is spent.
+    /// Returns when the first instance in `leaves` entered its state, and its version, unless the
+    /// budget is spent.
     fn oldest(
         &self,
         population: Population<'_>,
         leaves: &[Leaf],
         meter: &Meter,
-    ) -> Option<InstanceRecord> {
+    ) -> Option<(u64, u64)> {
         if leaves.is_empty() || meter.is_exhausted() {
             return None;
         }
-        let (_, id) = self.by_age(population, leaves, None, meter).next()?;
-        Some(self.load_indexed(population.machine, &id, meter).record)
+        let (entered, id) = self.by_age(population, leaves, None, meter).next()?;
+        Some((entered.time_ms(), self.load_indexed(population.machine, &id, meter).record.version))
     }
 }
 
 /// Counts instances by state path, for the newest version's leaves and non-empty older leaves.
 fn states_in_use(population: Population<'_>) -> BTreeMap<Arc<str>, PathUsage> {
     let mut states = BTreeMap::<_, PathUsage>::new();
-    for leaf in population.occupied(None) {
+    for leaf in population.occupied_leaves() {
         let definition = population.machine.definition(leaf.version);
         let usage = states.entry(definition.shared_state(leaf.state)).or_default();
         usage.instances += population.occupants(leaf).count;

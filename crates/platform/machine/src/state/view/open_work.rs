@@ -83,7 +83,7 @@ impl View {
         let sent = messages.by_sender.get(&record.history.created());
         count(kind::MESSAGES, sent.into_iter().chain(messages.by_receiver.get(*id)).sum());
 
-        for timer in definition.timers(record.state) {
+        for timer in definition.timers(&instance.configuration) {
             if !instance.is_final() && definition.timer(timer).kind != TimerKind::Retain {
                 let is_running = record.timers.find(timer).is_some();
                 count(if is_running { kind::TIMERS } else { kind::FIRED_TIMERS }, 1);

@@ -54,8 +54,11 @@ impl View {
         let (actor, now_ms, zones) = (record.actor.as_deref(), record.time_ms, &*self.db.zones);
         let meter = &Meter::default();
         let instance = reading(|| Ok(self.db.find(definition.name(), id).ok()))?.filter(|it| {
-            self.db.etag(&it.record).0.log.index == record.index
-                && it.record.revision == record.revision
+            // The outcomes of spawned work can add revisions after the instance has ended.
+            let is_same = self.db.etag(&it.record).0.log.index == record.index
+                && it.record.revision == record.revision;
+            let place = (it.record.version, it.record.state, it.record.since_ms);
+            is_same || place == (record.version, state, record.time_ms)
         });
         let context;
         let scope = match (&instance, result) {

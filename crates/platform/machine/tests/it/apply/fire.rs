@@ -36,7 +36,7 @@ fn check(state: &str, trigger: &str, expect: (Option<u64>, Option<&str>), expect
         Expect { revision: expect.0, state: expect.1.map(str::to_owned), ..Expect::default() };
     let summary = match fire(
         &definition,
-        &EvalContext::at(state, 7, &Meter::default()),
+        &EvalContext::at(&definition.configuration(state), 7, &Meter::default()),
         &trigger,
         &Payload::new(None),
         &expect,
@@ -45,7 +45,7 @@ fn check(state: &str, trigger: &str, expect: (Option<u64>, Option<&str>), expect
             format!(
                 "-{}-> {}",
                 event_name(&definition, event.unwrap()),
-                definition.state_name(step.to)
+                definition.state_name(step.to.state())
             )
         }
         Decision::Ignore { event } => format!("ignores {}", event_name(&definition, event)),
@@ -152,14 +152,15 @@ fn decide<'a>(
     let state: StateId = definition.state(state).unwrap();
     match fire(
         definition,
-        &EvalContext::at(state, 1, &Meter::default()),
+        &EvalContext::at(&definition.configuration(state), 1, &Meter::default()),
         trigger,
         &Payload::new(None),
         &Expect::default(),
     ) {
-        Decision::Transition { event, change: step } => {
-            Ok(Some((event_name(definition, event.unwrap()), definition.state_name(step.to))))
-        }
+        Decision::Transition { event, change: step } => Ok(Some((
+            event_name(definition, event.unwrap()),
+            definition.state_name(step.to.state()),
+        ))),
         Decision::Ignore { .. } => Ok(None),
         Decision::Defer { .. } => panic!("no state defers an event"),
         Decision::Reject { reason } => Err(reason.code()),

@@ -3,6 +3,7 @@
 mod actions;
 mod bounds;
 pub(crate) mod bulk;
+mod concurrency;
 pub(crate) mod contexts;
 mod create_if_missing;
 mod data;

@@ -1,11 +1,11 @@
 //! What a rejection carries itself, and what `View::describe` adds.
 
 use quorate_api::outcome::Rejection;
-use quorate_machine::{Limits, Registry, Rejected, Reply};
+use quorate_machine::{Command, Limits, Registry, Rejected, Reply};
 use quorate_replica::state_machine::Codec;
 
 use super::contexts::{create, driver};
-use crate::support::Driver;
+use crate::support::{Driver, summary};
 
 fn rejected(driver: &mut Driver, line: &str) -> Rejected {
     match driver.reply(line) {
@@ -62,5 +62,49 @@ fn suggestions_are_added_by_describe_and_never_stored() {
         assert_eq!(detail, format!("{}; did you mean {similar:?}?", rejected.reason));
         // A node that has not applied the definition yet has no hint, but still responds.
         assert_eq!(Registry::new().describe(rejected.clone()), rejected.into());
+    }
+}
+
+const ACCOUNT: &str = r#"
+    format = 1
+    machine = "account"
+    version = 1
+    initial = "Open"
+    context.balance = { type = "int", default = 5, internal = true }
+    events.withdraw.payload.amount.type = "int"
+
+    [[states.Open.on.withdraw]]
+    guard = "event.amount == 0"
+    target = "Open"
+    [[states.Open.on.withdraw]]
+    guard = "event.amount <= ctx.balance"
+    error = { code = "insufficient_funds", message = "'You have ' + string(ctx.balance)" }
+    assign.balance = "ctx.balance - event.amount"
+"#;
+
+#[test]
+fn the_error_of_a_guard_is_reported_instead_of_an_earlier_guard_without_one() {
+    let mut driver = Driver::new(Limits::default());
+    driver.define(ACCOUNT);
+    driver.line("create account/1");
+    let rejected = rejected(&mut driver, r#"propose account/1 withdraw data={"amount":6}"#);
+    let Rejection { code, error_code, detail, .. } = rejected.into();
+    assert_eq!(code.as_str(), "guard_failed");
+    assert_eq!((error_code.as_deref(), &*detail), (Some("insufficient_funds"), "You have 5"));
+    let history = driver.registry.history("account", "1", None, 10).unwrap();
+    assert_eq!(history.records[1].error_code, error_code);
+}
+
+#[test]
+fn an_internal_field_is_refused_wherever_an_instance_is_created() {
+    let mut driver = Driver::new(Limits::default());
+    driver.define(ACCOUNT);
+    let context = Some(r#"{"balance":100}"#.to_owned());
+    let created =
+        driver.apply(&Command::Create { machine: "account".into(), id: "1".into(), context });
+    let proposed =
+        driver.line(r#"propose account/1 withdraw data={"amount":1} create={"balance":100}"#);
+    for reply in [summary(&created), proposed] {
+        assert!(reply.contains(r#"field "balance" is internal"#), "{reply}");
     }
 }

@@ -334,7 +334,8 @@ fn deciding_a_transition_with_one_timer_allocates_nothing_at_any_depth() {
         let definition = definition(&format!("{head}\nstates.A = {state}"));
         let meter = Meter::default();
         let trigger = Trigger::Event("go".into());
-        let eval = EvalContext::at(definition.initial_leaf(definition.initial()), 1, &meter);
+        let initial = definition.configuration(definition.initial());
+        let eval = EvalContext::at(&initial, 1, &meter);
         let allocations = allocation_counter::measure(|| {
             let decision =
                 fire(&definition, &eval, &trigger, &Payload::new(None), &Expect::default());
@@ -586,4 +587,21 @@ fn an_outer_handler_does_not_bypass_roles_or_limits() {
     cancel.roles = Some(vec!["proposer".to_owned()]);
     let reply = summary(&chart.driver.apply(&Command::Propose(cancel)));
     assert!(reply.starts_with("forbidden: "), "{reply}");
+}
+
+#[test]
+fn an_always_that_stays_in_its_leaf_does_not_shield_its_region_from_a_restart() {
+    let mut chart = Chart::new(
+        r#"
+        initial = "P"
+        [states.P]
+        type = "parallel"
+        always = { guard = "ctx.n == 1", target = "P", reenter = true, assign.n = "2" }
+        states.A = {}
+        states.B.initial = "X"
+        states.B.states.X.on.go = { target = "Y", assign.n = "1" }
+        states.B.states.Y.always = { guard = "ctx.n == 1", target = "Y" }
+        "#,
+    );
+    assert_eq!(chart.send("go"), "P.A,P.B.X -go-> P.A,P.B.X r2");
 }

@@ -525,7 +525,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "ab5b42e113fed01c8e995f103ef457f5d4acde5543a2f3ded2c16cb87ee0883f",
+        "9481470e73a083d287bc96f9d691aed2099214557b617bce26a395ab9064694a",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -157,3 +157,31 @@ fn a_message_does_not_wait_for_tasks_that_share_their_name_with_children() {
     machines.propose("parent/p tell");
     assert_eq!(machines.count("child"), 1);
 }
+
+#[test]
+fn the_history_of_the_sender_has_the_message() {
+    let sender =
+        r#"states.A.on.go.send = { machine = "sink", id = "'s'", event = "put", data.n = "7" }"#;
+    let sink = "events.put.payload.n.type = 'int'\nstates.A.on.put = 'A'";
+    let mut machines = Machines::new(&[("sink", sink), ("m", sender)]);
+    machines.create("m/p", json!({}));
+    machines.propose("m/p go");
+    assert_eq!(
+        json!(machines.history("m/p")[1].sent),
+        json!([{ "machine": "sink", "id": "s", "event": "put", "data": { "n": 7 } }])
+    );
+}
+
+#[test]
+fn the_incident_of_a_sender_lacks_the_message_of_the_receivers_guard() {
+    let sender = "states.A.on.go.send = { machine = 'sink', id = 'id', event = 'put' }";
+    let sink = r#"
+        context.name = { type = "string", default = "secret" }
+        states.A.on.put = { target = "A", guard = "ctx.name == ''", error = { code = "no", message = "ctx.name" } }
+    "#;
+    let mut machines = Machines::new(&[("sink", sink), ("m", sender)]);
+    machines.create("sink/p", json!({}));
+    machines.create("m/p", json!({}));
+    machines.propose("m/p go");
+    assert_eq!(machines.get("m/p").incidents[0].error.message, "no");
+}

@@ -14,7 +14,9 @@ mod migration;
 mod operations;
 mod parent_cancel;
 mod peers;
+mod regions;
 mod shapes;
+mod spawn;
 mod suspensions;
 mod waiting;
 

@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "3eff7504e4c22df84228ceb2c0e54f2446a60754f2f6a1cfd3657fdbe152ff5e",
+        "8288702ae391bcbaba95382e4612d0a070cf3a31aee02813868c91b5f3f6c249",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -273,7 +273,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "af617ea52e2edc679a6f34118974c9b9235bf24c09bb4e82f1329e5dbe5c0cc9",
+        "2315ec49b766d1ab48d93baa8d0d05f5be513e2a4c29d5ea3b37e217c3b54a8e",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

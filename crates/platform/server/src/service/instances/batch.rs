@@ -100,7 +100,7 @@ struct ValidLine {
 struct Overrides {
     age: Option<Duration>,
     actor: Option<String>,
-    /// Set only if this node exports the trace.
+    /// Set only if the trace is sampled.
     trace: Option<ProposalContext>,
 }
 
@@ -239,8 +239,10 @@ impl Batch {
             let mut open = Vec::new();
             for BatchLine { number, mut mutation, reservation } in chunk {
                 let trace = mutation.as_mut().ok().and_then(|line| line.trace.take());
+                let traceparent = trace.as_ref().and_then(|trace| trace.traceparent.clone());
                 let span = self.context.call_span(trace);
-                let validated = mutation.and_then(|line| self.validate(number, line, &span));
+                let trace = ProposalContext::of(&span, traceparent.as_deref());
+                let validated = mutation.and_then(|line| self.validate(number, line, trace));
                 let refusal = match validated {
                     Ok(Ok(line)) => {
                         valid.push(line);
@@ -263,7 +265,7 @@ impl Batch {
         &self,
         number: u64,
         mut mutation: Mutation,
-        span: &Span,
+        trace: Option<ProposalContext>,
     ) -> Result<Result<ValidLine, Rejection>> {
         let request_id =
             parse_request_id(mutation.key.take().as_deref(), mutation.request.take().as_deref())?;
@@ -279,7 +281,7 @@ impl Batch {
                 Some(user) => self.context.recorded_actor(Some(user))?,
                 None => None,
             },
-            trace: ProposalContext::of(span),
+            trace,
         };
         let instance = self.hasher.hash_one((&mutation.machine, &mutation.id));
         let command = self.service.mutation_command(&self.context, mutation)?;

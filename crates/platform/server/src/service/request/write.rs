@@ -14,7 +14,7 @@ use super::read::with_timeout;
 use crate::error::{ApiError, Result};
 use crate::net::quota::{ClientId, Permit};
 use crate::service::{RequestContext, Service};
-use crate::telemetry::ProposalContext;
+use crate::telemetry::{ProposalContext, exports_traces};
 
 /// The number of pending proposals that a node accepts (`docs/reference/limits.md`).
 const MAX_PENDING_PROPOSALS: usize = 65_536;
@@ -93,7 +93,7 @@ impl WriteOptions {
         proposal.actor = self.actor;
         proposal.timeout = self.timeout;
         // The spans of a traced proposal are built from its steps.
-        proposal.explain = self.explain || self.trace.is_some();
+        proposal.explain = self.explain || (self.trace.is_some() && exports_traces());
         if let Some(trace) = self.trace {
             proposal.trace = Some(trace.traceparent);
             proposal.baggage = trace.baggage;

@@ -1,10 +1,12 @@
 """Uses generated types. `mypy --strict` fails on each `type: ignore` that hides no error."""
 
+import threading
 from typing import get_args
 
 import quorate
 from approval import EXPENSE
 from empty import MACHINE1
+from lamp import FLASH_TASK, LAMP
 from nasty import (
     CLASS_STREAM,
     CONTEXT_STREAM,
@@ -110,7 +112,22 @@ def valid_streams(client: quorate.Client) -> None:
     assert [record["item"]["role"] for record in records if "item" in record] == ["user"]
 
 
+def valid_regions(client: quorate.Client) -> None:
+    client.create(LAMP, "1", context={"tint": "cold"})
+    state = client.get(LAMP, "1")["state"]
+    assert quorate.in_state(state, "On.Link.Down")
+    client.propose(LAMP, "1", "update", {"to": "2"}, state=state)
+    worker = client.worker(LAMP)
+    worker.task(FLASH_TASK, lambda task: {"installed": task.input.version})
+    threading.Thread(target=worker.run).start()
+    client.wait(LAMP, "1", wait=30)
+    worker.stop()
+    assert client.get(LAMP, "1")["context"]["firmware"] == "2"
+
+
 def invalid(client: quorate.Client) -> None:
+    quorate.in_state(client.get(LAMP, "1")["state"], "On.Link.Dwon")  # type: ignore
+    client.create(LAMP, context={"firmware": "2"})  # type: ignore
     client.append(DEFAULT, "1", CLASS_STREAM, ["1"])  # type: ignore
     client.propose(DEFAULT, "1", "send.rejected")  # type: ignore
     client.propose(SUBSCRIPTION, "1", "card.updated", {"token": 1})  # type: ignore
@@ -131,4 +148,5 @@ with quorate.Client() as connected:
     valid(connected)
     valid_streams(connected)
     valid_worker(connected)
+    valid_regions(connected)
 print("done")

@@ -1,8 +1,9 @@
 // Uses generated types. `tsc` fails on each `@ts-expect-error` that hides no error.
 
-import { Client } from "quorate";
+import { Client, inState } from "quorate";
 import { expense } from "./approval.js";
 import { machine1 } from "./empty.js";
+import { lamp } from "./lamp.js";
 import { defaultMachine } from "./nasty.js";
 import { subscription } from "./subscription.js";
 import { state } from "./wildcard.js";
@@ -57,9 +58,25 @@ await client.propose(defaultMachine, "1", "work");
 await worker.run();
 const end = await client.wait(defaultMachine, "1", { states: ["Self"], waitMs: 30_000 });
 if (end.outcome !== "reached") throw new Error("a task failed");
+
+const lit = await client.create(lamp, { id: "1", context: { tint: "cold" } });
+if (!inState(lit.state, "On.Link") || inState(lit.state, "On.Link.Up")) throw new Error(lit.state);
+if ((await client.count(lamp)).states["On.Link.Down"] !== 1) throw new Error("not counted");
+await client.propose(lamp, "1", "ping", { expect: { state: "On.Link.Down" } });
+await client.propose(lamp, "1", "update", { data: { to: "2" } });
+const flasher = client.worker(lamp).task("flash", (task) => ({ installed: task.input.version }));
+void client.wait(lamp, "1", { waitMs: 30_000 }).then(() => flasher.stop());
+await flasher.run();
+if ((await client.get(lamp, "1")).context.firmware !== "2") throw new Error("not flashed");
 console.log("done");
 
 export async function invalid(): Promise<void> {
+  // @ts-expect-error
+  inState(lit.state, "On.Link.Dwon");
+  // @ts-expect-error
+  lit.state === "On.Link.Up";
+  // @ts-expect-error
+  await client.create(lamp, { context: { firmware: "2" } });
   // @ts-expect-error
   worker.task("contxt", async () => {});
   // @ts-expect-error

@@ -1,4 +1,4 @@
-//! Reads what a transition, an `entry` or an `exit` does: assignments, `append` and `send`.
+//! Reads what a transition, an `entry` or an `exit` does: assignments, `append`, `send` and `spawn`.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::join;
 
 impl Reader<'_, '_> {
-    /// Reads the keys `assign`, `append` and `send` among `members`.
+    /// Reads the keys `assign`, `append`, `send` and `spawn` among `members`.
     pub(crate) fn transition_actions(
         &mut self,
         members: &[Member],
@@ -21,15 +21,17 @@ impl Reader<'_, '_> {
         let assign = find(members, "assign").map(|found| self.tables(found, path, env));
         let append = find(members, "append").map(|found| self.appends(found, path, env));
         let send = find(members, "send").map(|found| self.send_actions(found, path, env));
+        let spawn = find(members, "spawn").map(|found| self.spawn_actions(found, path, env));
         Actions {
+            spawn: spawn.unwrap_or_default(),
             assign: assign.map(Arc::from).unwrap_or_default(),
             append: append.map(Arc::from).unwrap_or_default(),
             send: send.map(Arc::from).unwrap_or_default(),
         }
     }
 
-    /// Reads an `entry` or an `exit`: tables of assignments, of which the last can also have `append`
-    /// and `send`.
+    /// Reads an `entry` or an `exit`: tables of assignments, of which the last can also have
+    /// `append`, `send` and `spawn`.
     pub(crate) fn state_actions(
         &mut self,
         found: &Member,

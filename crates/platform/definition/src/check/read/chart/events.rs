@@ -181,13 +181,18 @@ fn same_in<'f>(fields: &'f [Field], field: &Field) -> Option<&'f Field> {
     Some(&fields[field::position(fields, &field.name)?]).filter(|found| found.kind == field.kind)
 }
 
-/// Whether an expression in `item` contains `word`.
-fn mentions(item: &Item, word: &str) -> bool {
+/// Whether an expression in `item` contains `word`. The handlers of a `spawn` in it do not count,
+/// because they have an event of their own.
+pub(crate) fn mentions(item: &Item, word: &str) -> bool {
     if let Value::String(text) = &item.value {
         text.contains(word)
     } else if let Value::Array(items) = &item.value {
         items.iter().any(|item| mentions(item, word))
     } else {
-        item.value.members().unwrap_or_default().iter().any(|it| mentions(&it.item, word))
+        item.value.members().unwrap_or_default().iter().any(|it| {
+            let is_handler = ["onDone", "onError"].contains(&it.key.as_str())
+                && !matches!(it.item.value, Value::String(_));
+            !is_handler && mentions(&it.item, word)
+        })
     }
 }

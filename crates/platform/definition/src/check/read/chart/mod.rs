@@ -1,7 +1,7 @@
 //! Reads the statechart: the tree of states, and their transitions, timers and limits.
 
 mod actions;
-mod events;
+pub(super) mod events;
 mod limit;
 pub(crate) mod outline;
 mod send;

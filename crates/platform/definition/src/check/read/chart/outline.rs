@@ -1,7 +1,7 @@
 //! Finds the states of a definition and how they are nested, so that the rest of the check can
 //! resolve their names.
 
-use crate::foundation::limits::{MAX_STATE_DEPTH, MAX_STATES};
+use crate::foundation::limits::{MAX_REGIONS, MAX_STATE_DEPTH, MAX_STATES};
 use crate::foundation::names::{MAX_PATH_BYTES, NameError, check_state_name};
 use crate::foundation::quote::quoted;
 use crate::model::chart::{State, StateId, Tree};
@@ -50,7 +50,16 @@ pub(crate) fn outline<'a>(
     tree.root.initial = initial(&top, Some((&tree, None)), report);
     for (id, source) in tree.ids().zip(&sources) {
         let is_parent = !tree.get(id).children.is_empty();
-        tree.node_mut(Some(id)).is_final = is_final(source, is_parent, report);
+        let parent = tree.node(tree.get(id).parent);
+        let region = if parent.is_parallel { Some(id) } else { parent.region };
+        let kind = kind(source, is_parent, report);
+        let node = tree.node_mut(Some(id));
+        (node.is_final, node.is_parallel) = (kind == Some("final"), kind == Some("parallel"));
+        node.region = region;
+        check_regions(id, node, source, report);
+        if node.is_parallel {
+            continue;
+        }
         if is_parent {
             tree.node_mut(Some(id)).initial = initial(source, Some((&tree, Some(id))), report);
         } else if let Some(found) = find(source.members, "initial")
@@ -186,34 +195,55 @@ fn declared_children<'a>(source: &Source<'a>) -> &'a [Member] {
     find(source.members, "states").and_then(|found| found.item.value.members()).unwrap_or_default()
 }
 
-fn is_final(source: &Source<'_>, is_parent: bool, report: &mut Report) -> bool {
-    let Some(found) = find(source.members, "type") else { return false };
+/// Checks the position of a state among parallel states and regions.
+fn check_regions(id: StateId, node: &State, source: &Source<'_>, report: &mut Report) {
+    let (message, hint) = if node.is_final && node.region == Some(id) {
+        ("a region cannot be final".to_owned(), "give the region a final child")
+    } else if !node.is_parallel {
+        return;
+    } else if node.region.is_some() {
+        (
+            "a parallel state cannot be inside another".to_owned(),
+            "make its regions further regions of the outer state, or invoke it as a child machine",
+        )
+    } else if node.children.len() > MAX_REGIONS {
+        (
+            format!("too many regions: {} (limit {MAX_REGIONS})", node.children.len()),
+            "for many similar parts, invoke children with `forEach`",
+        )
+    } else if find(source.members, "initial").is_some() {
+        ("a parallel state cannot have `initial`".to_owned(), "remove it; all regions are entered")
+    } else {
+        return;
+    };
+    report.error(source.key_span, &source.key_path, message, Some(hint.to_owned()));
+}
+
+/// Returns the `type` of a state, if it has a valid one.
+fn kind<'a>(source: &Source<'a>, is_parent: bool, report: &mut Report) -> Option<&'a str> {
+    let found = find(source.members, "type")?;
     let path = join(&source.key_path, "type");
-    let Some(kind) = string(&found.item, &path, report) else { return false };
+    let kind = string(&found.item, &path, report)?;
     let unsupported = || format!("unsupported state type {kind:?}");
     let (message, hint) = match (kind, is_parent) {
-        ("final", false) => return true,
-        ("atomic", false) | ("compound", true) => return false,
+        ("final" | "atomic", false) | ("compound" | "parallel", true) => return Some(kind),
         ("final" | "atomic", true) => {
             (format!("a state of type {kind:?} cannot have child states"), "remove `type`".into())
         }
-        ("compound", false) => {
-            ("a compound state requires child states".into(), "declare them under `states`".into())
-        }
-        ("parallel", _) => {
-            (unsupported(), "use one machine per region, or a context field for each".into())
+        ("compound" | "parallel", false) => {
+            (format!("a {kind} state requires child states"), "declare them under `states`".into())
         }
         ("history", _) => {
             (unsupported(), "store the last child in the context, and return with `always`".into())
         }
         ("choice", _) => (unsupported(), "use a state with `always` transitions".into()),
         _ => {
-            let hint = report.suggestion(kind, ["final", "atomic", "compound"]);
+            let hint = report.suggestion(kind, ["final", "atomic", "compound", "parallel"]);
             let hint =
                 hint.unwrap_or_else(|| "use \"final\" for a final state, or omit `type`".into());
             (format!("unknown state type {}", quoted(kind)), hint)
         }
     };
     report.error(found.item.span, &path, message, Some(hint));
-    false
+    None
 }

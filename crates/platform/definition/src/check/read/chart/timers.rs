@@ -1,5 +1,6 @@
 //! Reads the timers of a state: `after`, `timeout` with `onTimeout`, and `retain`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::check::draft::{DraftState, DraftTimer, DraftTransition};
@@ -15,7 +16,7 @@ use crate::foundation::quote::quoted;
 use crate::model::chart::{Repeat, Schedule, Setting, StateId, TIMER_FIELDS, TimerKind};
 use crate::model::cron::Cron;
 use crate::syntax::diagnostic::Span;
-use crate::syntax::members::{find, object, string};
+use crate::syntax::members::{find, object, sorted, string};
 use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::join;
 
@@ -24,7 +25,7 @@ impl Reader<'_, '_> {
     pub(crate) fn after(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
         let Some(found) = find(members, "after") else { return };
         let path = join(path, "after");
-        for member in object(&found.item, &path, self.report).unwrap_or_default() {
+        for member in sorted(object(&found.item, &path, self.report).unwrap_or_default()) {
             let path = join(&path, &member.key);
             let timer = if member.key.starts_with(|c: char| c.is_ascii_digit()) {
                 self.fixed_timer(member, &path, draft.id)
@@ -308,13 +309,21 @@ impl Reader<'_, '_> {
     pub(crate) fn check_timers(&mut self, root: &DraftState, states: &[DraftState]) {
         let tree = self.tree;
         let draft = |id: StateId| &states[usize::from(id.0)];
+        let with_ancestors =
+            |id| tree.ancestors(id).map(|id| draft(id).timers.len()).sum::<usize>();
+        // The most timers that can run in each region, without those of the states around it.
+        let mut most = BTreeMap::<StateId, usize>::new();
+        for (id, region) in tree.ids().filter_map(|id| Some((id, tree.get(id).region?))) {
+            let inside = with_ancestors(id) - tree.get(region).parent.map_or(0, with_ancestors);
+            most.entry(region).and_modify(|it| *it = inside.max(*it)).or_insert(inside);
+        }
         for state in std::iter::once(root).chain(states) {
-            let ancestors = state.id.into_iter().flat_map(|id| tree.ancestors(id));
-            let running =
-                root.timers.len() + ancestors.map(|id| draft(id).timers.len()).sum::<usize>();
+            let regions = state.id.into_iter().flat_map(|id| tree.other_regions(id));
+            let in_regions: usize = regions.filter_map(|region| most.get(&region)).sum();
+            let running = root.timers.len() + state.id.map_or(0, with_ancestors) + in_regions;
             if running > MAX_RUNNING_TIMERS && !state.is_final && !state.timers.is_empty() {
                 let message = format!(
-                    "too many timers in a state and its ancestors: {running} (limit {MAX_RUNNING_TIMERS})"
+                    "too many timers can run together: {running} (limit {MAX_RUNNING_TIMERS})"
                 );
                 self.report.error(state.key_span, &state.key_path, message, None);
             }

@@ -13,11 +13,11 @@ use crate::expr::Type;
 use crate::foundation::limits::MAX_ALTERNATIVES;
 use crate::foundation::names::{SEND_REJECTED_EVENT, check_event, is_built_in_event, is_wildcard};
 use crate::foundation::quote::quoted;
-use crate::model::chart::{StateId, Transition, with_type};
+use crate::model::chart::{GuardError, StateId, Transition, with_type};
 use crate::model::message::SEND_REJECTED_FIELDS;
 use crate::syntax::canonical::canonical;
 use crate::syntax::diagnostic::Report;
-use crate::syntax::members::{boolean, find, object, one_or_many, string, type_mismatch};
+use crate::syntax::members::{boolean, find, object, one_or_many, sorted, string, type_mismatch};
 use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::join;
 
@@ -42,7 +42,7 @@ impl Reader<'_, '_> {
     ) -> Handlers {
         let Some(members) = object(&on.item, path, self.report) else { return Vec::new() };
         let mut handlers = Vec::with_capacity(members.len());
-        for member in members {
+        for member in sorted(members) {
             let path = join(path, &member.key);
             check_event_key(member, &path, self.report);
             if is_ignore(&member.item) {
@@ -210,6 +210,15 @@ impl Reader<'_, '_> {
         let guard = guard.and_then(|found| {
             self.expression(&found.item, &join(path, "guard"), &[Type::Bool], env)
         });
+        let error = find(members, "error").and_then(|found| {
+            let path = join(path, "error");
+            if trigger != Trigger::Proposal || find(members, "guard").is_none() {
+                let message = "`error` requires a `guard`, and an event that a caller proposes";
+                let hint = "it is what the caller is told if the guard is false".to_owned();
+                self.report.error(found.key_span, &path, message, Some(hint));
+            }
+            self.error(found, &path, env).map(|(code, message)| GuardError { code, message }.into())
+        });
         let actions = self.transition_actions(members, path, env);
         let mut roles = Vec::new();
         let mut from = Vec::new();
@@ -240,6 +249,7 @@ impl Reader<'_, '_> {
             source,
             target,
             guard,
+            error,
             actions,
             roles: roles.into(),
             reenter: reenter && target.is_some(),

@@ -35,6 +35,11 @@ impl<'a> Environment<'a> {
         self
     }
 
+    /// Returns the fields of `event`.
+    pub(crate) fn event(self) -> &'a [Field] {
+        self.declarations.event.unwrap_or_default()
+    }
+
     /// Declares variables with bare names, such as `item`. Their values take the place of the
     /// event's values at run time, so the environment must have no `event`.
     pub(crate) fn with_variables(self, variables: &'a [Field]) -> Self {
@@ -73,16 +78,18 @@ impl Reader<'_, '_> {
             self.report.error(item.span, path, TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
             return None;
         }
+        // A migration sees the states of an older version.
+        let is_migration = path.starts_with("migrate.");
         match Expression::parse_with(
             text,
             env.declarations,
             env.variables,
             &self.stream_names,
+            if is_migration { &[] } else { &self.paths },
             &self.report.meter,
         ) {
             Ok(found) if expected.iter().any(|kind| kind.accepts(&found.kind)) => {
-                // A migration also sees the states of an older version.
-                if !path.starts_with("migrate.") {
+                if !is_migration {
                     self.check_compared_states(&found, item.span, path);
                 }
                 let found = Arc::new(found);
@@ -159,10 +166,14 @@ impl Reader<'_, '_> {
     fn check_compared_states(&mut self, expression: &Expression, span: Span, path: &str) {
         for name in expression.compared_states() {
             let (problem, hint) = match self.tree.find(name) {
+                Some(state) if self.tree.get(state).region.is_some() => (
+                    "it lists the leaves of all regions",
+                    Some(format!("write `stateIn('{name}')`")),
+                ),
                 Some(state) if self.tree.get(state).children.is_empty() => continue,
                 Some(_) => (
                     "it is always the path of a leaf",
-                    Some(format!("for any state inside, write `state.startsWith('{name}.')`")),
+                    Some(format!("for any state inside, write `stateIn('{name}')`")),
                 ),
                 None => (
                     "there is no such state",

@@ -70,6 +70,15 @@ fn field(found: &Member, parent: &str, depth: usize, report: &mut Report) -> Opt
     let mut field = declaration(name, (members, found.key_span), path, depth, report)?;
     default(members, path, &mut field, report);
     field.description = description(members, path, report);
+    if let Some(found) = find(members, "internal") {
+        field.is_internal = boolean(found, path, report);
+        let has_default = field.default.is_some() || find(members, "defaultExpr").is_some();
+        if field.is_internal && !(parent == "context" && has_default) {
+            let message = "`internal` applies only to a context field with an initial value";
+            let hint = Some("give it `default`, `defaultExpr` or `optional`".to_owned());
+            report.error(found.key_span, &join(path, "internal"), message, hint);
+        }
+    }
     Some(field)
 }
 
@@ -308,7 +317,7 @@ fn computed_defaults(members: &[Member], fields: &mut [Field], report: &mut Repo
         let path = join(&join("context", &field.name), "defaultExpr");
         let Some(text) = string(item, &path, report) else { continue };
         let names = Declarations { context: fields, event: None };
-        let parsed = Expression::parse_with(text, names, &[], &[], &report.meter);
+        let parsed = Expression::parse_with(text, names, &[], &[], &[], &report.meter);
         match parsed.and_then(|it| it.check_enums(field).map(|()| it)) {
             Err(error) => report_compile_error(report, item, text, &path, error),
             Ok(found) if !field.kind.accepts(&found.kind) => {

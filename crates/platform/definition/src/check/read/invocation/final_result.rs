@@ -6,7 +6,7 @@ use crate::check::draft::DraftState;
 use crate::check::read::data::expressions::Environment;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{ErrorTable, check_keys};
-use crate::expr::Type;
+use crate::expr::{Expression, Type};
 use crate::foundation::names::check_name;
 use crate::model::invocation::FinalResult;
 use crate::syntax::members::{find, string};
@@ -38,32 +38,38 @@ impl Reader<'_, '_> {
             let message = "a final state has either `output` or `error`";
             self.report.error(output.key_span, &join(&state.key_path, "output"), message, None);
         }
+        self.error(found, &path, env).map(|(code, message)| FinalResult::Error { code, message })
+    }
+
+    /// Reads the `error` of a final state or of a transition, and returns its code and its message.
+    pub(crate) fn error(
+        &mut self,
+        found: &Member,
+        path: &str,
+        env: Environment<'_>,
+    ) -> Option<(Arc<str>, Option<Arc<Expression>>)> {
         let Some(parts) = found.item.value.members() else {
-            return Some(FinalResult::Error {
-                code: self.error_code(found, &path)?,
-                message: None,
-            });
+            return Some((self.error_code(found, path)?, None));
         };
-        check_keys(parts, &path, &ErrorTable::KEYS, self.report);
-        let message = find(parts, "message").and_then(|it| {
-            self.expression(&it.item, &join(&path, "message"), &[Type::String], env)
-        });
+        check_keys(parts, path, &ErrorTable::KEYS, self.report);
+        let message = find(parts, "message")
+            .and_then(|it| self.expression(&it.item, &join(path, "message"), &[Type::String], env));
         let Some(code) = find(parts, "code") else {
             self.report.error(
                 found.key_span,
-                &path,
+                path,
                 "missing key `code`",
                 Some(ErrorTable::KEYS.hint()),
             );
             return None;
         };
-        Some(FinalResult::Error { code: self.error_code(code, &join(&path, "code"))?, message })
+        Some((self.error_code(code, &join(path, "code"))?, message))
     }
 
     fn error_code(&mut self, found: &Member, path: &str) -> Option<Arc<str>> {
         let code = string(&found.item, path, self.report)?;
         if let Err(error) = check_name(code) {
-            let hint = "the parent's guards compare this code, such as \"out_of_stock\"".to_owned();
+            let hint = "programs compare this code, such as \"out_of_stock\"".to_owned();
             self.report.error(found.item.span, path, error.to_string(), Some(hint));
             return None;
         }

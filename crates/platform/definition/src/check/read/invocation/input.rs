@@ -28,7 +28,9 @@ impl Reader<'_, '_> {
         }
         let mut agreed: BTreeMap<&str, InputTypes<'_>> = BTreeMap::new();
         let invocations = std::iter::once(top).chain(states).flat_map(|state| &state.invocations);
-        for DraftInvocation { invocation, key_span, key_path, .. } in invocations {
+        for DraftInvocation { invocation, key_span, key_path, .. } in
+            invocations.chain(&self.spawns)
+        {
             let Some(task) = invocation.work.task() else { continue };
             if task.declared_input.is_some() || self.report.meter.is_exhausted() {
                 continue;
@@ -62,8 +64,6 @@ impl Reader<'_, '_> {
             self.report.error(found.key_span, &path, message, Some(hint));
             return Vec::new();
         };
-        let hint = "`input` reads only the context; `assign` the value to it first";
-        let env = env.with_event_hint(hint);
         let mut input = Vec::new();
         for member in members {
             let expression = self.input_field(member, &join(&path, &member.key), task, env);

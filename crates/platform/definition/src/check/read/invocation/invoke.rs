@@ -37,10 +37,10 @@ const DEPENDENT_KEYS: [(&str, &str); 7] = [
 ];
 
 /// One invocation as it was written.
-struct Entry<'a> {
-    item: &'a Item,
+pub(super) struct Entry<'a> {
+    pub(super) item: &'a Item,
     key_span: Span,
-    key_path: String,
+    pub(super) key_path: String,
     state: Option<StateId>,
 }
 
@@ -50,7 +50,6 @@ impl Reader<'_, '_> {
         &mut self,
         top: &[Member],
         sources: &[Source<'_>],
-        tasks: &[Arc<Task>],
     ) -> Vec<DraftInvocation> {
         let mut entries = self.invoke_entries(top, "", None);
         for (id, source) in self.tree.ids().zip(sources) {
@@ -59,7 +58,7 @@ impl Reader<'_, '_> {
         let mut drafts = Vec::new();
         for entry in entries {
             let parts = entry.item.value.members().unwrap_or_default();
-            if let Some(draft) = self.start_invocation(entry, parts, tasks) {
+            if let Some(draft) = self.start_invocation(entry, parts) {
                 drafts.push(self.finish_invocation(draft, parts));
             }
         }
@@ -67,7 +66,7 @@ impl Reader<'_, '_> {
         drafts
     }
 
-    /// Splits the `invoke` among the `members` of a state, which is a table or a list of tables.
+    /// Splits the `invoke` among the `members` of a state.
     fn invoke_entries<'m>(
         &mut self,
         members: &'m [Member],
@@ -75,12 +74,23 @@ impl Reader<'_, '_> {
         state: Option<StateId>,
     ) -> Vec<Entry<'m>> {
         let Some(found) = find(members, "invoke") else { return Vec::new() };
-        let path = join(path, "invoke");
         if self.tree.node(state).is_final {
-            let hint = "invoke it in a state before this one, whose `onDone` leads here".to_owned();
+            let hint =
+                "`spawn` it in the state's `entry`, or invoke it in a state before".to_owned();
             let message = "a final state cannot invoke a task";
-            self.report.error(found.key_span, &path, message, Some(hint));
+            self.report.error(found.key_span, &join(path, "invoke"), message, Some(hint));
         }
+        self.entries_of(found, path, state)
+    }
+
+    /// Splits an `invoke` or a `spawn`, which is a table or a list of tables.
+    pub(super) fn entries_of<'m>(
+        &mut self,
+        found: &'m Member,
+        path: &str,
+        state: Option<StateId>,
+    ) -> Vec<Entry<'m>> {
+        let path = join(path, &found.key);
         let Value::Array(items) = &found.item.value else {
             return vec![Entry {
                 item: &found.item,
@@ -134,11 +144,10 @@ impl Reader<'_, '_> {
     }
 
     /// Reads the keys that do not depend on the variables of `forEach`.
-    fn start_invocation(
+    pub(super) fn start_invocation(
         &mut self,
         entry: Entry<'_>,
         parts: &[Member],
-        tasks: &[Arc<Task>],
     ) -> Option<DraftInvocation> {
         let Entry { key_span, key_path: path, state, .. } = entry;
         self.check_invoke_keys(parts, &path);
@@ -146,12 +155,13 @@ impl Reader<'_, '_> {
             Some(found) => Some(self.for_each(found, &path)?),
             None => None,
         };
-        let work = self.work(parts, tasks, key_span, &path)?;
-        let undo = find(parts, "undo").and_then(|it| self.undo(it, &work, state, tasks, &path));
+        let work = self.work(parts, key_span, &path)?;
+        let undo = find(parts, "undo").and_then(|it| self.undo(it, &work, state, &path));
         let name = self.invocation_name(parts, &path).unwrap_or(work.name());
         let invocation = Invocation {
             name: name.into(),
             state,
+            is_spawned: false,
             for_each,
             undo,
             accumulate: find(parts, "accumulate").is_some_and(|it| boolean(it, &path, self.report)),
@@ -167,6 +177,7 @@ impl Reader<'_, '_> {
             },
             done_fields: Vec::new(),
             done_reads: Reads::default(),
+            error_fields: ERROR_FIELDS.to_vec(),
             variable_fields: Vec::new(),
             done_name: format!("(done {name})").into(),
             error_name: format!("(error {name})").into(),
@@ -188,22 +199,36 @@ impl Reader<'_, '_> {
         mut draft: DraftInvocation,
         parts: &[Member],
     ) -> DraftInvocation {
-        let path = &draft.key_path;
-        let invocation = &mut draft.invocation;
-        let variables =
-            invocation.for_each.as_ref().map(|it| self.variables(it)).unwrap_or_default();
-        let env = Environment::new(self.context).with_variables(&variables);
-        let id = find(parts, "id").filter(|_| invocation.work.child().is_some());
-        let id = id.and_then(|id| self.instance_id(id, path, env));
-        invocation.input = self.item_input(parts, draft.key_span, path, &invocation.work, env);
-        invocation.variable_fields = variables;
-        invocation.done_fields = invocation.declare_done_fields();
+        let for_each = draft.invocation.for_each.as_ref();
+        let variables = for_each.map(|it| self.variables(it)).unwrap_or_default();
+        let hint = "`input` reads only the context; `assign` the value to it first";
+        let env = Environment::new(self.context).with_variables(&variables).with_event_hint(hint);
+        self.arguments(&mut draft, parts, env);
+        draft.invocation.variable_fields = variables;
+        draft.invocation.done_fields = draft.invocation.declare_done_fields();
+        self.outcomes(&mut draft, parts);
+        draft
+    }
+
+    /// Reads `input` and `id`.
+    pub(super) fn arguments(
+        &mut self,
+        draft: &mut DraftInvocation,
+        parts: &[Member],
+        env: Environment<'_>,
+    ) {
+        let DraftInvocation { invocation, key_path: path, .. } = draft;
         if let Work::Machine(child) = &mut invocation.work {
-            child.id = id;
+            child.id = find(parts, "id").and_then(|id| self.instance_id(id, path, env));
         }
+        invocation.input = self.item_input(parts, draft.key_span, path, &invocation.work, env);
         let reads_actor = invocation.expressions().any(|it| it.reads_actor());
         invocation.reads_actor = reads_actor;
+    }
 
+    /// Reads `onDone` and `onError`, whose fields have been declared.
+    pub(super) fn outcomes(&mut self, draft: &mut DraftInvocation, parts: &[Member]) {
+        let DraftInvocation { invocation, key_path: path, .. } = draft;
         let hint = if invocation.for_each.is_some() {
             "`onDone` reads `event.completed`, `event.failed` and `event.outcomes`; it also gets \
              `event.outputs` if an `output` is declared, unless `failFast` is false"
@@ -216,8 +241,9 @@ impl Reader<'_, '_> {
             .with_event(&invocation.done_fields)
             .with_event_hint(hint);
         draft.on_done = self.outcome(find(parts, "onDone"), path, invocation.state, env);
-        draft.on_error = self.on_error(parts, path, invocation.state);
-        draft
+        let hint = "`onError` reads `event.error.code` and `event.error.message`";
+        let env = env.with_event(&invocation.error_fields).with_event_hint(hint);
+        draft.on_error = self.outcome(find(parts, "onError"), path, invocation.state, env);
     }
 
     fn for_each(&mut self, found: &Member, path: &str) -> Option<Arc<Expression>> {
@@ -232,7 +258,7 @@ impl Reader<'_, '_> {
 
     /// Declares `index` and `item`. If `for_each` is a count, the item is the index.
     fn variables(&self, for_each: &Expression) -> Vec<Field> {
-        let item = for_each.to_field("", self.context).item().cloned();
+        let item = for_each.to_field("", self.context, &[]).item().cloned();
         let item = item.unwrap_or_else(|| Field::new("", Type::Int));
         vec![Field::new("index", Type::Int), Field { name: "item".to_owned(), ..item }]
     }
@@ -242,7 +268,6 @@ impl Reader<'_, '_> {
         found: &Member,
         work: &Work,
         state: Option<StateId>,
-        tasks: &[Arc<Task>],
         path: &str,
     ) -> Option<Arc<Task>> {
         let (message, hint) = if state.is_none() {
@@ -253,7 +278,7 @@ impl Reader<'_, '_> {
         } else if work.child().is_some_and(|child| child.cancel_event.is_none()) {
             ("an abandoned child cannot be undone", "remove `undo` or `abandon`")
         } else {
-            return self.named_task(found, tasks, path);
+            return self.named_task(found, path);
         };
         self.report.error(found.key_span, &join(path, "undo"), message, Some(hint.to_owned()));
         None
@@ -280,15 +305,9 @@ impl Reader<'_, '_> {
         None
     }
 
-    fn work(
-        &mut self,
-        parts: &[Member],
-        tasks: &[Arc<Task>],
-        span: Span,
-        path: &str,
-    ) -> Option<Work> {
+    fn work(&mut self, parts: &[Member], span: Span, path: &str) -> Option<Work> {
         let Some(found) = find(parts, "machine") else {
-            return self.invoked_task(parts, tasks, span, path).map(Work::Task);
+            return self.invoked_task(parts, span, path).map(Work::Task);
         };
         if let Some(task) = find(parts, "task") {
             let hint = "to run both, make `invoke` a list of two tables".to_owned();
@@ -348,24 +367,18 @@ impl Reader<'_, '_> {
         }
     }
 
-    fn invoked_task(
-        &mut self,
-        parts: &[Member],
-        tasks: &[Arc<Task>],
-        span: Span,
-        path: &str,
-    ) -> Option<Arc<Task>> {
+    fn invoked_task(&mut self, parts: &[Member], span: Span, path: &str) -> Option<Arc<Task>> {
         let Some(found) = find(parts, "task") else {
             let example = assignment(self.report, "task", "\"charge\"");
-            let hint = format!("`invoke` is a table that names a task, as in {example}");
+            let hint = format!("write a table that names a task, as in {example}");
             self.report.error(span, path, "missing key `task`", Some(hint));
             return None;
         };
-        self.named_task(found, tasks, path)
+        self.named_task(found, path)
     }
 
     /// Looks up the task that `task` or `undo` names.
-    fn named_task(&mut self, found: &Member, tasks: &[Arc<Task>], path: &str) -> Option<Arc<Task>> {
+    fn named_task(&mut self, found: &Member, path: &str) -> Option<Arc<Task>> {
         let path = join(path, &found.key);
         let name = string(&found.item, &path, self.report)?;
         if let Err(error) = check_name(name) {
@@ -373,19 +386,7 @@ impl Reader<'_, '_> {
             self.report.error(found.item.span, &path, error.to_string(), Some(hint));
             return None;
         }
-        tasks.iter().find(|task| *task.name == *name).cloned()
-    }
-
-    /// Reads the `onError` among the `parts` of an invocation.
-    fn on_error(
-        &mut self,
-        parts: &[Member],
-        path: &str,
-        source: Option<StateId>,
-    ) -> Vec<DraftTransition> {
-        let hint = "`onError` reads `event.error.code` and `event.error.message`";
-        let env = Environment::new(self.context).with_event(&*ERROR_FIELDS).with_event_hint(hint);
-        self.outcome(find(parts, "onError"), path, source, env)
+        self.tasks.iter().find(|task| *task.name == *name).cloned()
     }
 
     /// Reads the transitions of `onDone` or `onError`.

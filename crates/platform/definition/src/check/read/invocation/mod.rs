@@ -4,4 +4,5 @@ mod compensation;
 mod final_result;
 mod input;
 mod invoke;
+mod spawn;
 mod tasks;

@@ -7,6 +7,7 @@ use crate::check::read::annotations::description;
 use crate::check::read::chart::outline::Source;
 use crate::check::read::data::expressions::Environment;
 use crate::check::read::data::fields;
+use crate::check::read::invocation::spawn::collect_spawns;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{
     ConcurrencyTable, Keys, RateTable, RetryTable, TaskTable, check_keys,
@@ -30,8 +31,8 @@ use crate::syntax::wording::{assignment, join};
 const SHORT_LEASE_MS: u64 = 1_000;
 
 impl Reader<'_, '_> {
-    /// Returns each task that the `top` level or a state in `sources` invokes or names as `undo`,
-    /// sorted by name.
+    /// Returns each task that the `top` level or a state in `sources` invokes, spawns or names as
+    /// `undo`, sorted by name.
     pub(crate) fn read_tasks(&mut self, top: &[Member], sources: &[Source<'_>]) -> Vec<Arc<Task>> {
         let mut invoked: BTreeSet<_> = task_names(top, "task").take(MAX_TASKS).collect();
         let mut undoing = BTreeSet::new();
@@ -65,7 +66,7 @@ impl Reader<'_, '_> {
             } else if named(name, *key_span, &path, self.report) {
                 // This is an error because a misspelled name would silently lose its settings.
                 let hint = self.report.suggestion(name, invoked.iter().copied());
-                let hint = hint.unwrap_or_else(|| "name it in the `invoke` of a state".to_owned());
+                let hint = hint.unwrap_or_else(|| "name it in an `invoke` or a `spawn`".to_owned());
                 let message = "task is declared but never invoked";
                 self.report.error(*key_span, &path, message, Some(hint));
             }
@@ -124,11 +125,13 @@ impl Reader<'_, '_> {
     }
 }
 
-/// Returns the tasks that the invocations of a state have under `key`, as far as their names are valid.
+/// Returns the valid names that the invocations and spawns of a state have under `key`.
 fn task_names<'a>(members: &'a [Member], key: &'a str) -> impl Iterator<Item = &'a str> {
     let invocations = find(members, "invoke").map_or(&[][..], |it| one_or_many(&it.item));
-    invocations.iter().filter_map(move |invoke| {
-        let Value::String(name) = &find(invoke.value.members()?, key)?.item.value else {
+    let mut tables = invocations.iter().filter_map(|it| it.value.members()).collect();
+    collect_spawns(members, &mut tables);
+    tables.into_iter().filter_map(move |table| {
+        let Value::String(name) = &find(table, key)?.item.value else {
             return None;
         };
         check_name(name).is_ok().then_some(name.as_str())

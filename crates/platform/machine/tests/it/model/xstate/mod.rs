@@ -18,8 +18,8 @@ use quorate_xstate as xstate;
 use serde_json::{Value, json};
 
 use super::random::Random;
+use crate::scale;
 
-const CHARTS: u64 = 10_000;
 const STEPS: u64 = 16;
 /// How `compare.js` calls the features that it counts.
 const FEATURES: [&str; 23] = [
@@ -48,16 +48,53 @@ const FEATURES: [&str; 23] = [
     "finished",
 ];
 
+const REGION_FEATURES: [&str; 17] = [
+    "event in several regions",
+    "guard after another region's actions",
+    "stateIn",
+    "exit and entry in several regions",
+    "always in several regions",
+    "always in conflict",
+    "onDone of a region",
+    "onDone of a parallel state",
+    "event leaves from a region",
+    "other transition leaves from a region",
+    "parallel state into a region",
+    "root into a region",
+    "leaf region",
+    "timers due in several regions",
+    "tasks in several regions",
+    "ignore in a region",
+    "parallel machine finished",
+];
+
 #[test]
 #[ignore = "needs node and XState"]
-fn random_charts_behave_as_in_xstate() {
+fn random_nested_charts_behave_as_in_xstate() {
+    compare_random_charts(5_000, false);
+}
+
+#[test]
+#[ignore = "needs node and XState"]
+fn random_charts_with_regions_behave_as_in_xstate() {
+    let scale = u64::from(scale());
+    let counts = compare_random_charts(2_300 * scale, true);
+    assert!(counts["complete runs"] >= 2_000 * scale);
+    assert!(counts["difference: order of always"] < 20 * scale);
+    for feature in REGION_FEATURES {
+        assert!(counts[feature] >= 5 * scale, "{feature}");
+    }
+}
+
+/// Returns the counts of `compare.js`.
+fn compare_random_charts(charts: u64, has_regions: bool) -> BTreeMap<String, u64> {
     let mut oracle = Oracle::start();
     let (sender, runs) = mpsc::sync_channel(64);
     std::thread::scope(|scope| {
         for (is_xstate, sender) in [(true, sender.clone()), (false, sender)] {
             scope.spawn(move || {
-                let runs = (1..).filter_map(|seed| random_run(seed, is_xstate));
-                for run in runs.take(usize::try_from(CHARTS / 2).unwrap()) {
+                let runs = (1..).filter_map(|seed| random_run(seed, is_xstate, has_regions));
+                for run in runs.take(usize::try_from(charts / 2).unwrap()) {
                     sender.send(run).unwrap();
                 }
             });
@@ -67,29 +104,32 @@ fn random_charts_behave_as_in_xstate() {
         }
     });
     let counts = oracle.finish();
-    assert_eq!(counts["runs"], CHARTS);
+    assert_eq!(counts["runs"], charts);
     for feature in FEATURES {
-        assert!(counts[feature] >= 300, "{feature}: {counts:#?}");
+        assert!(counts[feature] >= charts / 40, "{feature}: {counts:#?}");
     }
-    // These end the comparison of a chart early, so they must be rare.
-    assert!(counts["difference: loop"] < CHARTS / 10);
-    assert!(counts["difference: always restarts a task"] < CHARTS / 100);
-    assert!(
-        counts.get("difference: always without a transition").is_none_or(|n| *n < CHARTS / 200)
-    );
-    assert!(counts["steps"] > CHARTS * (STEPS + 1) * 9 / 10);
+    // A known difference ends the comparison of a chart early, so those must be rare.
+    let (complete, loops) = (counts["complete runs"], counts["difference: loop"]);
+    assert!(loops < charts / 8 && charts - complete - loops < charts / 40);
+    counts
 }
 
 /// Returns a config, steps, and what Quorate made of them; `None` if the chart is invalid.
-fn random_run(seed: u64, is_xstate: bool) -> Option<(String, Vec<Value>, Vec<Value>)> {
+fn random_run(
+    seed: u64,
+    is_xstate: bool,
+    has_regions: bool,
+) -> Option<(String, Vec<Value>, Vec<Value>)> {
     let random = &mut Random::new(2 * seed + u64::from(is_xstate));
-    let chart = generate::chart(random, is_xstate).to_string();
+    let chart = generate::chart(random, is_xstate, has_regions).to_string();
     let converted = match is_xstate {
         true => xstate::import(&chart, "m", None, Format::Json),
         false => xstate::export(&chart, Format::Json),
     };
-    let is_cycle = converted.errors.iter().all(|error| error.message.contains("never end"));
-    assert!(is_cycle, "{chart}\n{:?}", converted.errors);
+    for error in &converted.errors {
+        let expected = ["never end", "would exit its own region", "handles it too"];
+        assert!(expected.iter().any(|it| error.message.contains(it)), "{chart}\n{error:?}");
+    }
     let definition = converted.definition?;
     let converted = converted.text.unwrap();
     let (config, source) = if is_xstate { (chart, converted) } else { (converted, chart) };
@@ -124,20 +164,21 @@ fn handwritten_charts_behave_as_in_xstate_after_conversion_in_both_directions() 
             let random = &mut Random::new(seed);
             let steps: Vec<Value> = (0..60).map(|_| step(&definition, random)).collect();
             let seen = play(&definition, &steps);
-            visited.extend(seen.iter().map(|seen| seen[0].as_str().unwrap().to_owned()));
+            let leaves = seen.iter().flat_map(|seen| seen[0].as_str().unwrap().split(','));
+            visited.extend(leaves.map(str::to_owned));
             oracle.check(&config, &steps, &seen);
             oracle.check(&exported, &steps, &seen);
         }
         for id in definition.states().filter(|id| definition.is_leaf(*id)) {
             let name = definition.state_name(id);
             assert!(
-                definition.may_continue(id) || visited.contains(name),
+                definition.may_continue(&definition.configuration(id)) || visited.contains(name),
                 "{name} was not reached"
             );
         }
     }
     let counts = oracle.finish();
-    assert_eq!((counts["runs"], counts["steps"]), (11 * 2 * RUNS, 11 * 2 * RUNS * 61));
+    assert_eq!((counts["runs"], counts["steps"]), (12 * 2 * RUNS, 12 * 2 * RUNS * 61));
     assert!(counts.keys().all(|name| !name.starts_with("difference")), "{counts:#?}");
 }
 

@@ -49,6 +49,6 @@ export const formatValue = (value: unknown) =>
 /** Describes an error, and says so if a write may have been applied in spite of it. */
 export function describeError(error: unknown): string {
   if (!(error instanceof QuorateError)) return error instanceof Error ? error.message : `${error}`;
-  const text = `${error.detail} (${error.code})`;
+  const text = `${error.detail} (${error.rejection?.error_code ?? error.code})`;
   return error.applied === "unknown" ? `The change may have been applied: ${text}` : text;
 }

@@ -55,7 +55,7 @@ test("one wait has one age in every view, whatever the browser's clock says", as
     [routes.machine(machine, { select: "Open" }), 2],
     [routes.machine(machine, { mode: "table" }), 1],
     [routes.instances(machine), 1],
-    [routes.instance(machine, "slow"), 4],
+    [routes.instance(machine, "slow"), 5],
     [routes.tasks(machine), 1],
   ] as const;
   for (const [route, places] of views) {

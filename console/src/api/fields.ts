@@ -1,6 +1,7 @@
 // The typed fields of contexts and payloads: "Fields" in docs/reference/machines.md.
 
 import type { JsonObject } from "quorate";
+import { toChart } from "../map/chart";
 import { parseJson } from "./json";
 
 export interface Field {
@@ -10,6 +11,7 @@ export interface Field {
   fields?: Fields;
   description?: string;
   optional?: boolean;
+  internal?: boolean;
   default?: unknown;
   defaultExpr?: string;
 }
@@ -17,6 +19,10 @@ export interface Field {
 export type Fields = Record<string, Field>;
 
 export const contextFields = (definition: JsonObject) => (definition.context ?? {}) as Fields;
+
+/** The context fields that can be given at creation. */
+export const creationFields = (definition: JsonObject): Fields =>
+  Object.fromEntries(Object.entries(contextFields(definition)).filter(([, it]) => !it.internal));
 
 /** The fields of an event's data, from its declaration or the longest wildcard that matches. */
 export function payloadFields(definition: JsonObject, event: string): Fields {
@@ -33,16 +39,21 @@ export function outputFields(definition: JsonObject, task: string): Fields {
     {}) as Fields;
 }
 
-/** The declared output of the invocation `name` in the state `path`, which is empty at the top. */
+/**
+ * The declared output of the invocation `name` in the state `path`. That is empty at the top level,
+ * and for spawned work.
+ */
 export function invocationOutputFields(definition: JsonObject, path: string, name: string): Fields {
   type Invoke = { name?: string; task?: string; machine?: string; output?: Fields };
   type State = { states?: Record<string, State>; invoke?: Invoke | Invoke[] };
   let state: State | undefined = definition;
   for (const part of path.split(".").filter(Boolean)) state = state?.states?.[part];
-  const invoke = [state?.invoke ?? []]
+  const invoke = [state?.invoke ?? [], path ? [] : toChart(definition).spawns]
     .flat()
     .find((it) => (it.name ?? it.task ?? it.machine) === name);
-  return invoke?.machine ? (invoke.output ?? {}) : outputFields(definition, invoke?.task ?? name);
+  return invoke?.machine
+    ? ((invoke.output ?? {}) as Fields)
+    : outputFields(definition, invoke?.task ?? name);
 }
 
 /** The events of a definition that can be proposed, in alphabetical order. */

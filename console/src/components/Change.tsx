@@ -1,15 +1,16 @@
 import type { HistoryRecord } from "quorate";
 import { describeWork } from "../api/incidents";
+import { describeMove, describeState } from "../api/states";
 import { Badge } from "./parts";
 
 /** What a record of a history or an event of the feed says, in one line. */
 export function Change({ record }: { record: HistoryRecord }) {
-  const move = "from" in record && "to" in record && ` ${record.from} → ${record.to}`;
+  const move = "from" in record && "to" in record && ` ${describeMove(record.from, record.to)}`;
   switch (record.outcome) {
     case "created":
       return (
         <>
-          <Badge tone="ok">created</Badge> in {record.to}
+          <Badge tone="ok">created</Badge> in {describeState(record.to)}
         </>
       );
     case "committed":
@@ -38,7 +39,7 @@ export function Change({ record }: { record: HistoryRecord }) {
     case "migrated":
       return (
         <>
-          <Badge>migrated</Badge> to version {record.version}, in {record.to}
+          <Badge>migrated</Badge> to version {record.version}, in {describeState(record.to)}
         </>
       );
     case "rejected":
@@ -52,8 +53,8 @@ export function Change({ record }: { record: HistoryRecord }) {
       }
       return (
         <>
-          <Badge tone="danger">rejected</Badge> {record.event ?? record.to} in {record.state}:{" "}
-          <code>{record.code}</code>
+          <Badge tone="danger">rejected</Badge> {record.event ?? record.to} in{" "}
+          {describeState(record.state)}: <code>{record.error_code ?? record.code}</code>
         </>
       );
     case "incident":

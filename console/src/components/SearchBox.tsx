@@ -8,7 +8,7 @@ import { MATCHES_PER_MACHINE, type Match, useInstanceSearch } from "../api/searc
 import { describeError, plural } from "../format";
 import { routes } from "../routes";
 import { Age, waitingSince } from "./Age";
-import { Badge } from "./parts";
+import { StateBadges } from "./StateBadges";
 
 const MAX_INSTANCES = 20;
 const MAX_MACHINES = 3;
@@ -170,7 +170,8 @@ function OptionText({ machine, instance }: Option) {
         {machine}/<b>{instance.id}</b>
       </span>{" "}
       <span className="hint">
-        <Badge>{instance.state}</Badge> for <Age since={waitingSince(instance)} />
+        <StateBadges state={instance.state} /> for&nbsp;
+        <Age since={waitingSince(instance)} />
       </span>
     </>
   );

@@ -11,6 +11,7 @@ import {
 import "@xyflow/react/dist/base.css";
 import { Maximize, Minus, Plus } from "lucide-react";
 import { type KeyboardEvent, type ReactNode, useEffect, useMemo, useRef, useState } from "react";
+import { leavesOf, outerState } from "../api/states";
 import { isWithin, ROOT } from "./chart";
 import { type Figures, NO_FIGURES } from "./figures";
 import { ANY, type Arrow, type Graph, isStart, startOf } from "./graph";
@@ -39,6 +40,7 @@ interface Props {
   /** The path of a state or the id of an arrow. */
   selected?: string;
   onSelect?: (id: string | undefined) => void;
+  /** The `state` of an instance. */
   active?: string;
   taken?: Set<Arrow>;
   /** SVG content above the arrows, in the coordinates of the layout. */
@@ -56,7 +58,7 @@ const nodeTypes = {
 export function Canvas(props: Props) {
   const { graph, layout, label, figures, hidden, selected, onSelect, active, taken } = props;
   const [hovered, setHovered] = useState<string>();
-  const { reveal, onKeyDown } = useCamera(layout, selected ?? active);
+  const { reveal, onKeyDown } = useCamera(layout, selected ?? (active && outerState(active)));
 
   const nodes = useMemo(() => {
     const states = new Map(graph.states.map((state) => [state.path, state]));
@@ -77,7 +79,7 @@ export function Canvas(props: Props) {
         ...{ state, lines, onSelect },
         figures: figures && (figures.get(id) ?? NO_FIGURES),
         selected: id === selected,
-        active: active !== undefined && isWithin(active, id),
+        active: active !== undefined && leavesOf(active).some((leaf) => isWithin(leaf, id)),
         visited: visited.includes(id),
         onHover: setHovered,
       };

@@ -89,9 +89,9 @@ function List({ title, children }: { title: string; children: ReactNode[] }) {
   );
 }
 
-/** One list item for each transition: its trigger, guard and roles. */
+/** One list item for each transition: its trigger, guard, roles and spawned work. */
 export function triggerItems(transitions: Transition[]) {
-  return transitions.map(({ label, guard, roles }, index) => (
+  return transitions.map(({ label, guard, roles, spawns }, index) => (
     <li key={index}>
       {label}
       {guard && (
@@ -101,6 +101,7 @@ export function triggerItems(transitions: Transition[]) {
         </span>
       )}
       {roles.length > 0 && <span className="map-guard"> by {roles.join(" or ")}</span>}
+      {spawns.length > 0 && <span className="map-guard">, spawns {spawns.join(", ")}</span>}
     </li>
   ));
 }
@@ -155,6 +156,15 @@ export function StateDetails({ state, figures, arrows, machine, onSelect }: Stat
         )}
         {usualMs !== undefined && <Fact name="Usual wait">{exactly(usualMs)}</Fact>}
         {state.final && <Fact name="Type">final</Fact>}
+        {state.parallel && <Fact name="Type">parallel</Fact>}
+        {state.region === state.path && <Fact name="Type">region</Fact>}
+        {Object.entries(state.spawns ?? {})
+          .filter(([, names]) => names.length > 0)
+          .map(([action, names]) => (
+            <Fact key={action} name={`Spawns on ${action}`}>
+              {names.join(", ")}
+            </Fact>
+          ))}
         {state.undo && <Fact name="Undone by">{state.undo}</Fact>}
         {state.commit && <Fact name="Undo log">commits it</Fact>}
         {state.compensate && <Fact name="Undo log">compensates it</Fact>}
@@ -205,7 +215,7 @@ export function ArrowDetails({ arrow, onSelect }: { arrow: Arrow; onSelect: Sele
       )}
       <List title="Declared triggers">{triggerItems(arrow.transitions)}</List>
       {!plain && (
-        <List title="Between leaf states">
+        <List title="Counted between">
           {pairs.map(([pair, share]) => (
             <li key={arrowName(pair)}>
               <b>{arrowName(pair)}</b>

@@ -11,12 +11,13 @@ import { Badge } from "../components/parts";
 import { formatTime, plural } from "../format";
 import { routes } from "../routes";
 import { Canvas, ZoomButtons } from "./Canvas";
-import { toChart } from "./chart";
+import { ROOT, toChart } from "./chart";
 import { ArrowDetails, StateDetails } from "./Details";
 import { animate } from "./dots";
 import { NO_FIGURES, STUCK_FACTOR, type Statistics, toFigures } from "./figures";
 import { type Arrow, isErrorArrow, rareArrows, toGraph } from "./graph";
 import { useLayout } from "./layout";
+import { movesOf } from "./moves";
 import { Tables } from "./Tables";
 import { TASK_MARKS } from "./tasks";
 
@@ -70,7 +71,8 @@ export function ProcessMap(props: Props) {
 
   const dots = useRef<SVGGElement>(null);
   const status = useLiveEvents({ machine, enabled: Boolean(drawn) }, (event) => {
-    if (dots.current && drawn) animate(dots.current, event, graph, drawn, hidden);
+    if (!dots.current || !drawn) return;
+    for (const move of movesOf(chart, event)) animate(dots.current, move, graph, drawn, hidden);
   });
 
   const select = (id: string | undefined) => id !== url.select && update({ select: id });
@@ -80,7 +82,7 @@ export function ProcessMap(props: Props) {
   const stuck = graph.states
     .filter((it) => figuresOf(it).stuck)
     .sort((a, b) => figuresOf(b).instances - figuresOf(a).instances);
-  const total = statistics.states.reduce((sum, it) => sum + it.instances, 0);
+  const total = figuresOf({ path: ROOT }).instances;
   const waiting = !layout && !error;
 
   return (

@@ -1,13 +1,12 @@
 // Reads the canonical form of a definition (docs/reference/machines.md, "Versions") into flat lists.
 
+import { leavesOf, outerState } from "../api/states";
+
 /** The path of the top level, whose transitions apply in every state. */
 export const ROOT = "";
 
 /** The event with which a `compensate` state takes its `onDone`. */
 export const COMPENSATED = "(compensated)";
-
-/** The event that records an undone run. It is not a transition of the chart. */
-export const UNDONE = "(undone)";
 
 export interface State {
   /** The full path, such as `Billing.PastDue`. */
@@ -16,6 +15,10 @@ export interface State {
   parent: string;
   leaf: boolean;
   final: boolean;
+  /** Whether its children are regions. */
+  parallel?: boolean;
+  /** The path of the region that is or contains it. */
+  region?: string;
   /** The path of the child that is entered first. */
   initial?: string;
   description?: string;
@@ -27,6 +30,8 @@ export interface State {
   compensate?: string[];
   /** Whether entering it empties the undo log. */
   commit?: boolean;
+  /** The names of the work that its `entry` and its `exit` spawn. */
+  spawns?: { entry: string[]; exit: string[] };
 }
 
 export interface Transition {
@@ -41,6 +46,8 @@ export interface Transition {
   label: string;
   guard?: string;
   roles: string[];
+  /** The names of the work that it spawns. */
+  spawns: string[];
 }
 
 export interface Chart {
@@ -50,6 +57,8 @@ export interface Chart {
   byPath: Map<string, State>;
   /** Alternatives are in the order in which they are tried. */
   transitions: Transition[];
+  /** All `spawn` actions. */
+  spawns: RawInvocation[];
 }
 
 type Many<T> = T | T[] | undefined;
@@ -60,6 +69,12 @@ interface RawTransition {
   from?: string[];
   guard?: string;
   roles?: string[];
+  spawn?: Many<RawInvocation>;
+}
+
+/** A table of `entry` or `exit`. A string under `spawn` is an assignment to a field of that name. */
+interface RawActions {
+  spawn?: Many<RawInvocation> | string;
 }
 
 interface RawTimer {
@@ -76,6 +91,7 @@ interface RawInvocation {
   task?: string;
   machine?: string;
   undo?: string;
+  output?: object;
   onDone?: Many<RawTransition>;
   onError?: Many<RawTransition>;
 }
@@ -96,6 +112,8 @@ interface RawState {
   initial?: string;
   states?: Record<string, RawState>;
   on?: Record<string, Many<RawTransition | "ignore"> | "defer">;
+  entry?: Many<RawActions>;
+  exit?: Many<RawActions>;
   invoke?: Many<RawInvocation>;
   compensate?: true | string[];
   commit?: boolean;
@@ -110,43 +128,69 @@ interface RawState {
 export function toChart(definition: object): Chart {
   const states: State[] = [];
   const transitions: Transition[] = [];
+  const spawns: RawInvocation[] = [];
   const root = definition as RawState;
   const selectedBy = (names: true | string[]) =>
     invocationsWithin(root).filter((it) => names === true || names.includes(nameOf(it)));
 
-  function read(raw: RawState, path: string) {
-    const add = (all: Many<RawTransition>, kind: Transition["kind"], key: string, label = key) => {
-      for (const { target, from = [path], guard, roles = [] } of [all ?? []].flat()) {
-        const rest = { target: target?.replace(/^#/, ""), kind, key, label, guard, roles };
-        transitions.push(...from.map((source) => ({ source, ...rest })));
-      }
-    };
+  function addTo(
+    path: string,
+    all: Many<RawTransition>,
+    kind: Transition["kind"],
+    key: string,
+    label = key,
+  ) {
+    for (const raw of [all ?? []].flat()) {
+      const { target, from = [path], guard, roles = [] } = raw;
+      const spawns = readSpawns(raw);
+      const rest = { target: target?.replace(/^#/, ""), kind, key, label, guard, roles, spawns };
+      transitions.push(...from.map((source) => ({ source, ...rest })));
+    }
+  }
+
+  function addHandlers(path: string, invocation: RawInvocation) {
+    const name = nameOf(invocation);
+    addTo(path, invocation.onDone, "task", `(done ${name})`, `done ${name}`);
+    addTo(path, invocation.onError, "task", `(error ${name})`, `error ${name}`);
+  }
+
+  /** Returns the names of the spawned work, and adds its handlers to the top level. */
+  function readSpawns(actions: Many<RawActions>): string[] {
+    const tables = [actions ?? []].flat();
+    const own = tables.flatMap(({ spawn = [] }) => (typeof spawn === "string" ? [] : spawn));
+    spawns.push(...own);
+    for (const spawn of own) addHandlers(ROOT, spawn);
+    return own.map(nameOf);
+  }
+
+  function read(raw: RawState, path: string, outerRegion?: string) {
+    const add = addTo.bind(null, path);
     for (const [name, child] of Object.entries(raw.states ?? {})) {
       const childPath = path === ROOT ? name : `${path}.${name}`;
+      const region = raw.type === "parallel" ? childPath : outerRegion;
       states.push({
         path: childPath,
         name,
         parent: path,
-        leaf: !child.initial,
+        leaf: !child.states,
         final: child.type === "final",
+        parallel: child.type === "parallel",
+        region,
         initial: child.initial && `${childPath}.${child.initial}`,
         description: child.description,
         task: invocationsOf(child).map(workOf).join(", ") || undefined,
         undo: undoTasksOf(invocationsOf(child)).join(", ") || undefined,
         compensate: child.compensate && undoTasksOf(selectedBy(child.compensate)),
         commit: child.commit,
+        spawns: { entry: readSpawns(child.entry), exit: readSpawns(child.exit) },
       });
-      read(child, childPath);
+      read(child, childPath, region);
     }
     for (const [event, handler] of Object.entries(raw.on ?? {})) {
       const alternatives = [handler ?? []].flat().filter((it) => typeof it !== "string");
       add(alternatives, "event", event);
     }
-    for (const invocation of invocationsOf(raw)) {
-      const name = nameOf(invocation);
-      add(invocation.onDone, "task", `(done ${name})`, `done ${name}`);
-      add(invocation.onError, "task", `(error ${name})`, `error ${name}`);
-    }
+    for (const invocation of invocationsOf(raw)) addHandlers(path, invocation);
     for (const [key, timer] of Object.entries(raw.after ?? {})) {
       if (timer && "transitions" in timer) {
         add(timer.transitions, "timer", key, timerLabel(key, timer));
@@ -161,8 +205,9 @@ export function toChart(definition: object): Chart {
   }
 
   read(root, ROOT);
+  readSpawns([root.entry ?? [], root.exit ?? []].flat());
   const byPath = new Map(states.map((state) => [state.path, state]));
-  return { initial: root.initial ?? ROOT, states, byPath, transitions };
+  return { initial: root.initial ?? ROOT, states, byPath, transitions, spawns };
 }
 
 function timerLabel(key: string, { at, delay, every, cron, zone }: RawTimer): string {
@@ -181,13 +226,36 @@ export const noteIn = ({ undo, commit }: State) => (commit ? "commit" : undo && 
 export const isFailure = ({ kind, key }: Transition) =>
   kind === "task" && key.startsWith("(error ");
 
-/** The tasks that a state invokes together with its parents and its initial descendants. */
-export function tasksOnEntry(chart: Chart, path: string): string[] {
-  const initial = chart.byPath.get(path)?.initial;
-  if (initial) return tasksOnEntry(chart, initial);
-  return lineage(path)
-    .flatMap((it) => chart.byPath.get(it)?.task ?? [])
-    .reverse();
+/** The parallel state that is or contains `path`. */
+export const parallelOf = (chart: Chart, path: string) =>
+  lineage(path).find((it) => chart.byPath.get(it)?.parallel);
+
+/** The states that are active after entering `target` from outside, parents first. */
+export function enteredStates(chart: Chart, target: string): State[] {
+  const entered = new Set([ROOT]);
+  return chart.states.filter(({ path, parent }) => {
+    const { parallel, initial } = chart.byPath.get(parent) ?? { initial: chart.initial };
+    const isChosen = isWithin(target, parent) && target !== parent;
+    const isActive = parallel || (isChosen ? isWithin(target, path) : path === initial);
+    return entered.has(parent) && isActive && entered.add(path);
+  });
+}
+
+/** The tasks that a state invokes together with the states that are entered with it. */
+export const tasksOnEntry = (chart: Chart, path: string) =>
+  enteredStates(chart, path).flatMap(({ task }) => task ?? []);
+
+/**
+ * The part of `state` that matters to `event`: the leaves of the regions that can handle it, or else
+ * the parallel state itself. Outside a parallel state, that is the leaf.
+ */
+export function relevantState(chart: Chart, state: string, event: string): string {
+  const handlers = chart.transitions.filter(
+    ({ kind, key }) => kind === "event" && matchesEvent(key, event),
+  );
+  const regions = new Set(handlers.flatMap(({ source }) => chart.byPath.get(source)?.region ?? []));
+  const leaves = leavesOf(state).filter((it) => regions.has(chart.byPath.get(it)?.region ?? ROOT));
+  return leaves.join(",") || outerState(state);
 }
 
 /** The text of a constant duration; nothing for an expression. */

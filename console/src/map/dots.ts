@@ -1,41 +1,25 @@
 // Shows live transitions as dots that travel along their arrows, without rendering React again.
 
-import type { Change } from "quorate";
 import type { Graph } from "./graph";
 import type { Layout } from "./layout";
+import type { Move } from "./moves";
 
 const MAX_DOTS = 30;
 const TRAVEL_MS = 1600;
 
 const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 
-/** The trigger of a change as the statistics name it; nothing if it is not a transition. */
-function triggerOf(change: Change): string | undefined {
-  switch (change.outcome) {
-    case "committed":
-      return change.event;
-    case "timed_out":
-      return change.timer === "timeout" ? "(timeout)" : `(after ${change.timer})`;
-    case "created":
-      return "(create)";
-    case "forced":
-      return "(force)";
-  }
-}
-
 /** Adds a dot to `layer`, which removes itself on arrival. */
 export function animate(
   layer: SVGGElement,
-  change: Change,
+  { from, to, trigger }: Move,
   graph: Graph,
   layout: Layout,
   hidden: Set<string>,
 ) {
   if (reducedMotion.matches || layer.childElementCount >= MAX_DOTS) return;
-  const trigger = triggerOf(change);
-  if (!trigger || !("to" in change) || !change.to) return;
   const path = graph
-    .route("from" in change ? change.from : undefined, change.to, trigger)
+    .route(from, to, trigger)
     .map(({ id }) => (hidden.has(id) ? "" : (layout.routes[id]?.path ?? "")))
     .join("");
   if (!path) return;

@@ -1,7 +1,7 @@
 // What the map says about each state: how many instances are in it, and whether they are stuck.
 
 import type { Client, Schemas } from "quorate";
-import { type Chart, isWithin, parentsOf, ROOT } from "./chart";
+import { type Chart, isWithin, lineage, parentsOf, ROOT } from "./chart";
 
 export type Statistics = Awaited<ReturnType<Client["machines"]["statistics"]>>;
 
@@ -57,7 +57,25 @@ function usualWaits(edges: Statistics["edges"]) {
 }
 
 /**
- * The figures by path. A parent has the sum of its leaves, and the oldest of their instances.
+ * The leaves whose instances another region of their parallel state counts too, each with its region.
+ * The fullest region does the counting, because an older version may lack the others.
+ */
+function repeatedLeaves(charts: Chart[], states: Statistics["states"]) {
+  const leaves = states.flatMap(({ state, instances }) => {
+    const region = charts.find((it) => it.byPath.has(state))?.byPath.get(state)?.region;
+    return region ? { state, instances, region } : [];
+  });
+  const size = (region: string) =>
+    leaves.reduce((sum, it) => sum + (it.region === region ? it.instances : 0), 0);
+  const regions = [...new Set(leaves.map((it) => it.region))].sort((a, b) => size(a) - size(b));
+  const fullest = [...new Map(regions.map((it) => [lineage(it)[1], it])).values()];
+  const repeated = leaves.filter((it) => !fullest.includes(it.region));
+  return new Map(repeated.map((it) => [it.state, it.region]));
+}
+
+/**
+ * The figures by path. A parent or the top level has the number of instances in its leaves, and the
+ * oldest of them.
  * `versions` has the charts of the oldest instances, as far as they are loaded.
  */
 export function toFigures(
@@ -72,6 +90,7 @@ export function toFigures(
   // Final states have no oldest instance, which also tells those of other versions.
   const waiting = states.filter((it) => it.oldest_since_ms != null);
   const fullest = Math.max(1, ...waiting.map((it) => it.instances));
+  const repeated = repeatedLeaves([chart, ...versions.values()], states);
 
   const figures = new Map<string, Figures>();
   for (const { state, instances, oldest_since_ms, oldest_version } of states) {
@@ -86,9 +105,9 @@ export function toFigures(
     const load = oldestSince === undefined ? 0 : instances / fullest;
     const isParent = chart.byPath.get(state)?.leaf === false;
     if (!isParent) figures.set(state, { instances, oldestSince, usualMs, stuck, former, load });
-    for (const parent of [...(isParent ? [state] : []), ...parentsOf(chart, state)]) {
+    for (const parent of [...(isParent ? [state] : []), ...parentsOf(chart, state), ROOT]) {
       const sum = figures.get(parent) ?? { instances: 0, stuck: false, load: 0 };
-      sum.instances += instances;
+      if (isWithin(parent, repeated.get(state) ?? ROOT)) sum.instances += instances;
       if (parent === state) sum.direct = instances;
       if (oldestSince) sum.oldestSince = Math.min(sum.oldestSince ?? oldestSince, oldestSince);
       figures.set(parent, sum);
@@ -118,6 +137,9 @@ export const NO_FIGURES: Figures = { instances: 0, stuck: false, load: 0 };
 
 /** Whether an instance can leave the leaf, but no timer is sure to move it on. */
 function waitsForEvent(chart: Chart, leaf: string): boolean {
+  // A region that is done waits for the other regions, whose leaves show the delay.
+  const state = chart.byPath.get(leaf);
+  if (state?.final && state.parent === state.region) return false;
   const exits = chart.transitions.filter(
     ({ source, target = ROOT }) => isWithin(leaf, source) && target !== ROOT && target !== leaf,
   );

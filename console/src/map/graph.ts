@@ -2,12 +2,17 @@
 //
 // The server counts per pair of leaf states, while transitions are declared on any level and may be
 // followed by `always` and `onDone`. So each pair is traced along the arrows that explain it.
+// Entering and leaving a parallel state is counted for that state instead of its leaves.
 
+import { leavesOf, outerState } from "../api/states";
 import {
   type Chart,
+  enteredStates,
   isFailure,
+  isWithin,
   lineage,
   matchesEvent,
+  parallelOf,
   parentsOf,
   ROOT,
   type State,
@@ -48,7 +53,7 @@ export interface Graph {
   arrows: Arrow[];
   /** Whether there are so many arrows per state that their triggers would crowd the map. */
   dense: boolean;
-  /** The arrows that an instance followed from one leaf to another. */
+  /** The arrows that an instance followed from one leaf or parallel state to another. */
   route(from: string | null | undefined, to: string, trigger?: string): Arrow[];
 }
 
@@ -59,6 +64,9 @@ export const ANY = "*";
 export const startOf = (parent: string) => (parent === ROOT ? "^" : `${parent}.^`);
 /** The node that points at a state into which instances were imported. */
 const importOf = (state: string) => `${state} ^`;
+/** The node at which the arrow of a move starts if no transition explains that move. */
+const sourceOf = ({ from, to }: Pick<Pair, "from" | "to">) =>
+  from ? outerState(from) : importOf(to);
 export const isStart = (node: string) => node.endsWith("^");
 /** Whether a node is the start within a parent state, and so stands for no creation. */
 export const isInnerStart = (node: string) => node.endsWith(".^");
@@ -97,6 +105,21 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
     bySource.set(it.source, [...(bySource.get(it.source) ?? []), it]);
   }
   const applicable = (leaf: string) => lineage(leaf).flatMap((path) => bySource.get(path) ?? []);
+  const regionOf = (path: string) => chart.byPath.get(path)?.region;
+
+  /** The transitions with which a move can begin, in the order in which they are tried. */
+  function firstTransitions(from: string, to: string, trigger?: string) {
+    const leaves = leavesOf(from);
+    const isLeft = chart.byPath.get(from)?.parallel && from !== to;
+    // The statistics do not say from which leaves a parallel state was left.
+    const sources = isLeft ? [...bySource.keys()].filter((it) => isWithin(it, from)) : leaves;
+    const known = [...sources, from].filter((it) => chart.byPath.has(it));
+    const all = [...new Set(known.flatMap(applicable))];
+    const direct = all.filter((it) => isCause(it, trigger));
+    // A step in one region can enable an `always` in another.
+    const isIndirect = trigger !== "(force)" && (isLeft || leaves.some(regionOf));
+    return isIndirect && direct.length === 0 ? all.filter((it) => it.kind === "always") : direct;
+  }
   const globalTargets = new Set(bySource.get(ROOT)?.flatMap((it) => it.target ?? []));
   const spread = globalTargets.size > MAX_ANY_TARGETS && pairs.some((pair) => pair.from);
   const ends = (it: Transition, leaf: string): [string, string] => {
@@ -119,31 +142,54 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
     const enter = (path: string, way: Step[]) => {
       const state = chart.byPath.get(path);
       if (!state || budget-- <= 0) return;
+      const parallel = parallelOf(chart, path);
+      if (parallel === to) {
+        const starts = enteredStates(chart, path).flatMap((it): Step[] => {
+          const isDefault = it.region && (it.path === path || !isWithin(path, it.path));
+          return isDefault && it.initial ? [{ ends: [startOf(it.path), it.initial] }] : [];
+        });
+        ways.push([...way, ...starts]);
+        return;
+      }
+      const region = regionOf(to);
+      if (parallel && region && isWithin(region, parallel) && !isWithin(path, region)) {
+        enter(region, way);
+        return;
+      }
       if (state.initial) {
         enter(state.initial, [...way, { ends: [startOf(path), state.initial] }]);
         return;
       }
       if (path === to) ways.push(way);
       if (path === to || (state.final && state.parent === ROOT)) return;
+      const completed = [state.parent, state.parent === state.region && parallel];
       for (const it of applicable(path)) {
-        const done = it.kind === "done" && state.final && it.source === state.parent;
+        const done = it.kind === "done" && state.final && completed.includes(it.source);
         if (it.target && (it.kind === "always" || done)) follow(it, path, way);
       }
     };
     const follow = (transition: Transition, leaf: string, way: Step[]) => {
       const step = { ends: ends(transition, leaf), transition };
-      if (!way.some((it) => same(it, step))) enter(transition.target ?? leaf, [...way, step]);
+      if (way.some((it) => same(it, step))) return;
+      if (!transition.target && leaf === to) ways.push([...way, step]);
+      else enter(transition.target ?? leaf, [...way, step]);
     };
     if (!from) {
       enter(chart.initial, [{ ends: [startOf(ROOT), chart.initial] }]);
-    } else if (chart.byPath.has(from)) {
-      for (const it of applicable(from)) if (isCause(it, trigger)) follow(it, from, []);
+    } else {
+      for (const it of firstTransitions(from, to, trigger)) follow(it, outerState(from), []);
     }
     const [first] = ways;
     if (!first) return [];
     // If the first steps differ, the innermost is the one that is tried first.
     const rivals = ways.filter((way) => way[0] && first[0] && same(way[0], first[0]));
-    return first.filter((step) => rivals.every((way) => way.some((it) => same(it, step))));
+    const shared = (all: Step[][]) =>
+      first.filter((step) => all.every((way) => way.some((it) => same(it, step))));
+    const isAmbiguous = ways.some(([step]) => step && regionOf(step.ends[0]));
+    if (!from || !chart.byPath.get(from)?.parallel || !isAmbiguous) return shared(rivals);
+    // If several leaves could have exited a parallel state, the arrow starts at its border.
+    const fallback: Step = { ends: [from, to], transition: first[0]?.transition };
+    return shared(ways).length > 0 ? shared(ways) : [fallback];
   }
 
   const firstSteps = new Map<Pair, Set<Arrow>>();
@@ -159,7 +205,7 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
           found.transitions.push(transition);
         return found;
       });
-      const first = way[0] ?? arrow(pair.from ?? importOf(pair.to), pair.to, false);
+      const first = way[0] ?? arrow(sourceOf(pair), pair.to, false);
       if (way.length === 0 && trigger) first.causes.push(trigger);
       firstSteps.set(pair, (firstSteps.get(pair) ?? new Set<Arrow>()).add(first));
       for (const it of [first, ...way.slice(1)]) {
@@ -172,7 +218,10 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
     if (only?.pairs.size === 1 && more.length === 0) only.medianMs = pair.median_ms ?? undefined;
   }
 
-  const mentioned = new Set([...others, ...pairs.flatMap((it) => [it.from ?? it.to, it.to])]);
+  const mentioned = new Set([
+    ...others,
+    ...pairs.flatMap((it) => [outerState(it.from ?? it.to), it.to]),
+  ]);
   const former = [...mentioned].filter((path) => !chart.byPath.has(path)).sort();
   return {
     states: [
@@ -187,14 +236,14 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
     dense: arrows.size > Math.max(30, 2 * chart.states.length),
     route(from, to, trigger) {
       const way = trace(from, to, trigger).map((step) => step.ends);
-      const all = way.length > 0 ? way : [[from ?? importOf(to), to]];
+      const all = way.length > 0 ? way : [[sourceOf({ from, to }), to]];
       return all.flatMap(([from, to]) => arrows.get(`${from}>${to}`) ?? []);
     },
   };
 }
 
 /** Whether a trigger, as the statistics name it (docs/reference/statistics.md), can fire a transition. */
-function isCause({ kind, key }: Transition, trigger?: string): boolean {
+export function isCause({ kind, key }: Transition, trigger?: string): boolean {
   if (kind === "done") return false;
   if (trigger === undefined || trigger === "(other)") return true;
   if (kind === "always") return trigger === "(always)";

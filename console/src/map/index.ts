@@ -1,4 +1,4 @@
-export { type Chart, COMPENSATED, tasksOnEntry, toChart, UNDONE } from "./chart";
+export { type Chart, COMPENSATED, relevantState, tasksOnEntry, toChart } from "./chart";
 export { Diagram } from "./Diagram";
 export { toFigures } from "./figures";
 export { ProcessMap } from "./ProcessMap";

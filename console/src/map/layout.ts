@@ -1,5 +1,5 @@
 // Places the states and routes the arrows: on a grid that fills the window if the machine is small
-// enough for that, and otherwise with ELK's layered algorithm.
+// enough for that, and otherwise with ELK's layered algorithm. That also puts regions side by side.
 
 import type { ElkExtendedEdge, ElkNode } from "elkjs/lib/elk-api.js";
 import { type RefObject, useEffect, useState } from "react";
@@ -98,7 +98,7 @@ export function useLayout(graph: Graph, options: Options, frame: RefObject<HTMLE
   const [result, setResult] = useState<{ layout?: Layout; error?: Error }>({});
   const shape = JSON.stringify([
     options,
-    graph.states.map((it) => [it.path, it.final, workIn(it), noteIn(it)]),
+    graph.states.map((it) => [it.path, it.final, it.parallel, workIn(it), noteIn(it)]),
     graph.arrows.map((it) => [it.id, it.declared, options.captions && [it.transitions, it.causes]]),
   ]);
   // biome-ignore lint/correctness/useExhaustiveDependencies: the shape stands for the graph.
@@ -141,6 +141,7 @@ async function choose(graph: Graph, options: Options, room: Size, signal: AbortS
   const inLayers = () => placeInLayers(graph, options, room.width > room.height, signal);
   const suitsGrid =
     room.width >= MIN_GRID_WIDTH &&
+    !graph.states.some((it) => it.parallel) &&
     graph.states.filter((it) => it.leaf).length <= MAX_GRID_LEAVES &&
     graph.arrows.length <= MAX_GRID_ARROWS;
   if (!suitsGrid) return inLayers();
@@ -293,9 +294,10 @@ async function place(
         "elk.nodeSize.constraints": "MINIMUM_SIZE",
         // ELK applies the minimum of a parent before it turns the graph downwards.
         "elk.nodeSize.minimum": `(0,${width})`,
+        ...(state.region === id && { "elk.alignment": "TOP" }),
       };
       add(parent, { id, children: [], layoutOptions });
-      add(id, { id: startOf(id), width: 10, height: 10 });
+      if (state.initial) add(id, { id: startOf(id), width: 10, height: 10 });
     }
   }
 

@@ -75,6 +75,7 @@ export function StateBox(props: StateProps) {
     <div
       className={classes(leaf ? "map-state" : "map-parent", {
         final,
+        region: state.region === path,
         stuck,
         failed: incidents > 0,
         selected,

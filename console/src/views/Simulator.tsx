@@ -1,20 +1,21 @@
 import { useMutation } from "@tanstack/react-query";
 import type { JsonObject, Schemas } from "quorate";
 import { useState } from "react";
-import { contextFields } from "../api/fields";
+import { creationFields } from "../api/fields";
 import { useDefinition } from "../api/queries";
 import { useClient } from "../api/session";
 import { EventForm, FieldInputs, Form, readFields, SubmitButton } from "../components/forms";
 import { useMachineName, useUrlState } from "../components/hooks";
 import { ErrorNotice, Loaded, Notice } from "../components/Notice";
-import { Badge, Card } from "../components/parts";
+import { Card } from "../components/parts";
+import { StateBadges } from "../components/StateBadges";
 import { Values } from "../components/Values";
 import { formatDuration } from "../format";
 import { Diagram } from "../map";
 import { IncidentDetails, WaitingDetails } from "./incidents/details";
 import { invocationsOf, Progress, UndoLog } from "./instance/Relations";
 import { Records } from "./instance/Streams";
-import { pathOf, Timeline } from "./instance/Timeline";
+import { Timeline } from "./instance/Timeline";
 import { SimulatedTask } from "./tasks/SimulatedTask";
 import { TaskDetails } from "./tasks/TaskDetails";
 
@@ -41,7 +42,7 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
       client.machines.simulate(machine, { steps: [{ create: context }, ...steps] }, { version }),
     onSuccess: (result, script) => setRun({ script, result }),
   });
-  const fields = contextFields(definition);
+  const fields = creationFields(definition);
   const instance = run?.result.instance;
   const steps = run?.script.steps ?? [];
   const replay = (steps: Script["steps"]) => run && simulate.mutate({ ...run.script, steps });
@@ -78,7 +79,10 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
               <p role="status">
                 State{" "}
                 <span data-testid="state">
-                  <Badge tone={instance.final ? undefined : "accent"}>{instance.state}</Badge>
+                  <StateBadges
+                    state={instance.state}
+                    tone={instance.final ? undefined : "accent"}
+                  />
                 </span>
               </p>
               <label>
@@ -189,7 +193,7 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
           <Diagram
             definition={definition}
             active={instance?.state}
-            path={pathOf(run?.result.records ?? [])}
+            records={run?.result.records}
             label="Simulated state and path"
           />
         </div>
@@ -215,7 +219,7 @@ function OtherInstance(props: {
   return (
     <Card
       title={`${instance.machine}/${instance.id}`}
-      actions={<Badge tone={instance.final ? undefined : "accent"}>{instance.state}</Badge>}
+      actions={<StateBadges state={instance.state} tone={instance.final ? undefined : "accent"} />}
     >
       {definition && instance.allowed.length > 0 && (
         <EventForm

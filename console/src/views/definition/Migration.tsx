@@ -3,6 +3,7 @@ import type { BulkJob, Schemas } from "quorate";
 import { useState } from "react";
 import { Link } from "react-router";
 import { useClient, useRole } from "../../api/session";
+import { describeRegionChanges, describeState, outerState } from "../../api/states";
 import { useWrite } from "../../api/writes";
 import { DialogButtons, Form, SubmitButton } from "../../components/forms";
 import { ErrorNotice, Loaded, Notice } from "../../components/Notice";
@@ -102,15 +103,34 @@ function MigrationDialog(props: {
   );
 }
 
+/** Adds up the rows that differ only in regions that the migration leaves unchanged. */
+function mergeRows(rows: BulkJob["rows"]) {
+  const merged = new Map<string, Schemas["MigrationRow"] & { regions: string }>();
+  for (const row of rows) {
+    const [state, to] = [outerState(row.state), row.to && outerState(row.to)];
+    const regions = row.to ? describeRegionChanges(row.state, row.to) : "";
+    const key = JSON.stringify([row.version, state, to, regions]);
+    const sum = merged.get(key);
+    const items = { ...row.items };
+    for (const name of Object.keys(items) as (keyof typeof items)[]) {
+      items[name] += sum?.items[name] ?? 0;
+    }
+    const instances = row.instances + (sum?.instances ?? 0);
+    merged.set(key, { ...row, state, to, regions, items, instances });
+  }
+  return [...merged];
+}
+
 function Plan({ machine, plan }: { machine: string; plan: BulkJob }) {
   return (
     <>
       <Table label="Instances to migrate" columns={["Version", "State", "#Instances", "Items"]}>
-        {plan.rows.map(({ version, state, to, instances, items }) => (
-          <tr key={JSON.stringify([version, state, to])}>
+        {mergeRows(plan.rows).map(([key, { version, state, to, regions, instances, items }]) => (
+          <tr key={key}>
             <td>{version}</td>
             <td className="wrap">
               {state} → {to ?? <span className="bad">refused</span>}
+              {regions && <p className="hint">{regions}</p>}
             </td>
             <td className="number">{formatCount(instances)}</td>
             <td className="wrap">{describeItems(items)}</td>
@@ -140,7 +160,7 @@ function Refusals({ machine, result }: { machine: string; result: BulkJob }) {
     ({ version, state, instances, refusal }) =>
       refusal && (
         <Notice key={`${version} ${state}`} tone="warn">
-          {plural(instances, "instance")} in {state} cannot leave version {version}.{" "}
+          {plural(instances, "instance")} in {describeState(state)} cannot leave version {version}.{" "}
           <Link to={routes.instance(machine, refusal.id)}>{refusal.id}</Link>: {refusal.detail}
           {refusal.allowed_by && (
             <>

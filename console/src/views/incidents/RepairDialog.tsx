@@ -52,9 +52,10 @@ export function RepairButtons(props: {
   const hasOutput =
     isItem(subject) || (subject.kind === "transition" && subject.name !== COMPENSATED);
   const actions: Action[] = hasOutput ? ["retry", "resolve"] : ["retry"];
-  // Without its transition, an instance would wait for ever.
+  // Without its transition, a state would wait for ever. Spawned work belongs to no state.
+  const isAwaited = subject.kind === "transition" && Boolean(subject.state);
   const isTimeout = subject.kind === "timer" && subject.name === "timeout";
-  if (subject.kind !== "transition" && !isTimeout) actions.push("discard");
+  if (!isAwaited && !isTimeout) actions.push("discard");
   return (
     <div className="row">
       {actions.map((action) => (

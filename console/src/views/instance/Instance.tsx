@@ -12,6 +12,7 @@ import { useNow } from "../../api/clock";
 import { readOptions } from "../../api/health";
 import { collect, useDefinition } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
+import { describeMove, describeState } from "../../api/states";
 import { useWrite } from "../../api/writes";
 import { Age, waitingSince } from "../../components/Age";
 import {
@@ -24,15 +25,16 @@ import {
 } from "../../components/forms";
 import { useMachineName, useUrlState } from "../../components/hooks";
 import { ErrorNotice, Loaded, Notice, ResultNotice } from "../../components/Notice";
-import { Badge, Card, Dialog, Time } from "../../components/parts";
+import { Card, Dialog, Time } from "../../components/parts";
 import { useRaftDetails } from "../../components/RaftDetails";
+import { StateBadges } from "../../components/StateBadges";
 import { Values } from "../../components/Values";
-import { Diagram } from "../../map";
+import { Diagram, relevantState, toChart } from "../../map";
 import { routes } from "../../routes";
 import { Explanation } from "./Explanation";
 import { Relations } from "./Relations";
 import { Streams } from "./Streams";
-import { pathOf, Timeline } from "./Timeline";
+import { Timeline } from "./Timeline";
 import { Work } from "./Work";
 
 type Current = Schemas["Instance"];
@@ -87,7 +89,10 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
                 <div className="row">
                   <h2 className="title">{id}</h2>
                   <span data-testid="state">
-                    <Badge tone={instance.final ? undefined : "accent"}>{instance.state}</Badge>
+                    <StateBadges
+                      state={instance.state}
+                      tone={instance.final ? undefined : "accent"}
+                    />
                   </span>
                 </div>
                 <p className="hint">
@@ -128,7 +133,7 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
                     <Diagram
                       definition={definition}
                       active={instance.state}
-                      path={pathOf(records)}
+                      records={records}
                       label="Current state and path taken"
                     />
                   )}
@@ -160,7 +165,9 @@ function Events(props: { instance: Current; definition: JsonObject; mayWrite: bo
   // A proposal that leaves the state closes its form.
   const [moves, setMoves] = useState(0);
   const propose = useWrite(["propose", machine, id], ({ event, data }: Proposal, identity) => {
-    const expect = { state: expectedStates.get(identity.key) ?? seen };
+    // A move in an unrelated region must not make the proposal conflict.
+    const relevant = relevantState(toChart(props.definition), seen, event);
+    const expect = { state: expectedStates.get(identity.key) ?? relevant };
     expectedStates.set(identity.key, expect.state);
     return client.propose(machine, id, event, { data, expect, explain: true, ...identity });
   });
@@ -194,8 +201,8 @@ function Events(props: { instance: Current; definition: JsonObject; mayWrite: bo
       {result && (
         <ResultNotice isRetry={propose.isRetry}>
           {result.outcome === "committed"
-            ? `Committed ${result.event}: ${result.from} → ${result.to}.`
-            : `${result.event} is ${result.outcome} in ${result.state}.`}
+            ? `Committed ${result.event}: ${describeMove(result.from, result.to)}.`
+            : `${result.event} is ${result.outcome} in ${describeState(result.state)}.`}
         </ResultNotice>
       )}
       {showsRaft && result?.explain && <Explanation steps={result.explain} />}
@@ -230,7 +237,8 @@ function DeleteDialog({ instance, onClose }: { instance: Current; onClose: () =>
         </p>
         {!final && (
           <Notice tone="warn">
-            {state} is not a final state, so only an operator can delete it, with a reason.
+            {describeState(state)} is not a final state, so only an operator can delete it, with a
+            reason.
           </Notice>
         )}
         {!final && isOperator && (

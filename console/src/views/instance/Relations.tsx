@@ -4,6 +4,7 @@ import { useState } from "react";
 import { readOptions } from "../../api/health";
 import { REFRESH_MS } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
+import { describeState } from "../../api/states";
 import { useWrite } from "../../api/writes";
 import { InstanceLink } from "../../components/InstanceLink";
 import { ErrorNotice, Loaded } from "../../components/Notice";
@@ -25,6 +26,8 @@ export const invocationsOf = ({ invocations = [] }: Instance) =>
 /** The parent, the invocations, the undo log and the deferred events of an instance, if it has any. */
 export function Relations({ instance }: { instance: Instance }) {
   const { parent, deferred = [] } = instance;
+  // `Work` shows the spawned children.
+  const invoked = invocationsOf(instance).filter(({ spawned }) => !spawned);
   const moreDeferred = (instance.deferred_count ?? 0) - deferred.length;
   return (
     <>
@@ -36,9 +39,9 @@ export function Relations({ instance }: { instance: Instance }) {
           </p>
         </Card>
       )}
-      {invocationsOf(instance).length > 0 && (
+      {invoked.length > 0 && (
         <Card title="Invocations">
-          <Invocations instance={instance} />
+          <Invocations instance={instance} invocations={invoked} />
         </Card>
       )}
       <UndoLog instance={instance} />
@@ -98,8 +101,8 @@ export function Progress({ invocation }: { invocation: Invocation }) {
   );
 }
 
-function Invocations({ instance }: { instance: Instance }) {
-  return invocationsOf(instance).map((invocation) => (
+function Invocations({ instance, invocations }: { instance: Instance; invocations: Invocation[] }) {
+  return invocations.map((invocation) => (
     <InvocationDetails key={invocation.number} instance={instance} invocation={invocation} />
   ));
 }
@@ -118,7 +121,7 @@ function InvocationDetails(props: { instance: Instance; invocation: Invocation }
   );
 }
 
-function Items({
+export function Items({
   instance: { machine, id },
   invocation,
 }: {
@@ -208,8 +211,8 @@ function Subtree({ machine, id }: { machine: string; id: string }) {
     <Loaded query={query}>
       {(instance) => (
         <>
-          <p className="hint">In {instance.state}.</p>
-          <Invocations instance={instance} />
+          <p className="hint">In {describeState(instance.state)}.</p>
+          <Invocations instance={instance} invocations={invocationsOf(instance)} />
         </>
       )}
     </Loaded>

@@ -1,91 +1,16 @@
 import type { HistoryRecord, JsonObject, Schemas } from "quorate";
-import { Age, waitingSince } from "../../components/Age";
+import { Link } from "react-router";
+import { outerState } from "../../api/states";
 import { Change } from "../../components/Change";
 import { InstanceLink } from "../../components/InstanceLink";
 import { Badge, Time } from "../../components/parts";
 import { Values } from "../../components/Values";
-import { formatDuration, formatValue, plural } from "../../format";
-import { UNDONE } from "../../map";
+import { formatBytes, formatDuration, formatValue, plural } from "../../format";
+import { routes } from "../../routes";
 import { Attempts } from "../tasks/TaskDetails";
+import { isMove, Lanes, Length, type Stay, staysOf } from "./Lanes";
 
 type Current = Schemas["Instance"];
-type Move = Extract<HistoryRecord, { to: string }>;
-
-const isMove = (record: HistoryRecord): record is Move =>
-  record.outcome !== "rejected" && "to" in record;
-
-/** The transitions of a history, for the diagram. */
-export const pathOf = (records: HistoryRecord[]) =>
-  records
-    .filter(isMove)
-    .filter((it) => it.outcome !== "migrated" && !("event" in it && it.event === UNDONE))
-    .map((record) => ({ from: "from" in record ? record.from : undefined, to: record.to }));
-
-/** The time from one transition to the next. */
-interface Stay {
-  move: Move;
-  start: number;
-  ms: number;
-  isOpen: boolean;
-}
-
-/** Leaves out the stay in a final state, which never ends. */
-function staysOf(records: HistoryRecord[], instance: Current, now: number): Stay[] {
-  const since = waitingSince(instance);
-  // Neither a migration that keeps the state ends a stay, nor what has happened within the last one.
-  const moves = records.filter(isMove).filter((it, index, all) => {
-    const stays = it.to === all[index - 1]?.to;
-    return !stays || (it.time_ms <= since && (it.outcome !== "migrated" || it.time_ms === since));
-  });
-  return moves.slice(0, instance.final ? -1 : undefined).map((move, index) => {
-    const next = moves[index + 1];
-    const [start, end] = next ? [move.time_ms, next.time_ms] : [since, now];
-    return { move, start, ms: Math.max(0, end - start), isOpen: !next };
-  });
-}
-
-function Length({ stay: { start, ms, isOpen } }: { stay: Stay }) {
-  return isOpen ? <Age since={start} now={start + ms} /> : formatDuration(ms);
-}
-
-/** The time in one state. The current stay is not added to earlier ones, so that it is the age. */
-function Total({ stays }: { stays: Stay[] }) {
-  const ended = stays.filter((it) => !it.isOpen);
-  const open = stays.find((it) => it.isOpen);
-  return (
-    <span className="number">
-      {ended.length > 0 && formatDuration(ended.reduce((sum, { ms }) => sum + ms, 0))}
-      {ended.length > 0 && open && " + "}
-      {open && <Length stay={open} />}
-    </span>
-  );
-}
-
-/** One lane for each state, with a bar for each stay in it. */
-function Lanes({ stays }: { stays: Stay[] }) {
-  const start = Math.min(...stays.map((stay) => stay.start));
-  const span = Math.max(1, ...stays.map((stay) => stay.start + stay.ms - start));
-  const percent = (ms: number) => `${(100 * ms) / span}%`;
-  return (
-    <ul className="lanes" aria-label="Time in each state">
-      {[...Map.groupBy(stays, ({ move }) => move.to)].map(([state, own]) => (
-        <li key={state}>
-          <span className="break">{state}</span>
-          <span className="bar">
-            {own.map((stay) => (
-              <span
-                key={stay.move.revision}
-                className={stay.isOpen ? "open" : undefined}
-                style={{ left: percent(stay.start - start), width: percent(stay.ms) }}
-              />
-            ))}
-          </span>
-          <Total stays={own} />
-        </li>
-      ))}
-    </ul>
-  );
-}
 
 function ContextChanges({ before, after }: { before: JsonObject; after: JsonObject }) {
   const old = new Map(Object.entries(before));
@@ -108,12 +33,45 @@ function ContextChanges({ before, after }: { before: JsonObject; after: JsonObje
   );
 }
 
-function EndedTask({ task, outcome, attempts }: Schemas["EndedTask"]) {
+/** The data of a message or the input of a task. The history keeps only the size of a large one. */
+function recorded(values?: JsonObject | null, omittedBytes?: number | null) {
+  if (omittedBytes)
+    return <p className="hint">{formatBytes(omittedBytes)} of data, not recorded</p>;
+  return values && Object.keys(values).length > 0 && <Values values={values} />;
+}
+
+function EndedTask({ task, outcome, attempts, input, omitted_bytes }: Schemas["EndedTask"]) {
   const last = attempts.at(-1);
   const text = `Task ${task} ${outcome === "resolved" ? "resolved by an operator" : outcome}`;
-  if (!last) return <p className="hint">{text}</p>;
+  const shownInput = recorded(input, omitted_bytes);
+  if (!last && !shownInput) return <p className="hint">{text}</p>;
+  const summary = last ? `${text} after ${plural(last.attempt, "attempt")}` : text;
   return (
-    <Attempts summary={`${text} after ${plural(last.attempt, "attempt")}`} attempts={attempts} />
+    <Attempts summary={summary} attempts={attempts}>
+      {shownInput && <div className="effect">Input {shownInput}</div>}
+    </Attempts>
+  );
+}
+
+/** The messages that a change of an instance of `machine` has sent, and the work that it has spawned. */
+function Effects({ machine, record }: { machine: string; record: HistoryRecord }) {
+  return (
+    <>
+      {record.sent?.map((message, index) => (
+        <div key={index} className="effect">
+          Sent <Badge>{message.event}</Badge> to <InstanceLink {...message} />
+          {recorded(message.data, message.omitted_bytes)}
+        </div>
+      ))}
+      {record.spawned?.map(({ invocation, name, task, machine: child, id }) => (
+        <p key={invocation} className="effect">
+          Spawned {task ? "task" : "child"}{" "}
+          {task && <Link to={routes.tasks(machine, { task })}>{task}</Link>}
+          {child && (id ? <InstanceLink machine={child} id={id} /> : child)}
+          {name !== (task ?? child) && ` as ${name}`}
+        </p>
+      ))}
+    </>
   );
 }
 
@@ -154,7 +112,7 @@ export function Timeline(props: { instance: Current; records: HistoryRecord[]; n
           {stay && (
             <>
               {" · "}
-              <Length stay={stay} /> in {stay.move.to}
+              <Length stay={stay} /> in {outerState(stay.move.to)}
               {stay.isOpen && " so far"}
             </>
           )}
@@ -170,13 +128,14 @@ export function Timeline(props: { instance: Current; records: HistoryRecord[]; n
         {record.tasks?.map((task) => (
           <EndedTask key={task.id} {...task} />
         ))}
+        <Effects machine={instance.machine} record={record} />
       </li>
     );
   });
 
   return (
     <>
-      {stays.length > 0 && <Lanes stays={stays} />}
+      <Lanes {...{ instance, records, stays, now }} />
       <ol className="timeline" aria-label="History">
         {timers.map(({ name, state, deadline_ms }) => (
           <li key={`${state} ${name}`} className="pending">

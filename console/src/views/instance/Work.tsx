@@ -10,18 +10,23 @@ import { InstanceLink } from "../../components/InstanceLink";
 import { Loaded, Notice } from "../../components/Notice";
 import { Card } from "../../components/parts";
 import { Values } from "../../components/Values";
+import { formatCount } from "../../format";
 import { routes } from "../../routes";
 import { IncidentDetails, Target, WaitingDetails } from "../incidents/details";
 import { type Repair, RepairButtons, RepairDialog } from "../incidents/RepairDialog";
 import { RunNow } from "../tasks/RunNow";
 import { Attempts, TaskDetails } from "../tasks/TaskDetails";
+import { Items } from "./Relations";
 
 /** The number of incidents that a card shows. Those of a fan-out mostly have the same cause. */
 const SHOWN_INCIDENTS = 5;
 
+/** The number of spawned tasks, and of spawned children, that are shown at first. */
+const SHOWN_SPAWNS = 5;
+
 const machinesOf = (incidents: Incident[]) => [...new Set(incidents.map((it) => it.machine))];
 
-/** The incidents, the waiting work and the open tasks of an instance, if it has any. */
+/** The incidents, the waiting work, the open tasks and the spawned work of an instance. */
 export function Work({ instance, now }: { instance: Schemas["Instance"]; now: number }) {
   const { machine, id, incidents = [], waiting = [] } = instance;
   const isOperator = useRole("operator", machine);
@@ -35,7 +40,11 @@ export function Work({ instance, now }: { instance: Schemas["Instance"]; now: nu
     return it.machine === machine && it.instance === id ? "own" : "below";
   });
   // A failed task is shown as its incident.
-  const tasks = (instance.tasks ?? []).filter(({ status }) => status !== "failed");
+  const open = (instance.tasks ?? []).filter(({ status }) => status !== "failed");
+  const spawns = (instance.invocations ?? []).filter(({ spawned }) => spawned);
+  const { tasks = [], spawned = [] } = Object.groupBy(open, ({ state, task }) =>
+    !state && spawns.some((it) => it.task === task) ? "spawned" : "tasks",
+  );
   return (
     <>
       {own.length > 0 && (
@@ -87,19 +96,60 @@ export function Work({ instance, now }: { instance: Schemas["Instance"]; now: nu
       {tasks.length > 0 && (
         <Card title="Tasks">
           {tasks.map((task) => (
-            <TaskDetails key={task.id} task={task} now={now}>
-              <WholeTask summary="Input" machine={machine} id={task.id}>
-                {({ input }) => <Values values={input ?? {}} />}
-              </WholeTask>
-              <RunNow machine={machine} task={task} />
-            </TaskDetails>
+            <OpenTask key={task.id} {...{ machine, task, now }} />
           ))}
         </Card>
       )}
+      <Spawned {...{ instance, spawns, now }} tasks={spawned} />
       {repair && (
         <RepairDialog {...repair} machine={machine} onClose={() => setRepair(undefined)} />
       )}
     </>
+  );
+}
+
+function OpenTask({ machine, task, now }: { machine: string; task: Task; now: number }) {
+  return (
+    <TaskDetails task={task} now={now}>
+      <WholeTask summary="Input" machine={machine} id={task.id}>
+        {({ input }) => <Values values={input ?? {}} />}
+      </WholeTask>
+      <RunNow machine={machine} task={task} />
+    </TaskDetails>
+  );
+}
+
+function Spawned(props: {
+  instance: Schemas["Instance"];
+  spawns: Schemas["Invocation"][];
+  tasks: Task[];
+  now: number;
+}) {
+  const { instance, spawns, tasks, now } = props;
+  const [limit, setLimit] = useState(SHOWN_SPAWNS);
+  const children = spawns.filter(({ machine }) => machine);
+  const hidden = Math.max(0, tasks.length - limit) + Math.max(0, children.length - limit);
+  // The server describes only the oldest spawns, and counts the rest.
+  const more = hidden + Math.max(0, (instance.spawned_count ?? 0) - spawns.length);
+  if (tasks.length + children.length + more === 0) return null;
+  return (
+    <Card title="Spawned work">
+      {tasks.slice(0, limit).map((task) => (
+        <OpenTask key={task.id} machine={instance.machine} task={task} now={now} />
+      ))}
+      {children.slice(0, limit).map((invocation) => (
+        <div key={invocation.number} className="task">
+          <h3>{invocation.name}</h3>
+          <Items instance={instance} invocation={invocation} />
+        </div>
+      ))}
+      {more > 0 && <p className="hint">And {formatCount(more)} more.</p>}
+      {hidden > 0 && (
+        <button type="button" onClick={() => setLimit(4 * limit)}>
+          Show more spawned work
+        </button>
+      )}
+    </Card>
   );
 }
 

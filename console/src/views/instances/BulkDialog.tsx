@@ -54,7 +54,7 @@ export function BulkDialog(props: {
         />
       </div>
       {plan && !job && request?.to && (
-        <StartedTasks definition={props.definition} state={request.to} />
+        <ForcedState definition={props.definition} state={request.to} />
       )}
       {plan && <Progress job={job ?? plan} />}
       {affected > 0 && (
@@ -143,15 +143,27 @@ function ActionForm(props: {
   );
 }
 
-/** A forced state starts work outside the cluster, which must not come as a surprise. */
-function StartedTasks({ definition, state }: { definition: JsonObject; state: string }) {
-  const tasks = tasksOnEntry(toChart(definition), state);
-  if (tasks.length === 0) return null;
+/** The effects of forcing that must not come as a surprise, such as work outside the cluster. */
+function ForcedState({ definition, state }: { definition: JsonObject; state: string }) {
+  const chart = toChart(definition);
+  const tasks = tasksOnEntry(chart, state);
+  const region = chart.byPath.get(chart.byPath.get(state)?.region ?? "");
   return (
-    <Notice tone="warn">
-      Forcing an instance into {state} starts its {tasks.length === 1 ? "task" : "tasks"}{" "}
-      <b>{tasks.join(", ")}</b>, which a worker will run.
-    </Notice>
+    <>
+      {region && (
+        <Notice>
+          An instance in {region.parent} moves only in the region <b>{region.name}</b>. Any other
+          instance also enters the initial states of the remaining regions.
+        </Notice>
+      )}
+      {tasks.length > 0 && (
+        <Notice tone="warn">
+          Forcing an instance into {state} {region ? "can start the" : "starts its"}{" "}
+          {tasks.length === 1 ? "task" : "tasks"} <b>{tasks.join(", ")}</b>, which a worker will
+          run.
+        </Notice>
+      )}
+    </>
   );
 }
 

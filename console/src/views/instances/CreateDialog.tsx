@@ -1,6 +1,6 @@
 import type { JsonObject } from "quorate";
 import { Link, Navigate } from "react-router";
-import { contextFields } from "../../api/fields";
+import { creationFields } from "../../api/fields";
 import { useClient } from "../../api/session";
 import { useWrite } from "../../api/writes";
 import { DialogButtons, FieldInputs, Form, readFields, SubmitButton } from "../../components/forms";
@@ -15,7 +15,7 @@ export function CreateDialog(props: {
 }) {
   const { machine, onClose } = props;
   const client = useClient();
-  const fields = contextFields(props.definition);
+  const fields = creationFields(props.definition);
   const create = useWrite(["create", machine], (input: JsonObject, identity) =>
     client.create(machine, { ...input, ...identity }),
   );

@@ -11,7 +11,8 @@ import { Age, waitingSince } from "../../components/Age";
 import { Form } from "../../components/forms";
 import { useMachineName, useUrlState } from "../../components/hooks";
 import { Empty, ErrorNotice, Loaded } from "../../components/Notice";
-import { Badge, Card, Table, Time } from "../../components/parts";
+import { Card, Table, Time } from "../../components/parts";
+import { StateBadges } from "../../components/StateBadges";
 import { formatCount, formatValue, plural } from "../../format";
 import { toChart } from "../../map";
 import { routes } from "../../routes";
@@ -268,7 +269,7 @@ function Results(props: {
             <Link to={routes.instance(props.machine, id)}>{id}</Link>
           </td>
           <td>
-            <Badge tone={finals.has(state) ? undefined : "accent"}>{state}</Badge>
+            <StateBadges state={state} tone={finals.has(state) ? undefined : "accent"} />
           </td>
           <td className="number">
             <Age since={waitingSince({ since_ms, changed_ms })} />

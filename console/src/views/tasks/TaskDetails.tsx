@@ -93,13 +93,14 @@ export function TaskError({ error }: { error: Schemas["TaskError"] }) {
   );
 }
 
-/** The attempts that have ended, newest first. */
+/** The attempts that have ended, newest first, below `children`. */
 export function Attempts(props: {
   summary: string;
   attempts: Schemas["Attempt"][];
   isOpen?: boolean;
+  children?: ReactNode;
 }) {
-  if (props.attempts.length === 0) return null;
+  if (props.attempts.length === 0 && !props.children) return null;
   const items = props.attempts.map((attempt, index) => (
     <li key={index}>
       Attempt {attempt.attempt} {attempt.outcome} after{" "}
@@ -113,6 +114,7 @@ export function Attempts(props: {
   return (
     <details open={props.isOpen}>
       <summary>{props.summary}</summary>
+      {props.children}
       <ul className="plain">{items.reverse()}</ul>
     </details>
   );

@@ -1,0 +1,19 @@
+import { describeRegion, outerState, regionsOf } from "../api/states";
+import type { Tone } from "./Notice";
+import { Badge } from "./parts";
+
+/** The state of an instance. A parallel state is followed by one badge for each of its regions. */
+export function StateBadges({ state, tone }: { state: string; tone?: Tone }) {
+  const regions = regionsOf(state);
+  if (regions.length === 0) return <Badge tone={tone}>{state}</Badge>;
+  return (
+    <span className="regions">
+      <Badge tone={tone}>{outerState(state)}</Badge>
+      {regions.map((region) => (
+        <span key={region.name} className={`badge region ${tone ?? ""}`} title={region.path}>
+          {describeRegion(region)}
+        </span>
+      ))}
+    </span>
+  );
+}

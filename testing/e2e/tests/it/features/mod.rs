@@ -2,4 +2,5 @@
 
 mod bulk_jobs;
 mod job_queue;
+mod regions;
 mod sagas;

@@ -12,7 +12,9 @@ async function withMermaid(source) {
   if (warnings.length) throw new Error(JSON.stringify(warnings));
   const groups = [...svg.matchAll(/<g class="([^"]*)" data-id="([^"]*)"([^>]*)>(.*?)<\/g>/gs)];
   const all = (kind) => groups.filter(([, names]) => names.split(" ").includes(kind));
-  const boxes = all("statediagram-state").map(([, names, id, attributes, content]) => {
+  // Mermaid puts an unnamed box around each region, which is not a state.
+  const named = all("statediagram-state").filter(([, , id]) => !id.includes(":region"));
+  const boxes = named.map(([, names, id, attributes, content]) => {
     const [left, top] = attributes.match(/translate\((.*),(.*)\)/)?.slice(1).map(Number) ?? [0, 0];
     const [x, y, width, height] = content.match(/x="(.*?)" y="(.*?)" width="(.*?)" height="(.*?)"/).slice(1).map(Number);
     return { id, text: text(content), x: left + x, y: top + y, width, height };

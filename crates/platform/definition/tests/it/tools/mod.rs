@@ -147,7 +147,7 @@ fn the_schema_accepts_every_example_and_refuses_mistakes() {
         ("entry", json!({ "n": 1 })),
         ("after", json!({ "soon": "A" })),
         ("after", json!({ "soon": { "at": "now", "delay": "1s", "target": "A" } })),
-        ("states", json!({ "A": { "type": "parallel" } })),
+        ("states", json!({ "A": { "type": "history" } })),
         ("states", json!({ "A": { "timeout": "1s" } })),
         ("states", json!({ "A": { "initial": "B", "states": { "B": { "onEntry": {} } } } })),
     ];

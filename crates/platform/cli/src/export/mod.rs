@@ -13,7 +13,7 @@ use quorate_api::status_codes::Exit;
 use quorate_api::text::escape_lines;
 use quorate_client::request::Instances;
 use quorate_client::{Client, ClientError};
-use quorate_machine::{Kind, MAX_DATA_BYTES};
+use quorate_machine::{Kind, LEAF_SEPARATOR, MAX_DATA_BYTES};
 use serde_json::{Map, Value, json};
 
 use self::open_work::Omissions;
@@ -311,7 +311,8 @@ impl Exporter<'_> {
     ) -> Result<(), CliError> {
         self.omissions.add_instance(page, &row.id)?;
         // Regions are entered at different times. With this one, no imported timer fires early.
-        let entered_ms = if row.state.contains(',') { row.changed_ms } else { row.since_ms };
+        let entered_ms =
+            if row.state.contains(LEAF_SEPARATOR) { row.changed_ms } else { row.since_ms };
         let cells = [
             row.id.into(),
             row.state.into(),

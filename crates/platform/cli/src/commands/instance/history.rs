@@ -6,7 +6,7 @@ use quorate_api::history::{HistoryKind, HistoryRecord, SentMessage, SpawnedWork}
 use quorate_api::relations::{EventCause, EventCauseKind};
 use quorate_api::status_codes::Exit;
 use quorate_api::text::escape;
-use quorate_machine::is_within_path;
+use quorate_machine::{LEAF_SEPARATOR, is_within_path};
 use serde_json::json;
 
 use crate::commands::auth::key;
@@ -139,8 +139,9 @@ fn history_row(record: &HistoryRecord) -> Vec<String> {
 
 /// Returns the leaves of `state` that `other` lacks, or all if no region has moved.
 fn moved(state: &str, other: &str) -> String {
-    let leaves: Vec<_> = state.split(',').filter(|leaf| !is_within_path(other, leaf)).collect();
-    if leaves.is_empty() { state.to_owned() } else { leaves.join(",") }
+    let leaves: Vec<_> =
+        state.split(LEAF_SEPARATOR).filter(|leaf| !is_within_path(other, leaf)).collect();
+    if leaves.is_empty() { state.to_owned() } else { leaves.join(LEAF_SEPARATOR) }
 }
 
 /// The outcome, event, old state and new state of a record.

@@ -90,6 +90,18 @@ fn retain_waits_for_spawned_work() {
     assert!(machines.find("m/p").is_none());
 }
 
+/// Found by swarm seed 1097.
+#[test]
+fn retain_continues_after_spawned_work_although_a_restore_has_set_the_time_back() {
+    let (mut machines, scans) = scanning();
+    scans.iter().for_each(|scan| machines.fail("m", scan, "unreadable"));
+    machines.propose("m/p finish");
+    machines.wait(60_000);
+    machines.driver.clock_offset_ms = 1_000;
+    machines.discard("m");
+    assert!(machines.find("m/p").is_none());
+}
+
 #[test]
 fn a_deletion_must_be_forced_while_spawned_work_is_open() {
     let (mut machines, _) = scanning();

@@ -27,7 +27,6 @@ pub use self::change::StateChange;
 pub(crate) use self::change::{ALWAYS, Appended, Cause, Effects, Outgoing, Spawned, started_by};
 pub(crate) use self::eval::scope;
 pub use self::eval::{EvalContext, Trigger};
-pub(crate) use self::exits::Exits;
 pub use self::fire::{Decision, fire};
 pub(crate) use self::fire::{check_capacity, fire_event, permit};
 pub(crate) use self::limit::{AwaitedLimits, Limit, Occupancy, limit_cost};

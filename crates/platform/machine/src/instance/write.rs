@@ -17,7 +17,7 @@ use super::record::{Instance, InstanceRecord, RegionRecord, Runs, instance_key};
 use super::relations::ParentLink;
 use super::streams::{delete_streams, reserve_streams};
 use crate::catalog::MachineId;
-use crate::chart::{AwaitedLimits, Cause, Effects, Exits, StateChange, Timers, Trigger};
+use crate::chart::{AwaitedLimits, Cause, StateChange, Timers, Trigger};
 use crate::cost::WRITE_COST;
 use crate::events::{Details, Event, EventId, EventKind, History, NewContext, Origin};
 use crate::job::Step;
@@ -49,6 +49,7 @@ impl NewInstance<'_> {
 
 /// The parts of an instance that a migration changes.
 pub(crate) struct MigratingInstance {
+    /// The states in the new version, before any eventless transition.
     pub(crate) configuration: Configuration,
     /// For each region of the new version that continues an old one, the position of that.
     pub(crate) kept_regions: Vec<(StateId, usize)>,
@@ -56,14 +57,6 @@ pub(crate) struct MigratingInstance {
     pub(crate) ended_ms: u64,
     pub(crate) timers: Timers,
     pub(crate) blocked_steps: Vec<BlockedStep>,
-    /// The states that eventless transitions have exited after the migration.
-    pub(crate) exits: Exits,
-    /// Whether an eventless transition has entered a state with `commit`.
-    pub(crate) commits: bool,
-    /// The effects of the eventless transitions that follow the migration.
-    pub(crate) effects: Effects,
-    /// The state limits in which the instance waits for a slot after the migration.
-    pub(crate) awaited: AwaitedLimits,
 }
 
 /// Builds an unsaved instance of the machine's newest version, and updates the counters. The id
@@ -147,7 +140,7 @@ fn new_regions(
 fn set_configuration(
     apply: &Apply<'_>,
     instance: &mut Instance<'_>,
-    (to, exits): (&Configuration, &Exits),
+    StateChange { to, exits, .. }: &StateChange,
     previous: impl Fn(usize, StateId) -> Option<usize>,
 ) {
     let Instance { record, definition, .. } = instance;
@@ -186,7 +179,7 @@ pub(crate) fn change_state(
     let definition = Arc::clone(&instance.definition);
     let now_ms = apply.entry.timestamp_ms;
     count_transition(apply, instance, &cause.label(&definition), change);
-    set_configuration(apply, instance, (&change.to, &change.exits), |index, _| Some(index));
+    set_configuration(apply, instance, change, |index, _| Some(index));
 
     let record = &mut instance.record;
     if matches!(cause, Cause::Event(_) | Cause::Force | Cause::SendRejected | Cause::Always) {
@@ -234,11 +227,13 @@ fn count_transition(
     }
 }
 
-/// Moves an instance to its machine's newest version.
+/// Moves an instance to its machine's newest version. `change` has the eventless transitions that
+/// follow the migration.
 pub(crate) fn change_version(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
     to: MigratingInstance,
+    change: &StateChange,
 ) {
     instance.guard.note_change();
     apply.meter.charge(instance.index_cost());
@@ -250,9 +245,9 @@ pub(crate) fn change_version(
     instance.set_context(to.context);
     replace_blocked_steps(apply, instance, to.blocked_steps);
     unblock_steps(apply, instance, |step| step == Step::Always);
-    set_queues(apply, instance, &to.awaited);
+    set_queues(apply, instance, &change.awaited);
 
-    set_configuration(apply, instance, (&to.configuration, &to.exits), |_, leaf| {
+    set_configuration(apply, instance, change, |_, leaf| {
         to.kept_regions.iter().find(|(region, _)| new.region(leaf) == Some(*region)).map(|it| it.1)
     });
 

@@ -7,7 +7,7 @@ use quorate_definition::invocation::{Invocation, InvocationId};
 use quorate_definition::{Configuration, Definition, StateId};
 
 use super::{RevisionKind, Successors};
-use crate::chart::Exits;
+use crate::chart::StateChange;
 use crate::instance::{ActiveRun, Instance};
 
 /// The runs that an instance keeps, closes and opens in one revision.
@@ -49,20 +49,16 @@ impl RunChanges {
         changes
     }
 
-    /// Computes which runs are kept, closed and opened if `instance` migrates to the states `to` of `new`.
+    /// Computes which runs are kept, closed and opened if `instance` migrates to `new`, and
+    /// then takes the eventless transitions in `change`.
     pub(crate) fn in_migration(
         instance: &Instance<'_>,
         new: &Definition,
-        to: &Configuration,
-        exits: &Exits,
+        change: &StateChange,
         successors: &Successors<'_>,
     ) -> RunChanges {
-        RunChanges::of(
-            &instance.record.runs.active,
-            new,
-            to,
-            RevisionKind::Migration { exits, commits: false, successors },
-        )
+        let revision = RevisionKind::Migration { successors, change };
+        RunChanges::of(&instance.record.runs.active, new, &change.to, revision)
     }
 
     /// Whether `leaf` has invocations after a migration and all of them have finished, which

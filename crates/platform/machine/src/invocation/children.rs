@@ -45,7 +45,8 @@ pub(crate) fn update_parent(
     revision: RevisionKind<'_>,
 ) {
     let Some(link) = child.parent() else { return };
-    let has_moved = matches!(revision, RevisionKind::Transition { exits, .. } if !exits.is_empty());
+    let has_moved =
+        matches!(revision, RevisionKind::Transition { change, .. } if !change.exits.is_empty());
     match (link.status, child.is_final()) {
         (LinkStatus::Reported, false) => report_to_parent(apply, child, LinkStatus::Awaited, None),
         (LinkStatus::Reported, true) if !has_moved => {}

@@ -80,23 +80,20 @@ pub(crate) use self::undo_log::{
     drop_logged_runs, has_undo_entries, unlogged_step, unproven_entries,
 };
 pub(crate) use self::usage::recount_closed_runs;
-use crate::chart::{Cause, Exits};
+use crate::chart::{Cause, StateChange};
 
-/// The kind of change that produced a revision of an instance. `commits` is whether
-/// a state with `commit` was entered.
+/// The kind of change that produced a revision of an instance.
 #[derive(Copy, Clone, Debug)]
 pub(crate) enum RevisionKind<'a> {
     Creation,
     Transition {
         cause: Cause,
-        exits: &'a Exits,
-        commits: bool,
+        change: &'a StateChange,
     },
-    /// A migration. `exits` has the states of the new version that eventless transitions have left.
+    /// A migration. `change` has the eventless transitions that follow it in the new version.
     Migration {
         successors: &'a Successors<'a>,
-        exits: &'a Exits,
-        commits: bool,
+        change: &'a StateChange,
     },
 }
 
@@ -105,8 +102,8 @@ impl RevisionKind<'_> {
     pub(crate) fn stays_in(self, definition: &Definition, state: StateId) -> bool {
         match self {
             RevisionKind::Creation => false,
-            RevisionKind::Transition { exits, .. } | RevisionKind::Migration { exits, .. } => {
-                exits.keeps(definition, state)
+            RevisionKind::Transition { change, .. } | RevisionKind::Migration { change, .. } => {
+                change.exits.keeps(definition, state)
             }
         }
     }
@@ -114,14 +111,13 @@ impl RevisionKind<'_> {
     fn commits(self) -> bool {
         matches!(
             self,
-            RevisionKind::Transition { commits: true, .. }
-                | RevisionKind::Migration { commits: true, .. }
+            RevisionKind::Transition { change, .. } | RevisionKind::Migration { change, .. } if change.commits
         )
     }
 
     /// Whether the set of active states may have changed.
     pub(crate) fn may_change_state(self) -> bool {
-        !matches!(self, RevisionKind::Transition { exits, .. } if exits.is_empty())
+        !matches!(self, RevisionKind::Transition { change, .. } if change.exits.is_empty())
     }
 
     /// Returns the value of `actor` in expressions. It is `None` for timers, compensations and

@@ -7,7 +7,7 @@ use quorate_definition::{Configuration, Definition, StateId, Transition};
 use super::MigrateCommand;
 use crate::catalog::{Edge, Route};
 use crate::chart::timers::{self, MigratedTimers};
-use crate::chart::{AwaitedLimits, Effects, EvalContext, Exits, Macrostep, Mode, fields, scope};
+use crate::chart::{EvalContext, Macrostep, Mode, StateChange, fields, scope};
 use crate::cost::LOOKUP_COST;
 use crate::error::{Hazard, Reason};
 use crate::events::EventId;
@@ -17,8 +17,8 @@ use crate::invocation::{RunChanges, Successors, find_successors, interrupted_run
 /// The computed result of migrating one instance, before it is written.
 pub(super) struct Plan<'a> {
     pub(super) to: MigratingInstance,
-    /// The instance's states in the new version, before any eventless transition.
-    pub(super) mapped: Configuration,
+    /// The eventless transitions that follow the migration.
+    pub(super) change: StateChange,
     pub(super) successors: Successors<'a>,
     pub(super) runs: RunChanges,
     /// The number of timers that the migration starts or reschedules.
@@ -48,16 +48,14 @@ pub(super) fn plan<'a>(
         allow_data_loss: command.allow_data_loss,
     };
     let new = route.0.last().expect("the instance has an older version").new;
-    let plan = fixed.map(instance, route, new).and_then(|(migrated, changed_timers, of_timers)| {
-        let mapped = migrated.configuration.clone();
+    let plan = fixed.map(instance, route, new).and_then(|(mut to, changed_timers, of_timers)| {
         let (successors, mut hazards) =
-            find_successors(apply, instance, (new, &mapped), route, command.restart);
+            find_successors(apply, instance, (new, &to.configuration), route, command.restart);
         hazards.extend(of_timers);
-        let to = fixed.settle(instance, new, migrated, &successors)?;
-        let runs =
-            RunChanges::in_migration(instance, new, &to.configuration, &to.exits, &successors);
+        let change = fixed.settle(instance, new, &mut to, &successors)?;
+        let runs = RunChanges::in_migration(instance, new, &change, &successors);
         hazards.extend(interrupted_run(apply, instance, &runs, &successors));
-        Ok(Plan { to, mapped, successors, runs, changed_timers, hazards })
+        Ok(Plan { to, change, successors, runs, changed_timers, hazards })
     });
     apply.meter.charge(meter.spent());
     plan
@@ -168,27 +166,23 @@ impl Circumstances<'_> {
             context,
             ended_ms,
             timers,
-            exits: Exits::default(),
-            commits: false,
-            effects: Effects::default(),
-            awaited: AwaitedLimits::default(),
         };
         Ok((mapped, changed, hazards))
     }
 
-    /// Takes the `always` and `onDone` transitions that are enabled after a migration. Without
-    /// them, an instance could be left in a state that only chooses the next one.
+    /// Takes the `always` and `onDone` transitions that are enabled after a migration, and updates
+    /// `migrated`. Without them, an instance could be left in a state that only chooses the next one.
     fn settle(
         &self,
         instance: &Instance<'_>,
         definition: &Definition,
-        mut migrated: MigratingInstance,
+        migrated: &mut MigratingInstance,
         successors: &Successors<'_>,
-    ) -> Result<MigratingInstance, Reason> {
+    ) -> Result<StateChange, Reason> {
         // Check whether `onDone` is enabled: the new version may lack the last pending invocation.
         let to = &migrated.configuration;
-        let runs =
-            RunChanges::in_migration(instance, definition, to, &Exits::default(), successors);
+        let unchanged = StateChange::none(to);
+        let runs = RunChanges::in_migration(instance, definition, &unchanged, successors);
         let is_handled =
             |leaf, done| has_handled_done(instance, leaf, &definition.node(done).on_done);
         let mut done = Vec::new();
@@ -211,27 +205,22 @@ impl Circumstances<'_> {
             done.push(to.state());
         }
         if done.is_empty() && !definition.may_continue(to) {
-            return Ok(migrated);
+            return Ok(unchanged);
         }
         self.meter.start_instance();
         let streams = self.db.stream_lengths(self.created, definition, self.meter);
         let eval = self.eval_context(to, &migrated.context, &streams);
         let mut step = Macrostep::new(definition, &eval, Mode::Full);
         done.into_iter().for_each(|state| step.raise_done(state));
-        let change = step.finish()?;
+        let mut change = step.finish()?;
         change.update_timers(definition, &mut migrated.timers);
         if !change.exits.is_empty() && change.is_final(definition) {
             migrated.ended_ms = self.now_ms;
         }
-        migrated.configuration = change.to;
-        migrated.exits = change.exits;
-        migrated.commits = change.commits;
-        migrated.effects = change.effects;
-        migrated.awaited = change.awaited;
-        if let Some(context) = change.context {
+        if let Some(context) = change.context.take() {
             migrated.context = context.into();
         }
-        Ok(migrated)
+        Ok(change)
     }
 }
 

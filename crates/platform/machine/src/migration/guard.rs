@@ -37,7 +37,7 @@ impl<'a> Guard<'a> {
         route: &Route<'_>,
         plan: &Plan<'_>,
     ) -> Result<(), Reason> {
-        let Plan { to, mapped, .. } = plan;
+        let mapped = &plan.to.configuration;
         let version = instance.record.version;
         let old = self.machine.definition(version);
         let new = self.machine.latest();
@@ -68,7 +68,7 @@ impl<'a> Guard<'a> {
         );
         hazards.extend(unproven.map(|invocation| Hazard::UndoUnproven { invocation }));
         if !instance.is_final() && !self.command.force {
-            hazards.extend(deferred_hazard(apply, instance, new, &to.configuration)?);
+            hazards.extend(deferred_hazard(apply, instance, new, &plan.change.to)?);
             let messages = self.messages.entry(version).or_insert_with(|| {
                 let (sender, version, event) =
                     incompatible_messages(apply.db, old, new, apply.meter)?;

@@ -50,9 +50,9 @@ impl<'a> Migration<'a> {
         });
         let mut items = MigrationCounts::default();
         let outcome = match plan {
-            Ok(Plan { to, successors, runs, changed_timers, .. }) => {
+            Ok(Plan { to, change, successors, runs, changed_timers, .. }) => {
                 items = count_migrated_items(apply, &mut instance, &runs, |apply, instance| {
-                    write_migration(apply, instance, to, &successors);
+                    write_migration(apply, instance, to, change, &successors);
                 });
                 items.timers = changed_timers;
                 Ok(instance.state_name().to_owned())

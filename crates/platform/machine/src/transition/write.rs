@@ -69,14 +69,8 @@ pub(crate) fn write_transition(
         | Cause::Always
         | Cause::SendRejected => EventKind::Committed { event: &label, from, to },
     };
-    write_revision(
-        apply,
-        instance,
-        RevisionKind::Transition { cause, exits: &change.exits, commits: change.commits },
-        effects,
-        kind,
-        details,
-    );
+    let revision = RevisionKind::Transition { cause, change: &change };
+    write_revision(apply, instance, revision, effects, kind, details);
 }
 
 /// Writes an already selected transition for an internal event, such as a task's outcome.
@@ -90,16 +84,16 @@ pub(crate) fn write_decided(apply: &mut Apply<'_>, instance: &mut Instance<'_>, 
 pub(crate) fn write_migration(
     apply: &mut Apply<'_>,
     instance: &mut Instance<'_>,
-    mut to: MigratingInstance,
+    to: MigratingInstance,
+    mut change: StateChange,
     successors: &Successors<'_>,
 ) {
-    let exits = &to.exits.clone();
-    let revision_kind = RevisionKind::Migration { exits, commits: to.commits, successors };
-    let effects = std::mem::take(&mut to.effects);
-    change_version(apply, instance, to);
+    change_version(apply, instance, to, &change);
 
-    let kind = EventKind::Migrated { to: &instance.configuration.shared_name() };
-    write_revision(apply, instance, revision_kind, effects, kind, Details::default());
+    let effects = std::mem::take(&mut change.effects);
+    let revision = RevisionKind::Migration { successors, change: &change };
+    let kind = EventKind::Migrated { to: change.to.name() };
+    write_revision(apply, instance, revision, effects, kind, Details::default());
 }
 
 /// Deletes an instance, and cancels its work.

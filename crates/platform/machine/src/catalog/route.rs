@@ -93,18 +93,18 @@ impl Route<'_> {
         self.0.iter().try_fold(old, |old, edge| edge.configuration(&old))
     }
 
-    /// Returns each region in the new states `to` that continues a region in the old states `from`,
-    /// with the position of that old region.
+    /// Returns each leaf of the old states `from` that leads into a region of the new states `to`,
+    /// with that region.
     pub(crate) fn kept_regions(
         &self,
         (old, from): (&Definition, &Configuration),
         (new, to): (&Definition, &Configuration),
-    ) -> Vec<(StateId, usize)> {
-        let continued = from.regions().iter().enumerate().filter_map(|(index, leaf)| {
-            let region = new.region(new.successor(&self.state(old.state_name(*leaf)))?)?;
-            new.is_active(to, region).then_some((region, index))
+    ) -> Vec<(StateId, StateId)> {
+        let continued = from.leaves().iter().filter_map(|&leaf| {
+            let region = new.region(new.successor(&self.state(old.state_name(leaf)))?)?;
+            new.is_active(to, region).then_some((leaf, region))
         });
-        continued.collect()
+        if to.regions().is_empty() { Vec::new() } else { continued.collect() }
     }
 
     /// Applies each migration step's renames to a state's path. The result may not name a state.

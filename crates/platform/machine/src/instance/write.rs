@@ -51,8 +51,8 @@ impl NewInstance<'_> {
 pub(crate) struct MigratingInstance {
     /// The states in the new version, before any eventless transition.
     pub(crate) configuration: Configuration,
-    /// For each region of the new version that continues an old one, the position of that.
-    pub(crate) kept_regions: Vec<(StateId, usize)>,
+    /// Each old leaf that leads into a region of `configuration`, with that region.
+    pub(crate) kept_regions: Vec<(StateId, StateId)>,
     pub(crate) context: Box<[Data]>,
     pub(crate) ended_ms: u64,
     pub(crate) timers: Timers,
@@ -135,19 +135,20 @@ fn new_regions(
     configuration.regions().iter().map(move |&leaf| RegionRecord { leaf, since_ms, entered })
 }
 
-/// Sets the active states of `instance`, and the times at which it entered those in `exits`. For a
-/// region, `previous` returns its earlier record if it has one.
+/// Sets the active states of `instance`, and the times at which it entered those in `exits`. An old
+/// leaf of a region passes its time to the new leaf that `continues` it.
 fn set_configuration(
     apply: &Apply<'_>,
     instance: &mut Instance<'_>,
     StateChange { to, exits, .. }: &StateChange,
-    previous: impl Fn(usize, StateId) -> Option<usize>,
+    continues: impl Fn(StateId, StateId) -> bool,
 ) {
     let Instance { record, definition, .. } = instance;
     let (now_ms, event) = (apply.entry.timestamp_ms, apply.db.events.next_id());
-    let regions = new_regions(to, now_ms, event).enumerate().map(|(index, new)| {
-        let old = previous(index, new.leaf).filter(|_| exits.keeps(definition, new.leaf));
-        old.map_or(new, |old| RegionRecord { leaf: new.leaf, ..record.regions[old] })
+    let regions = new_regions(to, now_ms, event).map(|new| {
+        let old = record.regions.iter().find(|old| continues(old.leaf, new.leaf));
+        let old = old.filter(|_| exits.keeps(definition, new.leaf));
+        old.map_or(new, |old| RegionRecord { leaf: new.leaf, ..*old })
     });
     record.regions = regions.collect();
     record.state = to.state();
@@ -179,7 +180,7 @@ pub(crate) fn change_state(
     let definition = Arc::clone(&instance.definition);
     let now_ms = apply.entry.timestamp_ms;
     count_transition(apply, instance, &cause.label(&definition), change);
-    set_configuration(apply, instance, change, |index, _| Some(index));
+    set_configuration(apply, instance, change, |old, new| old == new);
 
     let record = &mut instance.record;
     if matches!(cause, Cause::Event(_) | Cause::Force | Cause::SendRejected | Cause::Always) {
@@ -247,8 +248,8 @@ pub(crate) fn change_version(
     unblock_steps(apply, instance, |step| step == Step::Always);
     set_queues(apply, instance, &change.awaited);
 
-    set_configuration(apply, instance, change, |_, leaf| {
-        to.kept_regions.iter().find(|(region, _)| new.region(leaf) == Some(*region)).map(|it| it.1)
+    set_configuration(apply, instance, change, |old, leaf| {
+        new.region(leaf).is_some_and(|region| to.kept_regions.contains(&(old, region)))
     });
 
     let record = &mut instance.record;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::migration::MigrationCounts;
+use quorate_definition::Definition;
 use quorate_definition::invocation::{Invocation, InvocationId, MAX_COLLECTED_ITEMS, OutcomeKind};
 use quorate_definition::meter::Meter;
-use quorate_definition::{Configuration, Definition};
 
 use super::RunChanges;
 use super::changes::path_of;
@@ -20,7 +20,7 @@ use super::start::open_item_count;
 use crate::catalog::Route;
 use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{Hazard, Mismatch};
-use crate::instance::{ActiveRun, Apply, Instance, SpawnGroup};
+use crate::instance::{ActiveRun, Apply, Instance, MigratingInstance, SpawnGroup};
 
 /// Maps the runs of a migrating instance to the invocations of the new version.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ fn keeps_outcomes(definition: &Definition, name: &str) -> bool {
 pub(crate) fn find_successors<'a>(
     apply: &Apply<'_>,
     instance: &Instance<'_>,
-    (new, to): (&Definition, &Configuration),
+    (new, to): (&Definition, &MigratingInstance),
     route: &'a Route<'a>,
     restart: bool,
 ) -> (Successors<'a>, Vec<Hazard>) {
@@ -56,22 +56,16 @@ pub(crate) fn find_successors<'a>(
     let mut hazards = Vec::new();
     let spawned = migrated_groups(apply, instance, new, route, &mut hazards);
     let mut successors = Successors { route, runs: BTreeMap::new(), spawned };
-    let kept_regions = route.kept_regions((old, &instance.configuration), (new, to));
     // A run stays in its region, because several regions can use the same name.
     let changes_region = |earlier: &Invocation, later: &Invocation| {
-        let regions = (
-            earlier.state.and_then(|it| old.region(it)),
-            later.state.and_then(|it| new.region(it)),
-        );
-        let (Some(before), Some(after)) = regions else { return false };
-        let leaves = instance.configuration.regions();
-        !kept_regions
-            .iter()
-            .any(|(it, index)| *it == after && old.is_within(leaves[*index], before))
+        let before = earlier.state.and_then(|it| old.region(it));
+        let after = later.state.and_then(|it| new.region(it));
+        let (Some(before), Some(after)) = (before, after) else { return false };
+        !to.kept_regions.iter().any(|(leaf, it)| *it == after && old.is_within(*leaf, before))
     };
     let runs = &record.runs;
     // Match from the outermost state inward, because nested states can use the same name.
-    let mut unmatched = new.active_invocations(to);
+    let mut unmatched = new.active_invocations(&to.configuration);
     let mut active: Vec<_> = runs.active.iter().collect();
     active.sort_by_key(|run| (old.invocation(run.id).state, run.id));
     for active in active {

@@ -50,7 +50,7 @@ pub(super) fn plan<'a>(
     let new = route.0.last().expect("the instance has an older version").new;
     let plan = fixed.map(instance, route, new).and_then(|(mut to, changed_timers, of_timers)| {
         let (successors, mut hazards) =
-            find_successors(apply, instance, (new, &to.configuration), route, command.restart);
+            find_successors(apply, instance, (new, &to), route, command.restart);
         hazards.extend(of_timers);
         let change = fixed.settle(instance, new, &mut to, &successors)?;
         let runs = RunChanges::in_migration(instance, new, &change, &successors);
@@ -193,12 +193,10 @@ impl Circumstances<'_> {
                 .then_some(leaf)
                 .or(node.parent.filter(|_| node.is_final));
             // Compare with the old leaf of the same region. A new region has handled nothing.
-            let kept = migrated.kept_regions.iter().find(|(it, _)| node.region == Some(*it));
+            let kept = migrated.kept_regions.iter().find(|(_, it)| node.region == Some(*it));
             let old = &instance.configuration;
-            let earlier = match kept {
-                Some((_, index)) => Some(old.regions()[*index]),
-                None => (node.region.is_none() || old.regions().is_empty()).then_some(old.state()),
-            };
+            let outer = (node.region.is_none() || old.regions().is_empty()).then_some(old.state());
+            let earlier = kept.map(|(leaf, _)| *leaf).or(outer);
             done.extend(state.filter(|state| !earlier.is_some_and(|it| is_handled(it, *state))));
         }
         if definition.are_regions_done(to) && !is_handled(instance.record.state, to.state()) {

@@ -12,7 +12,7 @@ use super::chain::Plan;
 use crate::catalog::{Machine, Route};
 use crate::deployment::incompatible_messages;
 use crate::error::{Hazard, Reason};
-use crate::instance::{Apply, Instance};
+use crate::instance::{Apply, Instance, MigratingInstance};
 use crate::invocation::unproven_entries;
 
 /// Checks whether instances are safe to migrate, and caches the results that many instances share.
@@ -55,7 +55,8 @@ impl<'a> Guard<'a> {
                     .or_else(|| unlogged_step(old, new, route, apply.meter))
             });
         hazards.extend(order.clone());
-        hazards.extend(skipped_entry(instance, (new, mapped), route, apply.meter));
+        apply.meter.charge(mapped.regions().len() * route.cost());
+        hazards.extend(skipped_entry(new, &plan.to));
         // Check that the new version will undo or commit the undo log. A migration enters no state,
         // so it commits nothing. Restarted runs are covered by `Hazard::Started`.
         let unproven = unproven_entries(
@@ -127,20 +128,11 @@ fn unlogged_step(
 }
 
 /// Finds an active state with an `entry` in a region to which no leaf of the instance is mapped.
-fn skipped_entry(
-    instance: &Instance<'_>,
-    (new, to): (&Definition, &Configuration),
-    route: &Route<'_>,
-    meter: &Meter,
-) -> Option<Hazard> {
-    meter.charge(to.regions().len() * route.cost());
-    let mut added = to.regions().to_vec();
-    for leaf in instance.configuration.leaves().iter().filter(|_| !to.regions().is_empty()) {
-        let successor = new.successor(&route.state(instance.definition.state_name(*leaf)));
-        added.retain(|it| new.region(*it) != successor.and_then(|state| new.region(state)));
-    }
-    let mut states = added.into_iter().flat_map(|leaf| new.ancestors(leaf));
-    let state = states.find(|it| new.region(*it).is_some() && !new.node(*it).entry.is_empty())?;
+fn skipped_entry(new: &Definition, to: &MigratingInstance) -> Option<Hazard> {
+    let is_added = |region| to.kept_regions.iter().all(|(_, kept)| *kept != region);
+    let mut states = to.configuration.regions().iter().flat_map(|leaf| new.ancestors(*leaf));
+    let state = states
+        .find(|it| new.region(*it).is_some_and(is_added) && !new.node(*it).entry.is_empty())?;
     Some(Hazard::SkippedEntry { state: new.state_name(state).to_owned() })
 }
 

@@ -107,17 +107,9 @@ impl<'e> Enabled<'e> {
         Enabled { transition, domain, event: EventData::default(), values: &[] }
     }
 
-    /// Whether the two transitions exit a common state.
-    fn conflicts_with(&self, other: &Enabled<'_>, definition: &Definition) -> bool {
-        let exits_some = |it: &Option<StateId>| it.is_none_or(|it| !definition.is_leaf(it));
-        let (Some(own), Some(other)) =
-            (self.domain.filter(exits_some), other.domain.filter(exits_some))
-        else {
-            return false;
-        };
-        let contains =
-            |outer, inner: Option<_>| inner.is_some_and(|it| is_below(definition, it, outer));
-        own == other || contains(own, other) || contains(other, own)
+    /// Whether the transition exits or enters `state`, provided that is active before or after it.
+    fn spans(&self, definition: &Definition, state: StateId) -> bool {
+        self.domain.is_some_and(|domain| is_below(definition, state, domain))
     }
 }
 
@@ -263,7 +255,7 @@ impl<'a> Macrostep<'a> {
                 }
             }
         }
-        Ok(without_conflicts(definition, selected))
+        Ok(without_conflicts(definition, self.change.to.leaves(), selected))
     }
 
     /// Queues a forced or imported instance for a slot in each limited state that its `always`
@@ -482,12 +474,8 @@ impl<'a> Macrostep<'a> {
         self.change.to = next;
         let entered = self.active_among(exits);
         for &state in entered.iter().rev() {
-            let enters =
-                |it: &&Enabled<'_>| it.domain.is_some_and(|it| is_below(definition, state, it));
-            self.enter_state(
-                state,
-                enabled.iter().find(enters).map(|it| it.event).unwrap_or_default(),
-            )?;
+            let cause = enabled.iter().find(|it| it.spans(definition, state));
+            self.enter_state(state, cause.map(|it| it.event).unwrap_or_default())?;
         }
         if !entered.is_empty() && definition.are_regions_done(&self.change.to) {
             self.done.push_back(self.change.to.state());
@@ -567,7 +555,7 @@ impl<'a> Macrostep<'a> {
 
     /// Starts a new instance by entering the root and all active states (`interpret` in SCXML).
     /// An import ignores state limits, because the instance had a slot at its origin.
-    fn start(mut self) -> Result<StateChange, Reason> {
+    pub(crate) fn start(mut self) -> Result<StateChange, Reason> {
         let definition = self.definition;
         let eval = self.eval;
         self.stored = None;
@@ -586,15 +574,21 @@ impl<'a> Macrostep<'a> {
     }
 }
 
-/// Keeps one of any two transitions that exit a common state: the one whose source is inside the
-/// other's, or else the first (`removeConflictingTransitions` in SCXML).
-fn without_conflicts<'e>(definition: &Definition, selected: Vec<Enabled<'e>>) -> Vec<Enabled<'e>> {
+/// Keeps one of any two transitions that exit the same one of the active `leaves`: the one whose
+/// source is inside the other's, or else the first (`removeConflictingTransitions` in SCXML).
+fn without_conflicts<'e>(
+    definition: &Definition,
+    leaves: &[StateId],
+    selected: Vec<Enabled<'e>>,
+) -> Vec<Enabled<'e>> {
     if selected.len() < 2 {
         return selected;
     }
     let mut kept: Vec<Enabled<'e>> = Vec::new();
     for later in selected {
-        let conflicts = |earlier: &Enabled<'_>| earlier.conflicts_with(&later, definition);
+        let conflicts = |earlier: &Enabled<'_>| {
+            leaves.iter().any(|it| earlier.spans(definition, *it) && later.spans(definition, *it))
+        };
         let overrides = |earlier: &Enabled<'_>| {
             let source = later.transition.source;
             source.is_some_and(|it| is_below(definition, it, earlier.transition.source))
@@ -605,15 +599,6 @@ fn without_conflicts<'e>(definition: &Definition, selected: Vec<Enabled<'e>>) ->
         }
     }
     kept
-}
-
-/// Starts a new instance with the states and the context in `eval`.
-pub(crate) fn start_instance(
-    definition: &Definition,
-    eval: &EvalContext<'_>,
-    mode: Mode,
-) -> Result<StateChange, Reason> {
-    Macrostep::new(definition, eval, mode).start()
 }
 
 /// Forces an instance into the states in `paths`, like a transition with `reenter`, but without

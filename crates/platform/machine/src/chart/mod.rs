@@ -30,7 +30,7 @@ pub use self::eval::{EvalContext, Trigger};
 pub use self::fire::{Decision, fire};
 pub(crate) use self::fire::{check_capacity, fire_event, permit};
 pub(crate) use self::limit::{AwaitedLimits, Limit, Occupancy, limit_cost};
-pub(crate) use self::macrostep::{EventData, Macrostep, Mode, start_instance};
+pub(crate) use self::macrostep::{EventData, Macrostep, Mode};
 pub use self::payload::Payload;
 pub(crate) use self::payload::read_object;
 pub(crate) use self::running::{RunningTimer, Timers};

@@ -6,8 +6,8 @@ use quorate_definition::Definition;
 use super::timers::{check_ready_for, load_current};
 use super::write::{write_creation, write_transition};
 use crate::chart::{
-    Cause, Decision, EvalContext, Mode, Payload, StateChange, Trigger, fields, fire,
-    start_instance, started_by, timers,
+    Cause, Decision, EvalContext, Macrostep, Mode, Payload, StateChange, Trigger, fields, fire,
+    started_by, timers,
 };
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::{Details, Origin, Signature};
@@ -112,7 +112,7 @@ fn decide_creation(
     };
     let values = fields::initial_context(definition, new.context, new.import.is_some(), &eval)?;
     eval.context = &values;
-    let mut change = start_instance(definition, &eval, mode)?;
+    let mut change = Macrostep::new(definition, &eval, mode).start()?;
     if let Some(import) = new.import {
         change.started = timers::import(definition, &eval, entered_ms, import.allow_overdue)?;
         if !import.skip_undo

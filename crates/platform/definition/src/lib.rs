@@ -60,7 +60,7 @@ pub use foundation::names::{
 pub use foundation::quote::quoted;
 pub use foundation::suggest::did_you_mean;
 pub use model::chart::{
-    Actions, Assignments, GuardError, Handler, Repeat, Schedule, Setting, State, StateId, Timer,
+    Actions, Assignments, DeclaredError, Handler, Repeat, Schedule, Setting, State, StateId, Timer,
     TimerId, TimerKind, Transition,
 };
 pub use model::configuration::Configuration;

@@ -309,7 +309,7 @@ impl Pair<'_> {
         let mut incompatibilities = Vec::new();
         for state in ends.map(|state| other.node(state)) {
             let values: &[_] = match &state.result {
-                Some(FinalResult::Error { .. }) => continue,
+                Some(FinalResult::Error(_)) => continue,
                 Some(FinalResult::Output(output)) => output,
                 None => &[],
             };

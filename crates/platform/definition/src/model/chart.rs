@@ -173,7 +173,7 @@ pub struct Transition {
     /// A boolean expression that must be true.
     pub guard: Option<Arc<Expression>>,
     /// What a caller is told if the guard is false.
-    pub error: Option<Arc<GuardError>>,
+    pub error: Option<Arc<DeclaredError>>,
     /// What happens after `exit` and before `entry`.
     pub actions: Actions,
     /// The caller needs one of these roles. If the list is empty, no role is needed.
@@ -187,12 +187,12 @@ pub struct Transition {
     pub meta: Option<Arc<str>>,
 }
 
-/// The `error` of a transition with a guard.
+/// The `error` of a final state, or of a transition with a guard.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GuardError {
-    /// A name that the application can compare, such as `limit_exceeded`.
+pub struct DeclaredError {
+    /// A name that the application or the parent's guards can compare, such as `limit_exceeded`.
     pub code: Arc<str>,
-    /// A string expression for the end user.
+    /// A string expression. By default, the message names the final state, or is the guard's code.
     pub message: Option<Arc<Expression>>,
 }
 

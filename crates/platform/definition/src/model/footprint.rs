@@ -12,7 +12,9 @@ use std::sync::Arc;
 use crate::expr::field::Field;
 use crate::expr::reads::Reads;
 use crate::expr::{Data, Expression, Type};
-use crate::model::chart::{Actions, Assignments, Repeat, Schedule, Setting, State, Transition};
+use crate::model::chart::{
+    Actions, Assignments, DeclaredError, Repeat, Schedule, Setting, State, Transition,
+};
 use crate::model::definition::Definition;
 use crate::model::invocation::{Compensate, FinalResult, Invocation};
 use crate::model::task::{Input, Task};
@@ -103,12 +105,14 @@ impl Sum {
         }
         match &state.result {
             Some(FinalResult::Output(output)) => self.input(output),
-            Some(FinalResult::Error { code, message }) => {
-                self.text(code);
-                message.iter().for_each(|message| self.expression(message));
-            }
+            Some(FinalResult::Error(error)) => self.error(error),
             None => {}
         }
+    }
+
+    fn error(&mut self, DeclaredError { code, message }: &DeclaredError) {
+        self.text(code);
+        message.iter().for_each(|message| self.expression(message));
     }
 
     fn input(&mut self, input: &Input) {
@@ -142,8 +146,7 @@ impl Sum {
             self.bytes += TRANSITION_BYTES;
             transition.guard.iter().for_each(|guard| self.expression(guard));
             if let Some(error) = transition.error.as_ref().filter(|it| self.is_new(it)) {
-                self.text(&error.code);
-                error.message.iter().for_each(|message| self.expression(message));
+                self.error(error);
             }
             let texts = transition.description.iter().chain(&transition.meta);
             texts.for_each(|text| self.shared_text(text));

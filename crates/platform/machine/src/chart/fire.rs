@@ -9,7 +9,7 @@ use quorate_definition::expr::{Data, Scope};
 use quorate_definition::field::Field;
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 use quorate_definition::{
-    Configuration, Definition, GuardError, Handler, StateId, Transition, is_built_in_event,
+    Configuration, DeclaredError, Definition, Handler, StateId, Transition, is_built_in_event,
     is_wildcard, is_within_path,
 };
 
@@ -414,7 +414,7 @@ pub(crate) fn permit(
 /// Returns the code and the message of a guard's `error`. The code stands in for a message that is
 /// missing or cannot be evaluated.
 fn describe_error(
-    GuardError { code, message }: &GuardError,
+    DeclaredError { code, message }: &DeclaredError,
     scope: &Scope<'_>,
 ) -> (String, String) {
     let message = match message.as_ref().map(|it| it.eval(scope)) {

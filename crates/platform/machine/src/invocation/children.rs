@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_definition::expr::Scope;
 use quorate_definition::invocation::{FinalResult, Invocation, OutcomeKind};
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
-use quorate_definition::{Definition, StateId};
+use quorate_definition::{DeclaredError, Definition, StateId};
 use quorate_replica::request::TraceParent;
 
 use super::RevisionKind;
@@ -222,7 +222,7 @@ pub(crate) fn final_result(definition: &Definition, state: StateId, scope: &Scop
     };
     scope.meter.start_instance();
     let text = result.eval(scope);
-    let FinalResult::Error { code, .. } = result else {
+    let FinalResult::Error(DeclaredError { code, .. }) = result else {
         let result = text
             .map(Option::unwrap_or_default)
             .map_err(|error| Failure::Output(Box::new(error.into())));

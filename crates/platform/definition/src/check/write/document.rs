@@ -181,10 +181,7 @@ impl Draft {
             description: transition.description.as_deref().map(Value::string),
             meta: meta.clone(),
             guard: transition.guard.as_ref().map(|guard| Value::string(&guard.text)),
-            error: transition
-                .error
-                .as_ref()
-                .map(|it| work::error_table(&it.code, it.message.as_deref())),
+            error: transition.error.as_deref().map(work::error_table),
             assign: one_or_many(self.tables(&transition.actions.assign)),
             append,
             send,

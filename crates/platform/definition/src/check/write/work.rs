@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::check::schema::keys::{ErrorTable, InvokeTable, MessageTable};
 use crate::check::write::fields;
 use crate::expr::Expression;
+use crate::model::chart::DeclaredError;
 use crate::model::invocation::{Compensate, DEFAULT_CANCEL_EVENT, FinalResult, Invocation};
 use crate::model::message::SendAction;
 use crate::model::task::Input;
@@ -61,12 +62,11 @@ pub(crate) fn output_value(result: &FinalResult) -> Option<Value> {
 
 /// Returns the canonical form of the `error` of a final state.
 pub(crate) fn error_value(result: &FinalResult) -> Option<Value> {
-    let FinalResult::Error { code, message } = result else { return None };
-    Some(error_table(code, message.as_deref()))
+    if let FinalResult::Error(error) = result { Some(error_table(error)) } else { None }
 }
 
-pub(crate) fn error_table(code: &str, message: Option<&Expression>) -> Value {
-    let message = message.map(|it| Value::string(it.text()));
+pub(crate) fn error_table(DeclaredError { code, message }: &DeclaredError) -> Value {
+    let message = message.as_ref().map(|it| Value::string(it.text()));
     ErrorTable { code: Some(Value::string(code)), message }.into_value()
 }
 

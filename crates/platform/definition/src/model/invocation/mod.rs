@@ -43,7 +43,7 @@ use crate::expr::field::{self, Field};
 use crate::expr::reads::Reads;
 use crate::expr::{Data, Expression, Scope};
 use crate::foundation::meter::Meter;
-use crate::model::chart::{StateId, Transition};
+use crate::model::chart::{DeclaredError, StateId, Transition};
 use crate::model::task::event::{error_value, parse_output};
 use crate::model::task::input::{eval, eval_fields, eval_id};
 use crate::model::task::{Input, InputError, OutputError, Task, TaskEvent};
@@ -137,12 +137,7 @@ pub enum FinalResult {
     /// A success, with the expression for each field of the `output`.
     Output(Input),
     /// A failure.
-    Error {
-        /// The code that the guards of the parent's `onError` read as `event.error.code`.
-        code: Arc<str>,
-        /// A string expression. By default, the message names the final state.
-        message: Option<Arc<Expression>>,
-    },
+    Error(DeclaredError),
 }
 
 /// The items of an invocation that has started.
@@ -322,7 +317,7 @@ impl FinalResult {
         let reads = |it: &Expression| it.reads_created() || it.reads_streams();
         match self {
             FinalResult::Output(output) => output.iter().any(|(_, value)| reads(value)),
-            FinalResult::Error { message, .. } => message.as_deref().is_some_and(reads),
+            FinalResult::Error(error) => error.message.as_deref().is_some_and(reads),
         }
     }
 
@@ -333,8 +328,8 @@ impl FinalResult {
     pub fn eval(&self, scope: &Scope<'_>) -> Result<Option<String>, InputError> {
         match self {
             FinalResult::Output(output) => eval_fields(output, scope).map(Some),
-            FinalResult::Error { message: None, .. } => Ok(None),
-            FinalResult::Error { message: Some(message), .. } => {
+            FinalResult::Error(error) => {
+                let Some(message) = &error.message else { return Ok(None) };
                 let Data::String(text) = eval(message, scope)? else { return Ok(None) };
                 Ok(Some(text.to_string()))
             }

@@ -85,7 +85,7 @@ impl InstanceHeader {
     fn stream_end(&self) -> Option<StreamEnd> {
         let InstanceHeader { definition, state, .. } = self;
         let error = match &definition.node(*state).result {
-            Some(FinalResult::Error { code, .. }) => Some(code.to_string()),
+            Some(FinalResult::Error(error)) => Some(error.code.to_string()),
             _ => None,
         };
         let end = || StreamEnd { state: definition.state_name(*state).to_owned(), error };

@@ -64,9 +64,10 @@ impl View {
         let scope = match (&instance, result) {
             (Some(instance), _) => instance.scope(actor, now_ms, zones, meter),
             (None, FinalResult::Output(_)) if result.needs_instance() => return Ok(None),
-            (None, FinalResult::Error { code, .. }) if result.needs_instance() => {
+            (None, FinalResult::Error(error)) if result.needs_instance() => {
+                let code = error.code.to_string();
                 let message = "the instance has been deleted".to_owned();
-                return Ok(Some(Err(TaskError { code: code.to_string(), message, stack: None })));
+                return Ok(Some(Err(TaskError { code, message, stack: None })));
             }
             (None, _) => {
                 let json = record.context.clone().map(|context| Value::Object(context).to_string());

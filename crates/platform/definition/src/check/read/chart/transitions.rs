@@ -13,7 +13,7 @@ use crate::expr::Type;
 use crate::foundation::limits::MAX_ALTERNATIVES;
 use crate::foundation::names::{SEND_REJECTED_EVENT, check_event, is_built_in_event, is_wildcard};
 use crate::foundation::quote::quoted;
-use crate::model::chart::{GuardError, StateId, Transition, with_type};
+use crate::model::chart::{StateId, Transition, with_type};
 use crate::model::message::SEND_REJECTED_FIELDS;
 use crate::syntax::canonical::canonical;
 use crate::syntax::diagnostic::Report;
@@ -217,7 +217,7 @@ impl Reader<'_, '_> {
                 let hint = "it is what the caller is told if the guard is false".to_owned();
                 self.report.error(found.key_span, &path, message, Some(hint));
             }
-            self.error(found, &path, env).map(|(code, message)| GuardError { code, message }.into())
+            self.error(found, &path, env).map(Into::into)
         });
         let actions = self.transition_actions(members, path, env);
         let mut roles = Vec::new();

@@ -6,8 +6,9 @@ use crate::check::draft::DraftState;
 use crate::check::read::data::expressions::Environment;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{ErrorTable, check_keys};
-use crate::expr::{Expression, Type};
+use crate::expr::Type;
 use crate::foundation::names::check_name;
+use crate::model::chart::DeclaredError;
 use crate::model::invocation::FinalResult;
 use crate::syntax::members::{find, string};
 use crate::syntax::tree::Member;
@@ -38,18 +39,18 @@ impl Reader<'_, '_> {
             let message = "a final state has either `output` or `error`";
             self.report.error(output.key_span, &join(&state.key_path, "output"), message, None);
         }
-        self.error(found, &path, env).map(|(code, message)| FinalResult::Error { code, message })
+        self.error(found, &path, env).map(FinalResult::Error)
     }
 
-    /// Reads the `error` of a final state or of a transition, and returns its code and its message.
+    /// Reads the `error` of a final state or of a transition.
     pub(crate) fn error(
         &mut self,
         found: &Member,
         path: &str,
         env: Environment<'_>,
-    ) -> Option<(Arc<str>, Option<Arc<Expression>>)> {
+    ) -> Option<DeclaredError> {
         let Some(parts) = found.item.value.members() else {
-            return Some((self.error_code(found, path)?, None));
+            return Some(DeclaredError { code: self.error_code(found, path)?, message: None });
         };
         check_keys(parts, path, &ErrorTable::KEYS, self.report);
         let message = find(parts, "message")
@@ -63,7 +64,7 @@ impl Reader<'_, '_> {
             );
             return None;
         };
-        Some((self.error_code(code, &join(path, "code"))?, message))
+        Some(DeclaredError { code: self.error_code(code, &join(path, "code"))?, message })
     }
 
     fn error_code(&mut self, found: &Member, path: &str) -> Option<Arc<str>> {

@@ -5,7 +5,7 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use quorate_definition::expr::{Data, Expression, Scope};
+use quorate_definition::expr::{Data, Scope};
 use quorate_definition::meter::Meter;
 use quorate_definition::{Format, parse};
 
@@ -36,7 +36,7 @@ fn expressions(criterion: &mut Criterion) {
     let meter = Meter::default();
     let scope = Scope { context: &context, state: "New", id: "1", ..Scope::empty(&meter) };
     for (name, text) in EXPRESSIONS {
-        let compile = || Expression::parse_filter(black_box(text), definition.context());
+        let compile = || definition.parse_filter(black_box(text), &Meter::default());
         criterion.bench_function(&format!("parse/{name}"), |bencher| bencher.iter(compile));
 
         let expression = compile().expect("the expression is valid");

@@ -162,16 +162,8 @@ impl Expression {
         Ok(Expression { text: text.into(), root, kind })
     }
 
-    /// Parses a `where` filter: a boolean expression over the fields in `context`.
-    ///
-    /// # Errors
-    /// As [`Expression::parse`], and if the type is not boolean or a function takes a time zone.
-    pub fn parse_filter(text: &str, context: &[Field]) -> Result<Expression, CompileError> {
-        Expression::parse_filter_with(text, context, &[], &Meter::default())
-    }
-
     /// Implements [`Definition::parse_filter`](crate::Definition::parse_filter).
-    pub(crate) fn parse_filter_with(
+    pub(crate) fn parse_filter(
         text: &str,
         context: &[Field],
         states: &[Arc<str>],
@@ -179,14 +171,8 @@ impl Expression {
     ) -> Result<Expression, CompileError> {
         const USUAL_COST_PER_BYTE: usize = 4;
         let types = Meter::new(FILTER_TYPES_BUDGET);
-        let filter = Expression::parse_with(
-            text,
-            Declarations { context, event: None },
-            &[],
-            &[],
-            states,
-            &types,
-        );
+        let declarations = Declarations { context, event: None };
+        let filter = Expression::parse_with(text, declarations, &[], &[], states, &types);
         meter.charge(types.spent().saturating_sub(USUAL_COST_PER_BYTE * text.len()));
         let filter = filter?;
         if filter.kind != Type::Bool {

@@ -266,11 +266,12 @@ impl Definition {
     /// Charges `meter` for unusual work; the caller pays for the rest by the length of `text`.
     ///
     /// # Errors
-    /// As [`Expression::parse_filter`], whatever `meter` has left.
+    /// As [`Expression::parse`], and if the type is not boolean or a function takes a time zone,
+    /// whatever `meter` has left.
     pub fn parse_filter(&self, text: &str, meter: &Meter) -> Result<Expression, CompileError> {
         let states = if text.contains("stateIn") { self.tree.paths() } else { Vec::new() };
         meter.charge(states.len() / ITEMS_PER_UNIT);
-        Expression::parse_filter_with(text, &self.context, &states, meter)
+        Expression::parse_filter(text, &self.context, &states, meter)
     }
 
     /// Returns what the top level declares for all states.

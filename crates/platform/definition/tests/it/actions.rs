@@ -2,7 +2,6 @@
 //! expressions.
 
 use quorate_definition::Format;
-use quorate_definition::expr::Expression;
 use quorate_definition::meter::Meter;
 use quorate_definition::stream::{MAX_ITEM_BYTES, MAX_STREAMS};
 use quorate_xstate as xstate;
@@ -113,7 +112,8 @@ fn a_definition_asks_for_time_zones_wherever_it_uses_one() {
         assert!(valid(&chart(line)).uses_time_zones(), "{line}");
         assert!(!valid(&chart(&line.replace(", id", ""))).uses_time_zones(), "{line}");
     }
-    let error = Expression::parse_filter("created.addDays(1, 'UTC') < time", &[]).unwrap_err();
+    let filter = "created.addDays(1, 'UTC') < time";
+    let error = valid(&chart("")).parse_filter(filter, &Meter::default()).unwrap_err();
     assert!(error.to_string().starts_with("a filter cannot use time zones"));
 }
 

@@ -1,6 +1,7 @@
 //! The key `indexes`, and the equalities of a filter.
 
-use quorate_definition::expr::{Data, Expression};
+use quorate_definition::expr::Data;
+use quorate_definition::meter::Meter;
 use quorate_definition::{Checked, Definition, Format, parse};
 
 /// Parses a machine with `top` as its first line.
@@ -64,7 +65,7 @@ fn errors_point_to_the_offending_item() {
 fn equalities_are_the_conjuncts_that_fix_a_field() {
     let definition = machine("").definition.unwrap();
     let fields = definition.context();
-    let of = |text| Expression::parse_filter(text, fields).unwrap().equalities(fields);
+    let of = |text| definition.parse_filter(text, &Meter::default()).unwrap().equalities(fields);
     let acme = || ("tenant", Data::String("acme".into()));
     assert_eq!(of("ctx.tenant == 'acme'"), [acme()]);
     assert_eq!(

@@ -189,8 +189,7 @@ fn a_literal_time_or_number_is_looked_up_in_an_index() {
         // Many integers round to this double.
         ("ctx.n == 1e18", false),
     ] {
-        let parsed =
-            quorate_definition::expr::Expression::parse_filter(filter, definition.context());
+        let parsed = definition.parse_filter(filter, &quorate_machine::Meter::default());
         assert_eq!(parsed.unwrap().is_equality(), is_equality, "{filter}");
     }
     // One lookup finds the instances of both versions.

@@ -290,7 +290,7 @@ impl Expression {
 
     /// Declares a field called `name` that can hold the value of the expression.
     pub(crate) fn to_field(&self, name: &str, context: &[Field], event: &[Field]) -> Field {
-        self.root.to_field(name, &self.kind, context, event)
+        self.root.to_field(name, &self.kind, Declarations { context, event: Some(event) })
     }
 
     /// Evaluates the expression.

@@ -9,18 +9,12 @@
 use crate::expr::field::Field;
 use crate::expr::fit::Sources;
 use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
-use crate::expr::{Data, Member, Type};
+use crate::expr::{Data, Declarations, Member, Type};
 
 impl Node {
     /// Declares a field for the value of this node, whose static type is `kind`.
-    pub(super) fn to_field(
-        &self,
-        name: &str,
-        kind: &Type,
-        context: &[Field],
-        event: &[Field],
-    ) -> Field {
-        if let Some(declared) = self.declaration(context, event) {
+    pub(super) fn to_field(&self, name: &str, kind: &Type, names: Declarations<'_>) -> Field {
+        if let Some(declared) = self.declaration(names) {
             let mut field = declared.clone();
             field.name = name.to_owned();
             return field;
@@ -29,25 +23,24 @@ impl Node {
             let member = |member: &Member| {
                 let key = Operation::Value(Data::String(member.name.clone()));
                 let entry = parts.chunks(2).find(|entry| entry[0].what == key)?;
-                Some(entry[1].to_field(&member.name, &member.kind, context, event))
+                Some(entry[1].to_field(&member.name, &member.kind, names))
             };
             return Field::object(name, members.iter().filter_map(member).collect());
         }
         let field = Field::of_type(name, kind);
-        if Sources::new(context, event).may_omit(self) { field.into_optional() } else { field }
+        let mut sources = Sources::new(names.context, names.event.unwrap_or_default());
+        if sources.may_omit(self) { field.into_optional() } else { field }
     }
 
     /// Returns the declaration of the part of the context or of the event that this node copies, if it does.
-    fn declaration<'f>(&self, context: &'f [Field], event: &'f [Field]) -> Option<&'f Field> {
+    fn declaration<'f>(&self, names: Declarations<'f>) -> Option<&'f Field> {
         match &self.what {
-            Operation::Context(index) => Some(&context[*index]),
-            Operation::Event(index) => event.get(*index),
-            Operation::Member(object, name) => object.declaration(context, event)?.member(name),
-            Operation::BinaryOp(BinaryOp::At, parts) => {
-                parts[0].declaration(context, event)?.item()
-            }
+            Operation::Context(index) => Some(&names.context[*index]),
+            Operation::Event(index) => names.event?.get(*index),
+            Operation::Member(object, name) => object.declaration(names)?.member(name),
+            Operation::BinaryOp(BinaryOp::At, parts) => parts[0].declaration(names)?.item(),
             Operation::Macro(Macro::Filter, parts) => {
-                parts[0].declaration(context, event).filter(|range| !range.kind.is_keyed())
+                parts[0].declaration(names).filter(|range| !range.kind.is_keyed())
             }
             _ => None,
         }

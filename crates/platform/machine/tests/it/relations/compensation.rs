@@ -50,8 +50,7 @@ impl Machines {
 
 /// Has `m/p` of [`SAGA`] in `Charging`.
 fn charging() -> Machines {
-    let mut machines = Machines::new(&[("m", SAGA)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", SAGA)]);
     machines.complete_all("reserve");
     machines
 }
@@ -172,8 +171,7 @@ fn a_compensation_with_names_leaves_the_other_entries() {
         states.Charging.invoke = { task = "charge", undo = "refund", onError = "NextCard" }
         states.NextCard = { compensate = ["charge"], onDone = "Charging" }
     "#;
-    let mut machines = Machines::new(&[("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", chart)]);
     machines.complete_all("reserve");
     for _ in 0..2 {
         let charge = machines.poll("m/charge").remove(0);
@@ -242,8 +240,7 @@ fn a_child_that_has_accepted_its_cancel_event_is_undone_as_cancelled() {
         states.Undoing = { compensate = true, onDone = "Failed" }
         states.Failed.type = "final"
     "#;
-    let mut machines = Machines::new(&[("child", CHILD), ("m", parent)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("child", CHILD), ("m", parent)]);
     machines.propose("child/p.1.0 finish");
     machines.propose("m/p stop");
     assert_eq!(machines.poll("m/recall"), []);
@@ -297,8 +294,7 @@ fn an_instance_that_was_forced_past_its_log_keeps_it_and_outlasts_retain() {
 
 #[test]
 fn a_logged_run_without_entries_does_not_postpone_retain() {
-    let mut machines = Machines::new(&[("m", SAGA)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", SAGA)]);
     machines.force_skipping_undo("Failed");
     machines.wait(3_600_000);
     assert_eq!(machines.find("m/p"), None);

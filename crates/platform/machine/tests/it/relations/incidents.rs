@@ -118,8 +118,7 @@ fn a_retry_that_fails_again_keeps_its_incident() {
 
 #[test]
 fn a_retried_task_that_fails_later_continues_its_incident() {
-    let mut machines = Machines::new(&[("m", "states.A.invoke.task = 'work'")]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", "states.A.invoke.task = 'work'")]);
     let [first, second] = ["offline", "declined"].map(|code| {
         machines.retry("m");
         assert_eq!(machines.incidents("m"), "");
@@ -183,8 +182,7 @@ fn without_fail_fast_a_discarded_item_counts_as_failed() {
         states.A.invoke = { machine = "brief", forEach = 2, input.n = "1 / item", failFast = false, onDone = { guard = "event.failed == 1", target = "Done" } }
         states.Done.type = "final"
     "#;
-    let mut machines = Machines::new(&[("brief", BRIEF), ("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("brief", BRIEF), ("m", chart)]);
     assert_eq!(machines.discard("m"), "1 repaired");
     assert_eq!(machines.state("m/p"), "Done");
 }
@@ -368,9 +366,7 @@ fn a_timer_keeps_its_incident_in_each_version_that_has_the_timer() {
 
 /// Has the instance `m/p`, whose state `A` has these keys.
 fn timed(keys: &str) -> Machines {
-    let mut machines = Machines::new(&[("m", &timed_chart(keys))]);
-    machines.create("m/p", json!({}));
-    machines
+    Machines::start(&[("m", &timed_chart(keys))])
 }
 
 fn timed_chart(keys: &str) -> String {
@@ -395,8 +391,7 @@ fn neither_a_task_nor_a_later_timer_overtakes_a_timeout_that_is_an_incident() {
         states.A.onTimeout = { target = 'Expired', assign.n = '1 / ctx.n' }
         states.Paid.type = 'final'
         states.Expired.type = 'final'";
-    let mut machines = Machines::new(&[("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", chart)]);
     let task = machines.poll("m/pay").remove(0);
     machines.wait(2_000);
     machines.report("m", &task, json!({ "action": "complete" }));
@@ -416,8 +411,7 @@ fn an_instance_whose_timeout_is_an_incident_rejects_events_until_it_is_repaired(
             states.Expired.type = 'final'"
         )
     };
-    let mut machines = Machines::new(&[("m", &chart("1 / ctx.n"))]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", &chart("1 / ctx.n"))]);
     machines.wait(1_000);
     assert_eq!(machines.incidents("m"), "p timer timeout: transition_failed");
     let reply = machines.propose("m/p pay");

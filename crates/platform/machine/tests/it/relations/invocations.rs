@@ -355,8 +355,7 @@ fn long_error_messages_do_not_block_an_invocation_that_only_counts_them() {
         states.A.invoke = { task = "send", forEach = 200, input.n = "item", failFast = false, onDone = { target = "Done", assign.failed = "event.failed" } }
         states.Done.type = "final"
     "#;
-    let mut machines = Machines::new(&[("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", chart)]);
     let error = json!({ "code": "refused", "message": "x".repeat(2_000) });
     for task in machines.poll("m/send") {
         machines.report("m", &task, json!({ "action": "fail", "permanent": true, "error": error }));

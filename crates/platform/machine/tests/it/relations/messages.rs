@@ -163,8 +163,7 @@ fn the_history_of_the_sender_has_the_message() {
     let sender =
         r#"states.A.on.go.send = { machine = "sink", id = "'s'", event = "put", data.n = "7" }"#;
     let sink = "events.put.payload.n.type = 'int'\nstates.A.on.put = 'A'";
-    let mut machines = Machines::new(&[("sink", sink), ("m", sender)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("sink", sink), ("m", sender)]);
     machines.propose("m/p go");
     assert_eq!(
         json!(machines.history("m/p")[1].sent),

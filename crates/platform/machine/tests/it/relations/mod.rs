@@ -102,6 +102,13 @@ impl Machines {
         machines
     }
 
+    /// Like [`new`](Self::new), and has the instance `m/p`.
+    fn start(charts: &[(&str, &str)]) -> Machines {
+        let mut machines = Machines::new(charts);
+        machines.create("m/p", json!({}));
+        machines
+    }
+
     /// Has the instance `parent/p` of [`parent`], with its children `child/p.1.0` and `child/p.1.1`.
     fn family(keys: &str) -> Machines {
         let mut machines = Machines::new(&[("child", CHILD), ("parent", &parent(keys))]);

@@ -162,8 +162,7 @@ fn a_migration_does_not_repeat_the_on_done_of_a_state() {
         let chart = format!(
             "context.n = {{ type = 'int', default = 0 }}\n[states.A]\nonDone.assign.n = 'ctx.n + 1'\n{keys}"
         );
-        let mut machines = Machines::new(&[("m", &chart)]);
-        machines.create("m/p", json!({}));
+        let mut machines = Machines::start(&[("m", &chart)]);
         let task = machines.poll("m/work").remove(0);
         machines.report("m", &task, json!({ "action": "complete" }));
         machines.upgrade("m", &chart);

@@ -26,16 +26,9 @@ const SCOOTER: &str = r#"
     states.Rented.on.return = "Idle"
 "#;
 
-/// Has the instance `m/p` of a machine whose state `A` is parallel.
-fn start(chart: &str) -> Machines {
-    let mut machines = Machines::new(&[("m", chart)]);
-    machines.create("m/p", json!({}));
-    machines
-}
-
 /// Has `m/p` of [`SCOOTER`] rented, and `m/q` offline and idle.
 fn fleet() -> Machines {
-    let mut machines = start(SCOOTER);
+    let mut machines = Machines::start(&[("m", SCOOTER)]);
     machines.create("m/q", json!({}));
     machines.propose("m/p ping");
     machines.wait(10_000);
@@ -61,7 +54,7 @@ fn in_state(state: &str) -> Filter {
 
 #[test]
 fn a_guard_reads_another_region() {
-    let mut machines = start(SCOOTER);
+    let mut machines = Machines::start(&[("m", SCOOTER)]);
     assert!(machines.propose("m/p rent").starts_with("guard_failed"));
     machines.propose("m/p ping");
     machines.propose("m/p rent");
@@ -178,7 +171,7 @@ const TWO_TASKS: &str = r#"
 
 #[test]
 fn a_result_completes_only_its_own_region_and_the_last_takes_on_done() {
-    let mut machines = start(TWO_TASKS);
+    let mut machines = Machines::start(&[("m", TWO_TASKS)]);
     let tasks = machines.poll("m/t");
     machines.report("m", &tasks[1], json!({ "action": "complete" }));
     assert_eq!(machines.state("m/p"), "A.L.Work,A.R.End");
@@ -188,7 +181,7 @@ fn a_result_completes_only_its_own_region_and_the_last_takes_on_done() {
 
 #[test]
 fn forcing_cannot_finish_the_last_region() {
-    let mut machines = start(TWO_TASKS);
+    let mut machines = Machines::start(&[("m", TWO_TASKS)]);
     machines.propose("m/p !A.L.End");
     let refusal = machines.propose("m/p !A.R.End");
     assert!(refusal.contains("forcing takes no `onDone`"), "{refusal}");
@@ -196,7 +189,7 @@ fn forcing_cannot_finish_the_last_region() {
 
 #[test]
 fn leaving_a_state_cancels_no_task_of_another_region() {
-    let mut machines = start(TWO_TASKS);
+    let mut machines = Machines::start(&[("m", TWO_TASKS)]);
     machines.propose("m/p skip");
     let inputs: Vec<_> = machines.poll("m/t").into_iter().map(|task| task.input).collect();
     assert_eq!(json!(inputs), json!([{ "side": "r" }]));
@@ -204,7 +197,7 @@ fn leaving_a_state_cancels_no_task_of_another_region() {
 
 #[test]
 fn an_incident_in_one_region_does_not_stop_another() {
-    let mut machines = start(TWO_TASKS);
+    let mut machines = Machines::start(&[("m", TWO_TASKS)]);
     let tasks = machines.poll("m/t");
     machines.fail("m", &tasks[0], "broken");
     machines.report("m", &tasks[1], json!({ "action": "complete" }));
@@ -214,8 +207,7 @@ fn an_incident_in_one_region_does_not_stop_another() {
 
 #[test]
 fn a_failed_timeout_stops_only_its_own_region() {
-    let mut machines = start(
-        r#"
+    let chart = r#"
         context.n = { type = "int", default = 0 }
         [states.A]
         type = "parallel"
@@ -224,8 +216,8 @@ fn a_failed_timeout_stops_only_its_own_region() {
         initial = "X"
         states.X = { timeout = "1s", onTimeout = { target = "Y", assign.n = "1 / ctx.n" }, on.left = "Y" }
         states.Y = {}
-        "#,
-    );
+    "#;
+    let mut machines = Machines::start(&[("m", chart)]);
     machines.wait(1_000);
     assert!(machines.propose("m/p left").contains("the state has timed out"));
     machines.propose("m/p right");
@@ -234,14 +226,13 @@ fn a_failed_timeout_stops_only_its_own_region() {
 
 #[test]
 fn an_event_that_one_region_defers_moves_no_region_until_it_is_replayed() {
-    let mut machines = start(
-        r#"
+    let chart = r#"
         [states.A]
         type = "parallel"
         states.L = { initial = "Busy", states = { Busy.on = { go = "defer", rest = "Free" }, Free = {} } }
         states.R = { initial = "X", states = { X.on.go = "Y", Y = {} } }
-        "#,
-    );
+    "#;
+    let mut machines = Machines::start(&[("m", chart)]);
     assert_eq!(machines.propose("m/p go"), "A.L.Busy,A.R.X defers go r1");
     machines.propose("m/p rest");
     assert_eq!(machines.state("m/p"), "A.L.Free,A.R.Y");
@@ -260,7 +251,7 @@ fn a_migration_adds_a_region_and_keeps_the_others_running() {
 
 #[test]
 fn a_migration_runs_the_entry_of_a_new_region_only_through_always() {
-    let mut machines = start(SCOOTER);
+    let mut machines = Machines::start(&[("m", SCOOTER)]);
     let survey = "[states.A.states.Survey]\nstates.Asked.entry.spawn = { task = 'ask' }";
     machines.define("m", 2, &format!("{SCOOTER}\n{survey}\ninitial = 'Asked'"));
     assert!(machines.migrate("m").contains(r#"would skip the `entry` of "A.Survey.Asked""#));
@@ -289,7 +280,7 @@ fn a_migration_drops_a_region_only_if_its_states_are_mapped() {
 
 #[test]
 fn a_migration_keeps_each_task_in_its_region() {
-    let mut machines = start(TWO_TASKS);
+    let mut machines = Machines::start(&[("m", TWO_TASKS)]);
     let tasks = machines.poll("m/t");
     let renamed = TWO_TASKS.replace("states.L", "states.S");
     machines.upgrade("m", &format!("migrate.states = {{ 'A.L' = 'A.S' }}\n{renamed}"));

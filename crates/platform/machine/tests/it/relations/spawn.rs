@@ -27,8 +27,7 @@ const UPLOADS: &str = r#"
 
 /// Has `m/p` of [`UPLOADS`], and returns the leased scans of its files `a` and `b`.
 fn scanning() -> (Machines, Vec<LeasedTask>) {
-    let mut machines = Machines::new(&[("m", UPLOADS)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", UPLOADS)]);
     machines.propose(r#"m/p upload data={"file":"a"}"#);
     machines.propose(r#"m/p upload data={"file":"b"}"#);
     let scans = machines.poll("m/scan");
@@ -127,8 +126,7 @@ fn an_outcome_that_no_guard_matches_is_only_recorded() {
         states.B = {}
         states.C = {}
     "#;
-    let mut machines = Machines::new(&[("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", chart)]);
     machines.propose("m/p next");
     let tasks = machines.poll("m/t");
     complete(&mut machines, &tasks[0]);
@@ -145,8 +143,7 @@ fn inputs_beyond_the_budget_of_a_transition_are_evaluated_in_later_entries() {
         [0; 30],
         [spawn; 16].join(", ")
     );
-    let mut machines = Machines::new(&[("m", &chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", &chart)]);
     let started = machines.history("m/p")[0].spawned.iter().filter(|it| it.id.is_some()).count();
     assert!(started < 40, "{started} tasks in one entry");
     assert_eq!(machines.poll("m/t").len(), 80);
@@ -159,8 +156,7 @@ fn a_message_waits_for_the_child_that_its_transition_spawns() {
         spawn = { machine = "child", id = "'c'", abandon = true }
         send = { machine = "child", id = "'c'", event = "finish" }
     "#;
-    let mut machines = Machines::new(&[("child", CHILD), ("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("child", CHILD), ("m", chart)]);
     machines.driver.set_quota(1);
     machines.propose("m/p go");
     machines.driver.set_quota(1 << 30);
@@ -181,8 +177,7 @@ fn a_final_state_can_spawn() {
         states.A.on.pay = "Paid"
         states.Paid = { type = "final", entry.spawn = { task = "receipt", input.order = "id" } }
     "#;
-    let mut machines = Machines::new(&[("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", chart)]);
     machines.propose("m/p pay");
     assert_eq!(json!(machines.poll("m/receipt")[0].input), json!({ "order": "p" }));
 }
@@ -194,8 +189,7 @@ fn the_input_reads_the_context_at_its_own_action() {
         states.A.on.go = { target = "B", assign.n = "1", spawn = { machine = "child", id = "'c'", input.n = "ctx.n" } }
         states.B.entry.n = "2"
     "#;
-    let mut machines = Machines::new(&[("child", CHILD), ("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("child", CHILD), ("m", chart)]);
     machines.propose("m/p go");
     assert_eq!(machines.field("child/c", "n"), 1);
 }
@@ -211,8 +205,7 @@ fn a_spawned_child_reports_its_output() {
         output.square.type = "int"
         onDone = { guard = "event.output.square == 9", target = "Done" }
     "#;
-    let mut machines = Machines::new(&[("child", CHILD), ("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("child", CHILD), ("m", chart)]);
     machines.propose("child/c finish");
     assert_eq!(machines.state("m/p"), "Done");
 }
@@ -220,8 +213,7 @@ fn a_spawned_child_reports_its_output() {
 #[test]
 fn deleting_the_instance_cancels_its_spawned_children() {
     let chart = r#"states.A.entry.spawn = { machine = "child", id = "'c'" }"#;
-    let mut machines = Machines::new(&[("child", CHILD), ("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("child", CHILD), ("m", chart)]);
     machines.delete("m/p");
     assert_eq!(machines.state("child/c"), "Undoing");
 }
@@ -249,8 +241,7 @@ fn a_new_instance_with_the_same_id_does_not_receive_an_earlier_outcome() {
 
 #[test]
 fn an_event_costs_the_same_with_ten_thousand_open_tasks() {
-    let mut machines = Machines::new(&[("m", UPLOADS)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", UPLOADS)]);
     // The minimum leaves out the entries that also take a checkpoint.
     let allocated_bytes = |machines: &mut Machines| {
         let measure = |_| allocation_counter::measure(|| upload_many(machines, 1)).bytes_total;
@@ -287,8 +278,7 @@ fn a_migration_that_loses_the_handlers_must_be_forced() {
 
 #[test]
 fn work_without_handlers_survives_a_version_that_lacks_it() {
-    let mut machines = Machines::new(&[("m", "states.A.entry.spawn = { task = 'mail' }")]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", "states.A.entry.spawn = { task = 'mail' }")]);
     machines.upgrade("m", "states.A = {}");
     let mail = machines.poll("m/mail");
     complete(&mut machines, &mail[0]);
@@ -309,8 +299,7 @@ fn the_history_has_what_was_spawned_and_the_input_of_a_finished_task() {
 
 #[test]
 fn the_history_has_only_the_size_of_a_large_input() {
-    let mut machines = Machines::new(&[("m", UPLOADS)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("m", UPLOADS)]);
     machines.propose(&format!(r#"m/p upload data={{"file":"{}"}}"#, "x".repeat(5_000)));
     let scans = machines.poll("m/scan");
     complete(&mut machines, &scans[0]);

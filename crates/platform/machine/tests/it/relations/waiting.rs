@@ -149,8 +149,7 @@ fn work_that_waits_for_the_quota_goes_on_when_records_expire() {
         streams.log = { items = "string", retention.maxAge = "3550s" }
         states.A.on.go.send = { machine = "room", id = "'r'", event = "note", create = true }
     "#;
-    let mut machines = Machines::new(&[("room", ROOM), ("m", chart)]);
-    machines.create("m/p", json!({}));
+    let mut machines = Machines::start(&[("room", ROOM), ("m", chart)]);
     machines.driver.set_quota(machines.used_bytes() + 5_000);
     let body = serde_json::from_value(json!({ "items": ["x".repeat(10_000)] })).unwrap();
     machines.apply(&Command::append("m".into(), "p".into(), "log".into(), body).unwrap());
@@ -194,8 +193,7 @@ fn above_the_quota_a_loop_takes_one_step_a_minute_whatever_drives_it() {
     ] {
         let chart = format!("states.A.on.go = {first}\n{rest}");
         let brief = "states.A.always = 'B'\nstates.B.type = 'final'";
-        let mut machines = Machines::new(&[("brief", brief), ("m", &chart)]);
-        machines.create("m/p", json!({}));
+        let mut machines = Machines::start(&[("brief", brief), ("m", &chart)]);
         machines.driver.set_quota(1);
         machines.propose("m/p go");
         (0..600).for_each(|_| _ = machines.wait(1_000));

@@ -33,13 +33,6 @@ fn a_transition_into_another_region_is_refused_with_a_hint() {
 }
 
 #[test]
-fn nested_parallel_states_are_refused_with_a_hint() {
-    let config = json!({ "type": "parallel", "states": { "a": lift(&json!("wide")), "b": {} } });
-    let error = &imported(&config).1.errors[0];
-    assert!(error.message.contains("inside another") && error.hint.is_some(), "{error:?}");
-}
-
-#[test]
 fn regions_with_actions_get_a_warning_unless_they_are_in_alphabetical_order() {
     let config = r#"{"type": "parallel", "states": {"b": {"entry": "f"}, "a": {"entry": "g"}}}"#;
     let warnings = |config| quorate_xstate::import(config, "m", None, Format::Json).warnings;

@@ -1,7 +1,5 @@
 //! Cases in which regions and spawned work meet other features.
 
-use quorate_machine::{BulkAction, BulkCommand, Command};
-
 use super::statecharts::Chart;
 
 #[test]
@@ -71,22 +69,4 @@ fn a_rejection_that_no_active_state_handles_keeps_its_code_in_the_incident() {
     chart.send("go");
     chart.driver.wake();
     assert_eq!(chart.get().incidents[0].error.code, "instance_not_found");
-}
-
-#[test]
-fn a_bulk_job_measures_the_age_in_the_region_of_its_state() {
-    let mut chart = Chart::new(
-        "initial = 'Both'
-        states.Both.type = 'parallel'
-        states.Both.states.Link = { initial = 'Down', states = { Down.on.ping = 'Up', Up = {} } }
-        states.Both.states.Work = {}",
-    );
-    chart.wait_minutes(10);
-    chart.send("ping");
-    let job = chart.driver.start_job(&Command::Bulk(BulkCommand {
-        state: Some("Both.Link.Up".to_owned()),
-        min_age_ms: 60_000,
-        ..BulkCommand::new("m", BulkAction::Delete { force: true, skip_undo: false })
-    }));
-    assert_eq!(job.counts.changed, 0);
 }

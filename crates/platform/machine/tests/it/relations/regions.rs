@@ -1,7 +1,7 @@
 //! Parallel states. See "Parallel regions" in `docs/reference/statecharts.md`. The steps themselves are
 //! compared with XState in `model::xstate`.
 
-use quorate_machine::{Command, Filter, Import};
+use quorate_machine::{BulkAction, BulkCommand, Command, Filter, Import};
 use serde_json::json;
 
 use super::Machines;
@@ -108,6 +108,16 @@ fn the_age_in_a_list_is_that_of_the_selected_region() {
     let older = |state| Filter { before_ms: Some(1_005_000), ..in_state(state) };
     assert_eq!(machines.ids(&older("A.Link.Up")), ["p"]);
     assert_eq!(machines.ids(&older("A.Rental")), ["q"]);
+}
+
+#[test]
+fn a_bulk_job_measures_the_age_in_the_region_of_its_state() {
+    let job = fleet().driver.start_job(&Command::Bulk(BulkCommand {
+        state: Some("A.Rental.Rented".to_owned()),
+        min_age_ms: 5_000,
+        ..BulkCommand::new("m", BulkAction::Delete { force: true, skip_undo: false })
+    }));
+    assert_eq!(job.counts.changed, 0);
 }
 
 #[test]

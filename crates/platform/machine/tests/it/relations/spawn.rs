@@ -65,6 +65,10 @@ fn after_the_end_the_outcome_is_only_recorded() {
     complete(&mut machines, &scans[0]);
     assert_eq!(machines.field("m/p", "clean"), json!([]));
     assert_eq!(machines.events("m/p"), "upload upload finish (done scan)");
+
+    let filter = EventFilter { state: Some("Done".into()), ..EventFilter::default() };
+    let ends = machines.driver.registry.feed_tail(&filter, 10, |_| true).unwrap();
+    assert_eq!(ends.len(), 1, "a watch for the final state reports the instance once");
 }
 
 #[test]
@@ -107,15 +111,6 @@ fn a_deletion_must_be_forced_while_spawned_work_is_open() {
     machines.propose("m/p finish");
     let reply = summary(&machines.driver.delete("m", "p", false));
     assert!(reply.contains("its spawned work has not ended"), "{reply}");
-}
-
-#[test]
-fn a_watch_for_a_final_state_reports_an_instance_once() {
-    let (mut machines, scans) = scanning();
-    machines.propose("m/p finish");
-    complete(&mut machines, &scans[0]);
-    let filter = EventFilter { state: Some("Done".into()), ..EventFilter::default() };
-    assert_eq!(machines.driver.registry.feed_tail(&filter, 10, |_| true).unwrap().len(), 1);
 }
 
 #[test]

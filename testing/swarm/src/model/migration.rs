@@ -115,8 +115,8 @@ impl Model {
             }
         }
         for leaf in Vec::from_iter(instance.regions.keys().cloned()) {
-            let earlier =
-                self.earlier_leaves(old, &instance, &leaf).first().map(|it| old.regions[*it]);
+            let leaves = self.earlier_leaves(old, &instance, &leaf);
+            let earlier = leaves.first().and_then(|it| old.regions.get(*it).copied());
             self.count(REGION_MIGRATED, earlier.is_some());
             instance.regions.insert(leaf, earlier.unwrap_or(self.now_ms));
         }
@@ -152,7 +152,7 @@ impl Model {
         Some(MigrationCounts { timers, ..self.commit_migration(step) })
     }
 
-    /// The leaves of the regions of `old` that lead into the region of `path` in `new`.
+    /// The leaves of `old` that lead into the region of `path` in `new`.
     pub(super) fn earlier_leaves<'a>(
         &self,
         old: &'a Instance,
@@ -160,23 +160,20 @@ impl Model {
         path: &str,
     ) -> Vec<&'a str> {
         let region = new.chart.region_of(path);
-        let leads_there = |leaf: &&String| {
+        let leads_there = |leaf: &&str| {
             let path = self.renamed_path(&old.chart, leaf);
             stand_in(&new.chart, &path)
                 .zip(region)
                 .is_some_and(|(it, region)| is_within(it, region))
         };
-        old.regions.keys().filter(leads_there).map(String::as_str).collect()
+        old.leaves().into_iter().filter(leads_there).collect()
     }
 
     fn skips_entry(&self, old: &Instance, new: &Instance) -> bool {
         let chart = &new.chart;
-        let paths: Vec<_> =
-            old.leaves().iter().map(|it| self.renamed_path(&old.chart, it)).collect();
-        let mapped: Vec<_> =
-            paths.iter().filter_map(|it| chart.region_of(stand_in(chart, it)?)).collect();
         new.active().into_iter().any(|path| {
-            chart.region_of(path).is_some_and(|it| !mapped.contains(&it))
+            chart.region_of(path).is_some()
+                && self.earlier_leaves(old, new, path).is_empty()
                 && (chart.has_journal || !chart.states[path].entry.is_empty())
         })
     }

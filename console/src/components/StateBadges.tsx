@@ -1,9 +1,9 @@
 import { describeRegion, outerState, regionsOf } from "../api/states";
-import type { Tone } from "./Notice";
 import { Badge } from "./parts";
 
 /** The state of an instance. A parallel state is followed by one badge for each of its regions. */
-export function StateBadges({ state, tone }: { state: string; tone?: Tone }) {
+export function StateBadges({ state, isActive }: { state: string; isActive?: boolean }) {
+  const tone = isActive ? "accent" : undefined;
   const regions = regionsOf(state);
   if (regions.length === 0) return <Badge tone={tone}>{state}</Badge>;
   return (

@@ -79,10 +79,7 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
               <p role="status">
                 State{" "}
                 <span data-testid="state">
-                  <StateBadges
-                    state={instance.state}
-                    tone={instance.final ? undefined : "accent"}
-                  />
+                  <StateBadges state={instance.state} isActive={!instance.final} />
                 </span>
               </p>
               <label>
@@ -219,7 +216,7 @@ function OtherInstance(props: {
   return (
     <Card
       title={`${instance.machine}/${instance.id}`}
-      actions={<StateBadges state={instance.state} tone={instance.final ? undefined : "accent"} />}
+      actions={<StateBadges state={instance.state} isActive={!instance.final} />}
     >
       {definition && instance.allowed.length > 0 && (
         <EventForm

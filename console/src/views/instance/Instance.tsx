@@ -89,10 +89,7 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
                 <div className="row">
                   <h2 className="title">{id}</h2>
                   <span data-testid="state">
-                    <StateBadges
-                      state={instance.state}
-                      tone={instance.final ? undefined : "accent"}
-                    />
+                    <StateBadges state={instance.state} isActive={!instance.final} />
                   </span>
                 </div>
                 <p className="hint">

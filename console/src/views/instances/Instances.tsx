@@ -269,7 +269,7 @@ function Results(props: {
             <Link to={routes.instance(props.machine, id)}>{id}</Link>
           </td>
           <td>
-            <StateBadges state={state} tone={finals.has(state) ? undefined : "accent"} />
+            <StateBadges state={state} isActive={!finals.has(state)} />
           </td>
           <td className="number">
             <Age since={waitingSince({ since_ms, changed_ms })} />

@@ -131,7 +131,8 @@ impl View {
         described.incidents =
             own(Status::Incident, incidents_from).map(Blocked::describe_incident).collect();
         // Add the incidents of descendants. Only an instance with invocation runs can have any.
-        if !instance.record.runs.latest.is_empty() || instance.record.runs.stopping > 0 {
+        let runs = &instance.record.runs;
+        if !runs.latest.is_empty() || runs.stopping > 0 || !runs.spawned.is_empty() {
             described.incidents.extend(self.incidents_below(address.created, incidents_from));
         }
     }

@@ -205,6 +205,17 @@ fn a_spawned_child_reports_its_output() {
     assert_eq!(machines.state("m/p"), "Done");
 }
 
+/// Found by swarm seed 102205.
+#[test]
+fn an_instance_shows_the_incidents_of_its_spawned_children() {
+    let parent = "states.A.entry.spawn = { machine = 'worker' }";
+    let mut machines = Machines::new(&[("worker", "states.A.invoke.task = 't'"), ("m", parent)]);
+    machines.create("m/p", json!({}));
+    let tasks = machines.poll("worker/t");
+    machines.fail("worker", &tasks[0], "broken");
+    assert_eq!(machines.get("m/p").incidents.len(), 1);
+}
+
 #[test]
 fn deleting_the_instance_cancels_its_spawned_children() {
     let chart = r#"states.A.entry.spawn = { machine = "child", id = "'c'" }"#;

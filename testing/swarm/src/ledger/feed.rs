@@ -304,7 +304,11 @@ impl Ledger {
             commits,
         };
         account.update_timers(&change);
-        if !matches!(&record.kind, HistoryKind::Committed { event, .. } if event == UNDONE_EVENT) {
+        // A finished undo and the recorded outcome of spawned work try no `always`.
+        let is_outcome = |event: &str| event.starts_with("(done ") || event.starts_with("(error ");
+        let may_be_recorded = change.entered.is_empty() && !account.spawned.is_empty();
+        let only_records = |event| event == UNDONE_EVENT || (may_be_recorded && is_outcome(event));
+        if !matches!(&record.kind, HistoryKind::Committed { event, .. } if only_records(event)) {
             account.is_placed = matches!(record.kind, HistoryKind::Forced { .. });
         }
         self.update_slots(address, &change);

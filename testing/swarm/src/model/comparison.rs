@@ -44,6 +44,8 @@ pub(crate) struct Comparison {
     /// The events so far, including purged ones, but without those that were evicted by their own entry.
     feed: Vec<(LogPosition, Change)>,
     feed_end: LogPosition,
+    /// Whether the comparison has ended, because the budget of a macrostep may have decided an entry.
+    has_ended: bool,
 }
 
 impl Comparison {
@@ -55,6 +57,7 @@ impl Comparison {
             steps: observe_steps(registry),
             feed: Vec::new(),
             feed_end: LogPosition::default(),
+            has_ended: false,
         }
     }
 
@@ -81,6 +84,9 @@ impl Comparison {
         command: Option<(&Command, &Reply)>,
     ) -> Result<(), Violation> {
         let steps = self.steps.try_iter().collect();
+        if self.has_ended {
+            return Ok(());
+        }
         let feed_end = registry.feed_end().map(|end| end.log).unwrap_or_default();
         let feed_before = std::mem::replace(&mut self.feed_end, feed_end);
         if let Some((Command::Define(_), _)) = command {
@@ -97,7 +103,9 @@ impl Comparison {
         }
         let command = command.map(|(command, reply)| (command.clone(), reply.clone()));
         let entry = Entry::read(registry, context, command, steps, feed_before);
-        self.check_entry(&entry.map_err(|it| failed_query(&it))?)
+        let result = self.check_entry(&entry.map_err(|it| failed_query(&it))?);
+        self.has_ended = result.is_err() && self.model.has_long_macrostep.get();
+        if self.has_ended { Ok(()) } else { result }
     }
 
     pub(crate) fn audit(&self, registry: &Registry) -> Result<(), Violation> {
@@ -112,7 +120,7 @@ impl Comparison {
             "queries agree with the instances",
             "they differ: {problems:?}"
         );
-        feed.iter().try_for_each(|part| self.check_feed(part))
+        feed.iter().filter(|_| !self.has_ended).try_for_each(|part| self.check_feed(part))
     }
 
     fn check_entry(&mut self, entry: &Entry) -> Result<(), Violation> {

@@ -17,6 +17,8 @@ use crate::model::Key;
 
 /// The most `always` and `onDone` transitions in a row.
 const MAX_MICROSTEPS: usize = 100;
+/// The number of microsteps whose expressions are certainly within the budget of one macrostep.
+const AFFORDABLE_MICROSTEPS: usize = 10;
 
 /// A top-level transition for an event acts as if its target declared it, if that is active.
 pub(super) fn acting_source<'a>(
@@ -277,6 +279,7 @@ impl Macrostep {
             return Err(RejectionCode::CostExceeded);
         }
         model.steps_taken.update(|it| it + 1);
+        model.has_long_macrostep.update(|it| it || self.steps > AFFORDABLE_MICROSTEPS);
         let mut next = self.clone();
         let trial = next.microstep(&[enabled], None);
         let ticket = self.instance.ticket().filter(|_| !self.entered.contains(enabled.0));

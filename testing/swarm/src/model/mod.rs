@@ -128,8 +128,10 @@ struct Model {
     granted: BTreeSet<String>,
     /// The steps of the current entry that the model has yet to follow.
     steps: VecDeque<Step>,
-    /// The number of all its steps, and of the microsteps without an event so far.
+    /// An estimate of its work so far, in steps and microsteps.
     steps_taken: Cell<usize>,
+    /// Whether it has had a macrostep that may have spent its budget, which the model does not meter.
+    has_long_macrostep: Cell<bool>,
     /// When the delay of each task ends after the current entry, according to the registry.
     observed_due_ms: BTreeMap<u64, u64>,
     /// Whether the registry has work left after the current entry, and wants to wake at once.
@@ -264,7 +266,8 @@ impl Model {
         let Entry { index, epoch, now_ms, wake_at_ms, .. } = *entry;
         self.advance(Timing { index, epoch, now_ms, wake_at_ms });
         self.run_numbers.clear();
-        self.steps_taken.set(entry.steps.len());
+        self.steps_taken.set(entry.steps.iter().map(scheduler::estimated_work).sum());
+        self.has_long_macrostep.set(false);
         for step in &entry.steps {
             if let Step::Run(number, RunChoice::Open) = step {
                 self.run_numbers.push_back(*number);

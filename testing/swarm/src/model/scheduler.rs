@@ -20,6 +20,11 @@ const MAX_PASSES: u32 = 3;
 /// An entry with more steps and microsteps may have used up the usual budget.
 const MAX_STEPS_WITHIN_BUDGET: usize = 50;
 
+/// Returns the work of `step`, in ordinary steps. Opening a run also stores its task or its context.
+pub(super) fn estimated_work(step: &Step) -> usize {
+    if matches!(step, Step::Run(_, RunChoice::Open)) { 10 } else { 1 }
+}
+
 /// What a wake entry owes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Chore {

@@ -130,9 +130,11 @@ impl View {
         described.waiting.extend(describe_queues(instance));
         described.incidents =
             own(Status::Incident, incidents_from).map(Blocked::describe_incident).collect();
-        // Add the incidents of descendants. Only an instance with invocation runs can have any.
+        // Add the incidents of descendants, if the definition names other machines or if runs are left
+        // from an earlier version. What a child has spawned can outlast the child's own run.
         let runs = &instance.record.runs;
-        if !runs.latest.is_empty() || runs.stopping > 0 || !runs.spawned.is_empty() {
+        let has_runs = !runs.latest.is_empty() || runs.stopping > 0 || !runs.spawned.is_empty();
+        if has_runs || !instance.definition.reached_machines().is_empty() {
             described.incidents.extend(self.incidents_below(address.created, incidents_from));
         }
     }

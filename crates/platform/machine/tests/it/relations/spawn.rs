@@ -205,11 +205,13 @@ fn a_spawned_child_reports_its_output() {
     assert_eq!(machines.state("m/p"), "Done");
 }
 
-/// Found by swarm seed 102205.
+/// Found by the swarm seeds 102205 and 204149.
 #[test]
-fn an_instance_shows_the_incidents_of_its_spawned_children() {
+fn an_instance_shows_the_incidents_of_a_spawned_child_that_has_ended() {
     let parent = "states.A.entry.spawn = { machine = 'worker' }";
-    let mut machines = Machines::new(&[("worker", "states.A.invoke.task = 't'"), ("m", parent)]);
+    let worker =
+        "states.A = { entry.spawn = { task = 't' }, always = 'B' }\nstates.B.type = 'final'";
+    let mut machines = Machines::new(&[("worker", worker), ("m", parent)]);
     machines.create("m/p", json!({}));
     let tasks = machines.poll("worker/t");
     machines.fail("worker", &tasks[0], "broken");

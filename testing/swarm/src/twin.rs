@@ -196,7 +196,8 @@ impl Twin {
     /// the registries may have stopped at different jobs, and can no longer be compared.
     pub(crate) fn has_run_out_of_budget(&self, first: &Registry) -> bool {
         let now_ms = self.checked.last.timestamp_ms;
-        let has_looped = first.feed_end().is_some_and(|end| u64::from(end.log.sub) >= LOOP_LEN);
+        // Beside callers, an entry has only a part of the budget.
+        let has_looped = first.feed_end().is_some_and(|end| u64::from(end.log.sub) >= LOOP_LEN / 4);
         let has_work = |it: &Registry| it.wake_at_ms().is_some_and(|at_ms| at_ms <= now_ms);
         self.variant != Variant::Restart
             && has_looped

@@ -38,10 +38,12 @@ pub(crate) const ROLE: &str = "support";
 
 /// Parts of the errors that a drawn definition may have. It is then drawn again, which is simpler
 /// than avoiding them.
-const EXPECTED_ERRORS: [&str; 6] = [
+const EXPECTED_ERRORS: [&str; 7] = [
     "never end",
     "has no fallback",
     "unreachable transition",
+    // The only action that uses a renamed spawn can be replaced.
+    "unknown invocation",
     "`ctx.list` in both",
     "`ctx.renewal` in both",
     "`ctx.text` in both",

@@ -306,8 +306,8 @@ impl Ledger {
         account.update_timers(&change);
         // A finished undo and the recorded outcome of spawned work try no `always`.
         let is_outcome = |event: &str| event.starts_with("(done ") || event.starts_with("(error ");
-        let may_be_recorded = change.entered.is_empty() && !account.spawned.is_empty();
-        let only_records = |event| event == UNDONE_EVENT || (may_be_recorded && is_outcome(event));
+        let only_records =
+            |event| event == UNDONE_EVENT || (is_outcome(event) && change.entered.is_empty());
         if !matches!(&record.kind, HistoryKind::Committed { event, .. } if only_records(event)) {
             account.is_placed = matches!(record.kind, HistoryKind::Forced { .. });
         }

@@ -93,7 +93,8 @@ impl Account {
     fn first_deadline_ms(&self, timer: &Timer, change: &Change<'_>) -> Option<u64> {
         let start_ms = change.record.time_ms;
         // The feed has the context at rest, which a later microstep may have changed.
-        let is_last = timer.state == self.states.leaves().last().copied()
+        let is_last = timer.state == Some(self.states.state())
+            && self.states.regions().is_empty()
             && !self.definition.may_continue(&self.states);
         let context = change.record.context.as_ref().filter(|_| is_last);
         match &timer.schedule {

@@ -58,16 +58,23 @@ impl S3 {
         let mut daemon = Daemon::spawn(&mut command)?;
         // The filer needs no signature, and a directory in it is a bucket. A write that arrives during
         // the start can hang, so each attempt has a short timeout.
+        let write = || {
+            let mut curl = Command::new("curl");
+            curl.args(["-sS", "--fail", "--max-time", "3", "-X", "PUT", "--data", "ready"]);
+            curl.arg(format!("http://{filer}/buckets/backups/probe")).output()
+        };
         let is_ready = || {
-            let mut write = Command::new("curl");
-            write.args(["--silent", "--fail", "--max-time", "3", "-X", "PUT", "--data", "ready"]);
-            write.arg(format!("http://{filer}/buckets/backups/probe"));
-            http::is_ok(&address, "/status")
-                && write.output().is_ok_and(|output| output.status.success())
+            http::is_ok(&address, "/status") && write().is_ok_and(|output| output.status.success())
         };
         let deadline = Instant::now() + START_TIMEOUT;
         daemon.wait_until(|| is_ready() || Instant::now() >= deadline)?;
-        ensure!(Instant::now() < deadline, "SeaweedFS is not ready:\n{}", daemon.output()?);
+        ensure!(
+            Instant::now() < deadline,
+            "SeaweedFS is not ready: status {:?}, write {:?}\n{}",
+            http::get(&address, "/status"),
+            write(),
+            daemon.output()?
+        );
         Ok(S3 { daemon, address, _dir: dir })
     }
 

@@ -10,7 +10,7 @@ use quorate_raft::types::on_disk::{FileInfo, Files, KeyValue, PeerScan, Pinned, 
 use quorate_raft::types::{EntryId, Index};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::store::{last_checkpoint, read_file, read_slice, scan};
+use crate::store::{STEP_LEN, last_checkpoint, read_file, read_slice, scan};
 use crate::{Changes, Reader, Records, Slice, Store};
 
 /// The number of files that a checkpoint consists of.
@@ -126,6 +126,10 @@ impl Reader for MemoryStore {
 
     fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
         self.current().into_range(from, to)
+    }
+
+    fn step_back(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Slice>> {
+        self.current().step_back(from, to)
     }
 }
 
@@ -286,5 +290,11 @@ impl Reader for View {
 
     fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
         self.clone().into_range(from, to)
+    }
+
+    fn step_back(&self, _from: &[u8], to: &[u8]) -> io::Result<Option<Slice>> {
+        self.store.check_read()?;
+        let below = self.entries.range(..Slice::new(to)).rev();
+        Ok(below.take(STEP_LEN).last().map(|(key, _)| key.clone()))
     }
 }

@@ -12,6 +12,8 @@ use crate::Slice;
 /// Holds the term and index of the last checkpoint. A store without it counts as empty.
 pub(crate) const LAST_KEY: &[u8] = b"\0last";
 pub(crate) const MAX_KEY_BYTES: usize = u16::MAX as usize;
+/// The most records of one layer or file over which [`Reader::step_back`] steps.
+pub(crate) const STEP_LEN: usize = 16;
 /// Greater than all keys.
 pub(crate) static END: [u8; MAX_KEY_BYTES + 1] = [0xff; MAX_KEY_BYTES + 1];
 
@@ -45,6 +47,15 @@ pub trait Reader: Send + Sync {
     /// Like [`range`](Self::range), but also yields tombstones, so that each step takes little
     /// time. A store without tombstones yields only values.
     fn records(&self, from: &[u8], to: &[u8]) -> Records<'_>;
+
+    /// Returns a key below `to` from which only a few [`records`](Self::records) lead up to `to`, so
+    /// that a range can be read backward in small parts. It may return `None` if there is no record
+    /// with `from <= key < to`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be read or is damaged.
+    fn step_back(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Slice>>;
 }
 
 /// A storage engine. Its reads see the latest commit, and may run while another is in progress.

@@ -33,6 +33,10 @@ impl Reader for SimStore {
     fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
         self.0.records(from, to)
     }
+
+    fn step_back(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Slice>> {
+        self.0.step_back(from, to)
+    }
 }
 
 impl Store for SimStore {

@@ -129,6 +129,23 @@ impl TableFile {
         Ok(FileCursor { read_ahead: Some(ReadAhead::default()), ..self.seek(from)? })
     }
 
+    /// Returns the last key below `to` that is a restart point or ends a block.
+    pub(super) fn step_back(&self, to: &[u8]) -> io::Result<Option<Slice>> {
+        self.checked(|| {
+            let (before, rest) = self.partitions()?.split_at(self.partition_of(to)?);
+            let mut found = None;
+            if let Some(partition) = rest.first() {
+                let mut index = BlockCursor::new(self.cached_block(partition.index)?)?;
+                if !index.seek(to)? {
+                    return Err(invalid("index"));
+                }
+                let data = BlockCursor::new(self.cached_block(Handle::at(&index)?)?)?;
+                found = data.restart_before(to).or_else(|| index.restart_before(to));
+            }
+            Ok(found.or_else(|| before.last().map(|partition| Slice::new(&partition.last_key))))
+        })
+    }
+
     /// Returns the entry that takes up the byte at `offset`, roughly. The bytes of a filter and an
     /// index count for the entry before them.
     pub(super) fn entry_near(&self, offset: u64) -> io::Result<BlockCursor> {

@@ -192,6 +192,10 @@ impl Reader for LsmStore {
             Err(error) => Box::new(iter::once(Err(error))),
         }
     }
+
+    fn step_back(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Slice>> {
+        self.latest()?.step_back(from, to)
+    }
 }
 
 impl Store for LsmStore {
@@ -280,6 +284,10 @@ impl Reader for NotOpen {
 
     fn records(&self, _from: &[u8], _to: &[u8]) -> Records<'_> {
         Box::new(iter::once(Err(not_open())))
+    }
+
+    fn step_back(&self, _from: &[u8], _to: &[u8]) -> io::Result<Option<Slice>> {
+        Err(not_open())
     }
 }
 

@@ -83,6 +83,18 @@ impl Reader for Version {
     fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
         self.merged(from, to)
     }
+
+    fn step_back(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Slice>> {
+        let trees = self.trees.range(self.tree_of(from)..=self.tree_of(to.max(from)));
+        let mut nearest = None;
+        for run in trees.flat_map(|(_, runs)| runs) {
+            let below = run.files.partition_point(|file| *file.meta.first_key < *to);
+            if let Some(file) = run.files[..below].last().filter(|it| *it.meta.last_key >= *from) {
+                nearest = nearest.max(file.step_back(to)?);
+            }
+        }
+        Ok(nearest)
+    }
 }
 
 /// Returns the newest entry for `key` in `runs`, which is `Some(None)` if it is a tombstone.

@@ -78,6 +78,14 @@ impl Gaps {
     }
 }
 
+/// What an iteration has passed between two keys that have values.
+#[derive(Copy, Clone, Default)]
+pub(super) struct Crossed {
+    pub(super) tombstones: u64,
+    /// The number of known gaps.
+    pub(super) jumps: u32,
+}
+
 /// The gaps that one table knows.
 #[derive(Default)]
 pub(super) struct GapCache {
@@ -144,7 +152,25 @@ impl GapCache {
         lock(&self.gaps).containing(key).map(|gap| Arc::clone(&gap.end))
     }
 
-    fn learn(&self, gap: Gap, tuning: &Tuning) {
+    pub(super) fn start_of_gap(&self, key: &[u8]) -> Option<Slice> {
+        lock(&self.gaps).containing(key).map(|gap| Slice::new(&gap.start))
+    }
+
+    /// Remembers that there is no value from `from`, or after the key `below`, up to `last_tombstone`,
+    /// if crossing that range took many steps. The gap ends there, so that appends do not split it.
+    pub(super) fn learn(
+        &self,
+        from: &[u8],
+        below: Option<&[u8]>,
+        last_tombstone: &[u8],
+        Crossed { tombstones, jumps }: Crossed,
+        tuning: &Tuning,
+    ) {
+        if tombstones < tuning.min_gap_tombstones && jumps <= 1 {
+            return;
+        }
+        let start = below.map_or_else(|| Key::from(from), successor);
+        let gap = Gap { start, end: successor(last_tombstone), tombstones, is_remainder: false };
         if self.is_reporter {
             let mut reports = lock(&self.reports);
             if reports.len() < tuning.max_gap_reports {
@@ -202,12 +228,11 @@ impl Iterator for Range<'_> {
     type Item = io::Result<(Slice, Slice)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut tombstones = 0;
-        let mut jumps = 0;
+        let mut crossed = Crossed::default();
         let mut last_tombstone = None;
         if matches!(self.source, Source::NotOpen) {
             let end = self.end_of_gap(&self.from);
-            jumps += u32::from(end.is_some());
+            crossed.jumps += u32::from(end.is_some());
             self.source = self.open(end.as_deref().unwrap_or(&self.from));
         }
         let entry = loop {
@@ -217,10 +242,10 @@ impl Iterator for Range<'_> {
                 Some(Ok((key, Some(value)))) => break Some((key, value)),
                 Some(Ok((key, None))) => {
                     if let Some(end) = self.end_of_gap(&key) {
-                        jumps += 1;
+                        crossed.jumps += 1;
                         self.source = self.open(&end);
                     }
-                    tombstones += 1;
+                    crossed.tombstones += 1;
                     last_tombstone = Some(key);
                 }
                 Some(Err(error)) => {
@@ -229,13 +254,8 @@ impl Iterator for Range<'_> {
                 }
             }
         };
-        if let (Some(cache), Some(last_tombstone)) = (self.cache, last_tombstone)
-            && (tombstones >= self.table.tuning.min_gap_tombstones || jumps > 1)
-        {
-            // It ends at the last tombstone, so that appending to a queue does not split it.
-            let start = self.last.as_deref().map_or_else(|| Key::from(&*self.from), successor);
-            let end = successor(&last_tombstone);
-            cache.learn(Gap { start, end, tombstones, is_remainder: false }, &self.table.tuning);
+        if let (Some(cache), Some(tombstone)) = (self.cache, last_tombstone) {
+            cache.learn(&self.from, self.last.as_deref(), &tombstone, crossed, &self.table.tuning);
         }
         let (key, value) = entry?;
         self.last = self.cache.map(|_| key.clone());

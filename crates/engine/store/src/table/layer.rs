@@ -11,6 +11,7 @@ use std::sync::Arc;
 use hashbrown::{HashTable, hash_table};
 
 use crate::Slice;
+use crate::store::STEP_LEN;
 
 /// A change to one key.
 #[derive(Clone)]
@@ -259,6 +260,18 @@ impl Ordered {
         let group = self.groups.get(group_of(key))?;
         let (chunk, at) = group.find(key);
         at.ok().map(|at| &group.chunks[chunk].entries[at].entry)
+    }
+
+    /// Like [`Reader::step_back`](crate::Reader::step_back).
+    pub(super) fn step_back(&self, to: &[u8]) -> Option<Slice> {
+        self.groups.iter().take(group_of(to) + 1).rev().find_map(|group| {
+            let (chunk, Ok(at) | Err(at)) = group.find(to);
+            let below = match at {
+                0 => group.chunks[chunk.checked_sub(1)?].entries.range(..),
+                _ => group.chunks[chunk].entries.range(..at),
+            };
+            below.rev().take(STEP_LEN).next_back().map(|sorted| sorted.entry.key.clone())
+        })
     }
 
     /// Returns the entry that it replaces.

@@ -7,6 +7,7 @@
 mod gaps;
 mod layer;
 mod merge;
+mod reverse;
 mod stream;
 mod tuning;
 
@@ -21,6 +22,7 @@ use quorate_raft::types::on_disk::{Checkpoint, Files, KeyValue, OnDisk, Snapshot
 use self::gaps::{GapCache, Range};
 use self::layer::{Entry, Hashed, Layer, Write};
 use self::merge::{Merged, Overlay, has_hashed};
+use self::reverse::ReverseRange;
 use crate::store::{END, LAST_KEY, MAX_KEY_BYTES, last_checkpoint};
 use crate::{Reader, Records, Slice, Store};
 
@@ -99,6 +101,10 @@ impl Reader for WouldBlock {
 
     fn records(&self, _from: &[u8], _to: &[u8]) -> Records<'_> {
         Box::new(iter::once(Err(io::ErrorKind::WouldBlock.into())))
+    }
+
+    fn step_back(&self, _from: &[u8], _to: &[u8]) -> io::Result<Option<Slice>> {
+        Err(io::ErrorKind::WouldBlock.into())
     }
 }
 
@@ -198,6 +204,26 @@ impl Table {
         let from = from.max(FIRST_USER_KEY);
         let cache = (!has_hashed(self.hashed_prefix, from, Some(to))).then_some(&self.gaps);
         Range::new(self, cache, from, to)
+    }
+
+    /// Like [`range`](Self::range), but in descending order. It takes about twice as long.
+    pub fn range_rev(
+        &self,
+        from: &[u8],
+        to: &[u8],
+    ) -> impl Iterator<Item = io::Result<(Slice, Slice)>> + use<'_> {
+        let from = from.max(FIRST_USER_KEY);
+        let cache = (!has_hashed(self.hashed_prefix, from, Some(to))).then_some(&self.gaps);
+        ReverseRange::new(self, cache, from, to)
+    }
+
+    /// Like [`Reader::step_back`]. It ignores unsaved keys under the hashed prefix, which have no order.
+    fn step_back(&self, from: &[u8], to: &[u8]) -> io::Result<Option<Slice>> {
+        let frozen = Arc::clone(&self.frozen());
+        let layers = iter::once(&self.live).chain(&frozen.unsaved);
+        let changed = layers.filter_map(|layer| layer.ordered.step_back(to)).max();
+        let stored = self.reader().map_or(Ok(None), |reader| reader.step_back(from, to))?;
+        Ok(changed.max(stored))
     }
 
     fn overlay(&self, from: &[u8], to: &[u8]) -> Overlay<'_> {

@@ -135,6 +135,11 @@ fn ranges_start_and_end_anywhere_in_a_large_table() {
     compact(&store);
     for from in (0..16_000).step_by(3) {
         assert_eq!(store.get(&key(from)).unwrap().as_ref(), model.get(&key(from)));
+        if let Some(start) = store.step_back(&[], &key(from)).unwrap() {
+            assert!(start < key(from) && store.records(&start, &key(from)).count() <= 100);
+        } else {
+            assert_eq!(model.range(..key(from)).next(), None);
+        }
         let found = store.range(&key(from), &key(from + 3)).map(|entry| entry.unwrap().0);
         assert!(found.eq(model.range(key(from)..key(from + 3)).map(|(key, _)| key.clone())));
     }

@@ -101,6 +101,7 @@ fn apply(table: &mut Table, model: &mut Model, write: &Write, stamp: u64) {
 fn assert_same(table: &Table, model: &Model) {
     let entries: Vec<_> = table.range(&[], &[0xff]).map(Result::unwrap).collect();
     assert_eq!(entries, model.clone().into_iter().collect::<Vec<_>>());
+    assert!(table.range_rev(&[], &[0xff]).map(Result::unwrap).eq(entries.into_iter().rev()));
     for (key, value) in model {
         assert_eq!(table.get(key).unwrap().as_ref(), Some(value));
     }
@@ -141,6 +142,7 @@ fn run<S: Store>(store: impl Fn() -> S, directory: &Path, cache_bytes: u64, step
                 let expected = model.clone().into_iter().filter(|(key, _)| from <= key && key < to);
                 let found: Vec<_> = table.range(from, to).map(Result::unwrap).collect();
                 assert_eq!(found, expected.collect::<Vec<_>>());
+                assert!(table.range_rev(from, to).map(Result::unwrap).eq(found.into_iter().rev()));
             }
             Step::StartCheckpoint => {
                 let last = EntryId::new(1, stamp);

@@ -65,6 +65,19 @@ fn views_share_what_they_find_with_later_views() {
 }
 
 #[test]
+fn a_search_from_the_end_reads_a_few_entries_and_crosses_tombstones_once() {
+    let (store, mut table) = queue();
+    let last = |table: &Table| table.view().range_rev(b"q", b"r").next().unwrap().unwrap().0;
+    assert_eq!(last(&table), key(5, BACKLOG - 1));
+    assert!(store.entries_read() < 50, "{}", store.entries_read());
+
+    (1..BACKLOG).for_each(|number| table.delete(key(5, number)));
+    save(&mut table);
+    (0..100).for_each(|_| assert_eq!(last(&table), key(5, 0)));
+    assert!(store.entries_read() < 2 * u64::from(BACKLOG), "{}", store.entries_read());
+}
+
+#[test]
 fn a_burst_in_front_of_the_tombstones_does_not_evict_them() {
     let (store, mut table) = queue();
     (0..BACKLOG).for_each(|number| table.delete(key(5, number)));
@@ -100,8 +113,13 @@ fn gaps_never_hide_a_key() {
         };
         let check = |rng: &mut fastrand::Rng, table: &Table, model: &BTreeSet<Slice>| {
             let (from, to) = (key(0, rng.u32(0..100)), key(0, rng.u32(100..300)));
-            let found = table.range(&from, &to).map(|entry| entry.unwrap().0);
-            assert!(found.eq(model.range(from..to).cloned()), "seed {seed}");
+            let expected = model.range(from.clone()..to.clone()).cloned();
+            let is_equal = if rng.bool() {
+                table.range(&from, &to).map(|entry| entry.unwrap().0).eq(expected)
+            } else {
+                table.range_rev(&from, &to).map(|entry| entry.unwrap().0).eq(expected.rev())
+            };
+            assert!(is_equal, "seed {seed}");
         };
         for _ in 0..400 {
             let view = rng.usize(..views.len().max(1));

@@ -130,19 +130,30 @@ impl BlockCursor {
 
     /// Moves a new cursor to the first entry at or after `key`. Returns false if there is none.
     pub(in crate::lsm) fn seek(&mut self, key: &[u8]) -> io::Result<bool> {
-        let (entries, trailer) = self.block.split_at(self.entries_end);
-        let Some((_count, restarts)) = trailer.as_chunks().0.split_last() else { return Ok(false) };
-        let offset = |restart: &[u8; 4]| u32::from_le_bytes(*restart) as usize;
-        let after = restarts.partition_point(|restart| {
-            entry_at(entries, offset(restart)).is_some_and(|entry| entry.suffix <= key)
-        });
-        self.next = restarts[..after].last().map_or(0, offset);
+        self.next = self.last_restart(|restart| restart <= key).map_or(0, |(offset, _)| offset);
         while self.advance()? {
             if *self.key >= *key {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Returns the key of the last restart point below `key`.
+    pub(in crate::lsm) fn restart_before(&self, key: &[u8]) -> Option<Slice> {
+        self.last_restart(|restart| restart < key).map(|(_, restart)| Slice::new(restart))
+    }
+
+    /// Searches for the last restart point whose key `is_before`, and returns its offset and its key.
+    #[inline]
+    fn last_restart(&self, is_before: impl Fn(&[u8]) -> bool) -> Option<(usize, &[u8])> {
+        let (entries, trailer) = self.block.split_at(self.entries_end);
+        let (_count, restarts) = trailer.as_chunks().0.split_last()?;
+        let read = |restart: &[u8; 4]| {
+            let offset = u32::from_le_bytes(*restart) as usize;
+            Some((offset, entry_at(entries, offset)?.suffix)).filter(|(_, key)| is_before(key))
+        };
+        read(restarts[..restarts.partition_point(|restart| read(restart).is_some())].last()?)
     }
 }
 

@@ -773,7 +773,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List instances */
+        /**
+         * List instances
+         * @description Fails with `invalid_argument` if no index serves `order_by`, or if `cursor` is from another query.
+         */
         get: operations["list_instances"];
         put?: never;
         /** Create an instance */
@@ -1711,6 +1714,9 @@ export interface paths {
          * Watch changes
          * @description Streams server-sent events. An unnamed event is a change. The event `position` is a heartbeat
          *     with the data `{"position": …}`. The event `end` is the last one, and its data is a Problem.
+         *
+         *     `where` needs `machine`, and selects the changes after which an instance satisfies it. It cannot read
+         *     `time`, `now` or `entered`.
          */
         get: operations["watch"];
         put?: never;
@@ -2327,6 +2333,10 @@ export interface components {
              *     as `1h`.
              */
             older_than?: string | null;
+            /** @description The values of the parameters in `where`, by name. */
+            params?: {
+                [key: string]: unknown;
+            } | null;
             /** @description Only instances whose id starts with this text, which must not be empty. */
             prefix?: string | null;
             /**
@@ -2343,7 +2353,7 @@ export interface components {
             state?: string | null;
             /** @description The target state to propose. */
             to?: string | null;
-            /** @description Only instances for which this expression is true, such as `ctx.tenant == 'acme'`. */
+            /** @description Only instances for which this expression is true, such as `ctx.tenant == $tenant`. */
             where?: string | null;
         };
         /** @description Numbers of instances, incidents or tasks. In a dry run, they say what would have happened. */
@@ -3203,8 +3213,8 @@ export interface components {
         /**
          * @description The transitions from one leaf state to another, or to the same one.
          *
-         *     The duration of a transition is the time since the previous transition of its instance, or
-         *     since its creation.
+         *     The duration of a transition is the time that its instance has spent in `from`. A transition that
+         *     does not exit that state has none.
          */
         EdgeStatistics: {
             /**
@@ -3336,6 +3346,11 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /**
+             * @description Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+             *     event has no context or data. Absent otherwise.
+             */
+            departed?: boolean;
             /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
             error_code?: string | null;
             /**
@@ -3424,6 +3439,11 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /**
+             * @description Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+             *     event has no context or data. Absent otherwise.
+             */
+            departed?: boolean;
             /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
             error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3504,6 +3524,11 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /**
+             * @description Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+             *     event has no context or data. Absent otherwise.
+             */
+            departed?: boolean;
             /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
             error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3582,6 +3607,11 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /**
+             * @description Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+             *     event has no context or data. Absent otherwise.
+             */
+            departed?: boolean;
             /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
             error_code?: string | null;
             /** @description The instance's state before the deletion. */
@@ -3667,6 +3697,11 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /**
+             * @description Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+             *     event has no context or data. Absent otherwise.
+             */
+            departed?: boolean;
             /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
             error_code?: string | null;
             /** @description The state before the transition. */
@@ -3753,6 +3788,11 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /**
+             * @description Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+             *     event has no context or data. Absent otherwise.
+             */
+            departed?: boolean;
             /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
             error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3840,6 +3880,11 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /**
+             * @description Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+             *     event has no context or data. Absent otherwise.
+             */
+            departed?: boolean;
             /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
             error_code?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -3922,6 +3967,11 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /**
+             * @description Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+             *     event has no context or data. Absent otherwise.
+             */
+            departed?: boolean;
             /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
             error_code?: string | null;
             /** @description The proposed event. For a timer, `(timeout)` or `(after NAME)`. */
@@ -4006,6 +4056,11 @@ export interface components {
              * @description If the event was deferred, the `sequence` in the outcome of its proposal.
              */
             deferred_sequence?: number | null;
+            /**
+             * @description Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+             *     event has no context or data. Absent otherwise.
+             */
+            departed?: boolean;
             /** @description In a rejection by a guard that has an `error`, the code of that; otherwise absent. */
             error_code?: string | null;
             /** @description The state before the transition. */
@@ -6079,13 +6134,15 @@ export interface components {
              */
             version?: number | null;
         };
-        /**
-         * @description The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted
-         *     by id.
-         */
+        /** @description The response to `GET /v1/machines/{machine}/instances`: one page of instances. */
         ListPage: {
             /** @description The value of `?cursor=` for the next page; absent on the last page. */
             cursor?: string | null;
+            /**
+             * @description The parts of the index through which the instances were found, such as `["state", "entered"]`.
+             *     Without an index, it is `["id"]`.
+             */
+            index: string[];
             /**
              * @description The instances of this page. The server scans only a limited number of instances for each
              *     page. So if few instances match the filter, a page may be short or empty even though more
@@ -6096,6 +6153,12 @@ export interface components {
             machine: string;
             open_work?: components["schemas"]["OpenWork"] | null;
             position?: components["schemas"]["Position"] | null;
+            /**
+             * Format: int64
+             * @description The number of instances that the server has read for this page. If it is far above the number
+             *     of `instances`, another index would make the list faster.
+             */
+            scanned: number;
         };
         /** @description A line and a column in the request body. Both count from 1. */
         Location: {
@@ -6491,6 +6554,10 @@ export interface components {
              *     Refused ones do not count.
              */
             limit?: number | null;
+            /** @description The values of the parameters in `where`, by name. */
+            params?: {
+                [key: string]: unknown;
+            } | null;
             /**
              * @description Whether to cancel the runs that do not correspond to the new invocations or that have an
              *     incident, and to start the new invocations.
@@ -10779,8 +10846,10 @@ export interface operations {
     count_instances: {
         parameters: {
             query?: {
-                /** @description Only instances for which this expression is true, such as `ctx.customer == "c7"`. */
+                /** @description Only instances for which this expression is true, such as `ctx.customer == $customer`. */
                 where?: string;
+                /** @description The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`. */
+                params?: string;
                 /**
                  * @description `linearizable` (the default), or `stale` to read this node's state without asking the
                  *     leader.
@@ -10837,8 +10906,10 @@ export interface operations {
                 prefix?: string;
                 /** @description Only instances that are in this state now. */
                 state?: string;
-                /** @description Only instances for which this expression is true now, such as `ctx.amount > 100`. */
+                /** @description Only instances for which this expression is true, such as `ctx.customer == $customer`. */
                 where?: string;
+                /** @description The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`. */
+                params?: string;
                 /** @description The maximum number of items on the page. */
                 limit?: number;
                 /** @description The `cursor` of the previous page. */
@@ -11061,19 +11132,20 @@ export interface operations {
                 state?: string;
                 /** @description Only instances that have been in their state for at least this long, such as `1h`. */
                 older_than?: string;
-                /** @description Only instances for which this expression is true, such as `ctx.amount > 100`. */
-                where?: string;
                 /**
-                 * @description By `id` (the default), or by the time at which the instances entered their states: `oldest`
-                 *     first (the default with `older_than`) or `newest` first.
+                 * @description `id`, `entered`, or the part of an index that follows the equalities in `where`, such as
+                 *     `created` or `ctx.amount`. Add ` desc` to reverse the order. By default, the list is in the order
+                 *     of the index that it uses.
                  */
-                order?: "id" | "oldest" | "newest";
+                order_by?: string;
                 /** @description Include the context of each instance. */
                 context?: boolean;
                 /** @description Count the tasks, children, messages and other open work of each instance. */
                 open_work?: boolean;
-                /** @description Reserved for a future version. Setting it fails with `not_supported`. */
-                label?: string;
+                /** @description Only instances for which this expression is true, such as `ctx.customer == $customer`. */
+                where?: string;
+                /** @description The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`. */
+                params?: string;
                 /** @description The maximum number of items on the page. */
                 limit?: number;
                 /** @description The `cursor` of the previous page. */
@@ -14266,6 +14338,13 @@ export interface operations {
                 state?: string;
                 /** @description Only the events about incidents. It cannot be combined with `state`. */
                 incidents?: boolean;
+                /** @description Only changes of instances whose id starts with this text. It needs `machine`. */
+                prefix?: string;
+                /**
+                 * @description Also the changes with which an instance stops matching `state` and `where`, including its
+                 *     deletion. They have `departed`. It needs `machine`.
+                 */
+                departures?: boolean;
                 /**
                  * @description Where to start: after a position, at `oldest`, or at an RFC 3339 time in UTC. By default,
                  *     only new events are sent.
@@ -14273,6 +14352,10 @@ export interface operations {
                 from?: string;
                 /** @description With `false`, events have no `context`, which can be much larger than the change. */
                 context?: boolean;
+                /** @description Only instances for which this expression is true, such as `ctx.customer == $customer`. */
+                where?: string;
+                /** @description The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`. */
+                params?: string;
             };
             header?: {
                 /** @description Overrides `from`. Browsers send it when they reconnect. */

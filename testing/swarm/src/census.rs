@@ -29,14 +29,13 @@ pub(crate) fn check(view: &View, machine: &str) -> Result<(), Violation> {
         let expected: BTreeMap<_, _> =
             all.iter().filter_map(|it| Some((it.id.as_str(), since_ms(it, path)?))).collect();
         let by_state = Filter { state: Some(path.to_owned()), ..Filter::default() };
-        let oldest_first = Filter { before_ms: Some(u64::MAX), ..by_state.clone() };
-        let newest_first = Filter { newest_first: true, ..by_state.clone() };
-        for filter in [by_state, oldest_first, newest_first] {
+        for order_by in ["id", "entered", "entered desc"] {
+            let filter = Filter { order_by: Some(order_by.into()), ..by_state.clone() };
             let mut rows = list(view, machine, &filter);
-            if filter.newest_first {
+            if order_by.ends_with("desc") {
                 rows.reverse();
             }
-            let is_by_age = filter.newest_first || filter.before_ms.is_some();
+            let is_by_age = order_by != "id";
             let found: BTreeMap<_, _> =
                 rows.iter().map(|it| (it.id.as_str(), it.since_ms)).collect();
             ensure!(
@@ -78,6 +77,7 @@ fn check_count(count: &Count, instances: &[Instance]) -> Result<(), Violation> {
 
 fn list(view: &View, machine: &str, filter: &Filter) -> Vec<InstanceSummary> {
     crate::all_pages(|cursor| {
-        Some(view.list(machine, filter, 1_000, cursor).expect("the filter is valid"))
+        let page = view.list(machine, filter, 1_000, cursor).expect("the filter is valid");
+        Some((page.instances, page.cursor))
     })
 }

@@ -400,7 +400,12 @@ impl Checked {
         let now_ms = view.time_at(self.last.timestamp_ms);
         for machine in MACHINES.into_iter().filter(|it| view.definition(it, None).is_ok()) {
             view.histories(machine, &Filter::default(), 20, None)?;
-            view.list(machine, &Filter { newest_first: true, ..Filter::default() }, 5, None)?;
+            view.list(
+                machine,
+                &Filter { order_by: Some("entered desc".into()), ..Filter::default() },
+                5,
+                None,
+            )?;
             view.list_tasks(machine, None, None, 10, None)?;
             view.task_queues(machine)?;
             view.statistics(machine, now_ms)?;

@@ -303,7 +303,8 @@ impl Twin {
 }
 
 pub(crate) fn instances(view: &View, machine: &str) -> impl Iterator<Item = Instance> {
-    let (rows, _) = view.list(machine, &Filter::default(), usize::MAX, None).unwrap_or_default();
+    let page = view.list(machine, &Filter::default(), usize::MAX, None);
+    let rows = page.map_or(Vec::new(), |page| page.instances);
     rows.into_iter().map(|row| view.instance(machine, &row.id).expect("it is listed"))
 }
 

@@ -241,6 +241,10 @@ class Bulk(TypedDict):
     Only instances that had been in their state for at least this long when the job started, such
     as `1h`.
     """
+    params: NotRequired[dict[str, Any]]
+    """
+    The values of the parameters in `where`, by name.
+    """
     prefix: NotRequired[str | None]
     """
     Only instances whose id starts with this text, which must not be empty.
@@ -265,7 +269,7 @@ class Bulk(TypedDict):
     """
     where: NotRequired[str | None]
     """
-    Only instances for which this expression is true, such as `ctx.tenant == 'acme'`.
+    Only instances for which this expression is true, such as `ctx.tenant == $tenant`.
     """
 
 
@@ -1486,6 +1490,10 @@ class Migrate(TypedDict):
     """
     The most instances to migrate, at least 1. With it, only unfinished instances are selected.
     Refused ones do not count.
+    """
+    params: NotRequired[dict[str, Any]]
+    """
+    The values of the parameters in `where`, by name.
     """
     restart: NotRequired[bool]
     """
@@ -4400,6 +4408,11 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    departed: NotRequired[bool]
+    """
+    Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+    event has no context or data. Absent otherwise.
+    """
     error_code: NotRequired[str | None]
     """
     In a rejection by a guard that has an `error`, the code of that; otherwise absent.
@@ -4493,6 +4506,11 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    departed: NotRequired[bool]
+    """
+    Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+    event has no context or data. Absent otherwise.
+    """
     error_code: NotRequired[str | None]
     """
     In a rejection by a guard that has an `error`, the code of that; otherwise absent.
@@ -4580,6 +4598,11 @@ class EventDefined(TypedDict):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    departed: NotRequired[bool]
+    """
+    Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+    event has no context or data. Absent otherwise.
+    """
     error_code: NotRequired[str | None]
     """
     In a rejection by a guard that has an `error`, the code of that; otherwise absent.
@@ -4662,6 +4685,11 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     deferred_sequence: NotRequired[int | None]
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
+    departed: NotRequired[bool]
+    """
+    Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+    event has no context or data. Absent otherwise.
     """
     error_code: NotRequired[str | None]
     """
@@ -4750,6 +4778,11 @@ class EventForced(_From, Generic[StateT, ContextT]):
     deferred_sequence: NotRequired[int | None]
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
+    departed: NotRequired[bool]
+    """
+    Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+    event has no context or data. Absent otherwise.
     """
     error_code: NotRequired[str | None]
     """
@@ -4846,6 +4879,11 @@ class EventIncident(TypedDict, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    departed: NotRequired[bool]
+    """
+    Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+    event has no context or data. Absent otherwise.
+    """
     error_code: NotRequired[str | None]
     """
     In a rejection by a guard that has an `error`, the code of that; otherwise absent.
@@ -4941,6 +4979,11 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
     """
+    departed: NotRequired[bool]
+    """
+    Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+    event has no context or data. Absent otherwise.
+    """
     error_code: NotRequired[str | None]
     """
     In a rejection by a guard that has an `error`, the code of that; otherwise absent.
@@ -5031,6 +5074,11 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     deferred_sequence: NotRequired[int | None]
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
+    departed: NotRequired[bool]
+    """
+    Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+    event has no context or data. Absent otherwise.
     """
     error_code: NotRequired[str | None]
     """
@@ -5126,6 +5174,11 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     deferred_sequence: NotRequired[int | None]
     """
     If the event was deferred, the `sequence` in the outcome of its proposal.
+    """
+    departed: NotRequired[bool]
+    """
+    Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+    event has no context or data. Absent otherwise.
     """
     error_code: NotRequired[str | None]
     """
@@ -6359,13 +6412,17 @@ class LineResultRejected(TypedDict):
 
 class ListPage(TypedDict):
     """
-    The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted
-    by id.
+    The response to `GET /v1/machines/{machine}/instances`: one page of instances.
     """
 
     cursor: NotRequired[str | None]
     """
     The value of `?cursor=` for the next page; absent on the last page.
+    """
+    index: list[str]
+    """
+    The parts of the index through which the instances were found, such as `["state", "entered"]`.
+    Without an index, it is `["id"]`.
     """
     instances: list[InstanceSummary]
     """
@@ -6379,6 +6436,11 @@ class ListPage(TypedDict):
     """
     open_work: NotRequired[OpenWork | None]
     position: NotRequired[Position | None]
+    scanned: int
+    """
+    The number of instances that the server has read for this page. If it is far above the number
+    of `instances`, another index would make the list faster.
+    """
 
 
 class LongWait(TypedDict):

@@ -11,6 +11,7 @@ mod context;
 mod dev;
 mod error;
 mod export;
+mod filter;
 mod hints;
 mod import;
 mod integrations;

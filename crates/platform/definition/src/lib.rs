@@ -49,8 +49,8 @@ pub use check::schema::JSON_SCHEMA;
 pub use expr::{field, object};
 pub use foundation::hash::Hash;
 pub use foundation::limits::{
-    MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_REGIONS, MAX_RUNNING_TIMERS, MAX_STATE_DEPTH,
-    MAX_STATES, MAX_TAGS, MAX_TIMEOUT_MS, MAX_TRANSITIONS, MAX_WILDCARDS,
+    MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_INDEX_PARTS, MAX_REGIONS, MAX_RUNNING_TIMERS,
+    MAX_STATE_DEPTH, MAX_STATES, MAX_TAGS, MAX_TIMEOUT_MS, MAX_TRANSITIONS, MAX_WILDCARDS,
 };
 pub use foundation::meter;
 pub use foundation::names::{

@@ -117,8 +117,8 @@ pub use error::{
 };
 pub use events::{COMPACTION_DELAY_MS, FeedEvent, FeedPage, Purge};
 pub use instance::{
-    Committed, Created, Deferred, Deleted, Filter, Ignored, Import, ImportCommand, MAX_LIST_SCAN,
-    ProposeCommand, StateUsage, Tally,
+    ChangeFilter, Committed, Created, Deferred, Deleted, Filter, Ignored, Import, ImportCommand,
+    MAX_LIST_SCAN, ProposeCommand, StateUsage, Tally,
 };
 pub use invocation::RepairAction;
 pub use limits::{Limits, MAX_STATES_IN_USE};
@@ -129,7 +129,7 @@ pub use quorate_api::outcome::RejectionCode;
 pub use quorate_api::proposal::Expect;
 pub use quorate_api::storage::{StorageChange, StorageSettings, StorageUsage};
 pub use quorate_api::token::Etag;
-pub use quorate_definition::expr::{EvalError, EvalErrorKind, Kind, Timestamp};
+pub use quorate_definition::expr::{EvalError, EvalErrorKind, Kind, Timestamp, bind};
 pub use quorate_definition::field::{Field, FieldError, FieldErrorKind};
 pub use quorate_definition::meter::Meter;
 pub use quorate_definition::task::Task as TaskDefinition;

@@ -293,7 +293,22 @@ impl From<QueryError> for ApiError {
             ),
             QueryError::InvalidCursor => (
                 ProblemCode::InvalidArgument,
-                "pass the `cursor` of the previous page unchanged".to_owned(),
+                "pass the `cursor` of the previous page unchanged and with the same filter and order, or \
+                 omit it for the first page".to_owned(),
+                None,
+            ),
+            QueryError::InvalidOrder { .. } => (
+                ProblemCode::InvalidArgument,
+                "use `id`, `created`, `entered`, `state`, or a scalar field as in `ctx.amount`; add \
+                 ` desc` to reverse it".to_owned(),
+                None,
+            ),
+            QueryError::MissingIndex { index, is_building, .. } => (
+                ProblemCode::InvalidArgument,
+                format!(
+                    "add {index} to the `indexes` of the machine{}",
+                    if *is_building { ", or wait until its new indexes are built" } else { "" }
+                ),
                 None,
             ),
             QueryError::UnknownState { machine, .. } => (
@@ -308,7 +323,7 @@ impl From<QueryError> for ApiError {
             ),
             QueryError::Condition { .. } => (
                 ProblemCode::InvalidArgument,
-                "use an expression such as `ctx.amount > 100`".to_owned(),
+                "use an expression such as `ctx.amount > $min`, and give each parameter a value".to_owned(),
                 None,
             ),
             QueryError::UnknownPosition => (

@@ -11,7 +11,8 @@ use super::lifecycle::LIFECYCLE;
 pub(super) fn check(registry: &Registry) -> Result<(), Violation> {
     let statistics = registry.statistics(LIFECYCLE, 0).expect("the machine is built in");
     let all = registry.list(LIFECYCLE, &Filter::default(), usize::MAX, None);
-    let revisions: u64 = all.expect("the machine is built in").0.iter().map(|it| it.revision).sum();
+    let revisions: u64 =
+        all.expect("the machine is built in").instances.iter().map(|it| it.revision).sum();
     let edges = || statistics.edges.iter();
     let is_balanced = statistics.states.iter().all(|it| {
         let entered = edges().filter(|edge| edge.to == it.state);

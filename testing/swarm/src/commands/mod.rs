@@ -54,9 +54,14 @@ impl Intent {
     /// Aims an edit or a migration at an instance with open work. If it finds none, it causes some.
     fn aim_at_release(&mut self, view: &View, rng: &mut Rng) {
         let Ok(latest) = view.definition(self.machine, None) else { return };
-        let (rows, _) = view
-            .list(self.machine, &Filter { newest_first: true, ..Filter::default() }, 6, None)
-            .unwrap_or_default();
+        let rows = view
+            .list(
+                self.machine,
+                &Filter { order_by: Some("entered desc".into()), ..Filter::default() },
+                6,
+                None,
+            )
+            .map_or(Vec::new(), |page| page.instances);
         let mut busy: Vec<_> =
             rows.iter().filter_map(|row| view.instance(self.machine, &row.id).ok()).collect();
         busy.retain(|it| {
@@ -203,8 +208,10 @@ impl Clients {
             }
         } else if rng.chance(400) {
             // This also finds children, whose ids clients do not choose.
-            let page = view.list(intent.machine, &Filter::default(), 6, Some(&intent.id));
-            if let Some(found) = rng.pick(&page.unwrap_or_default().0) {
+            let later =
+                Filter { condition: Some(format!("id > {:?}", intent.id)), ..Filter::default() };
+            let page = view.list(intent.machine, &later, 6, None);
+            if let Some(found) = rng.pick(&page.map_or(Vec::new(), |page| page.instances)) {
                 intent.id.clone_from(&found.id);
             }
         }

@@ -583,7 +583,7 @@ impl Chart {
         if self.migration.declares_label {
             json["migrate"]["context"]["label"] = json!({ "type": "string" });
         }
-        json["indexes"] = self.indexes.iter().map(|field| field.reference()).collect();
+        json["indexes"] = self.indexes.iter().map(|field| index_on(*field)).collect();
         if self.has_key(FINISH) {
             json["events"][FINISH]["payload"] = payload_declaration();
         }
@@ -836,5 +836,16 @@ impl Migration {
     pub(crate) fn translate(&self, path: &str) -> String {
         let found = self.states.iter().find(|(old, _)| is_within(path, old));
         found.map_or_else(|| path.to_owned(), |(old, new)| format!("{new}{}", &path[old.len()..]))
+    }
+}
+
+/// Returns the index that `field` stands for. Each field has another shape.
+fn index_on(field: Field) -> Value {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "any field can have an index of its own")]
+    match field {
+        Field::Priority => json!([field.reference(), "state", "entered"]),
+        Field::Account => json!([field.reference(), "created"]),
+        Field::Tries => json!(["state", field.reference()]),
+        _ => json!(field.reference()),
     }
 }

@@ -560,19 +560,19 @@ fn find_problems(registry: &Registry, catalog: &Catalog) -> Result<Vec<String>, 
         }
 
         // The first list reads the index by age, and the others those that the machine declares.
-        let by_age = (Filter { before_ms: Some(u64::MAX), ..Filter::default() }, None);
+        let by_age = (Filter { order_by: Some("entered".into()), ..Filter::default() }, None);
         let by_field = CONDITIONS.map(|condition| {
             (Filter { condition: Some(condition.text()), ..Filter::default() }, Some(condition))
         });
-        let (oldest, _) = registry.list(machine, &by_age.0, usize::MAX, None)?;
-        let newest_first = Filter { newest_first: true, ..Filter::default() };
-        let (newest, _) = registry.list(machine, &newest_first, usize::MAX, None)?;
+        let oldest = registry.list(machine, &by_age.0, usize::MAX, None)?.instances;
+        let newest_first = Filter { order_by: Some("entered desc".into()), ..Filter::default() };
+        let newest = registry.list(machine, &newest_first, usize::MAX, None)?.instances;
         if !newest.iter().eq(oldest.iter().rev()) {
             problems.push(format!("{machine} lists {newest:?} as the reverse of {oldest:?}"));
         }
         for (filter, condition) in std::iter::once(by_age).chain(by_field) {
-            let (rows, _) = registry.list(machine, &filter, usize::MAX, None)?;
-            let is_sorted = filter.before_ms.is_none() || rows.is_sorted_by_key(|row| row.since_ms);
+            let rows = registry.list(machine, &filter, usize::MAX, None)?.instances;
+            let is_sorted = filter.order_by.is_none() || rows.is_sorted_by_key(|row| row.since_ms);
             let mut found: Vec<&str> = rows.iter().map(|row| row.id.as_str()).collect();
             found.sort_unstable();
             let matches =

@@ -25,6 +25,10 @@ pub struct Event<D = Map<String, Value>> {
     /// The instance id. Absent if the event is about the machine itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
+    /// Whether the instance has stopped matching the filter of a watch with `departures=true`. Such an
+    /// event has no context or data. Absent otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub departed: bool,
     /// The change that this event reports. It has the same format as a record in the history of an
     /// instance.
     #[serde(flatten)]

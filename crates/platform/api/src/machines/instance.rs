@@ -157,44 +157,6 @@ pub struct Timer {
     pub deadline_ms: u64,
 }
 
-/// The order of a list of instances.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum ListOrder {
-    /// By id.
-    Id,
-    /// The instance that has been in its state for the longest time comes first.
-    Oldest,
-    /// The instance that has entered its state last comes first.
-    Newest,
-}
-
-impl ListOrder {
-    /// The value of the parameter `order`.
-    pub const fn name(self) -> &'static str {
-        match self {
-            ListOrder::Id => "id",
-            ListOrder::Oldest => "oldest",
-            ListOrder::Newest => "newest",
-        }
-    }
-}
-
-/// The text is not a [`ListOrder`].
-#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the order must be `id`, `oldest` or `newest`")]
-pub struct ListOrderError;
-
-impl std::str::FromStr for ListOrder {
-    type Err = ListOrderError;
-
-    fn from_str(text: &str) -> Result<ListOrder, ListOrderError> {
-        let all = [ListOrder::Id, ListOrder::Oldest, ListOrder::Newest];
-        all.into_iter().find(|order| order.name() == text).ok_or(ListOrderError)
-    }
-}
-
 /// One instance in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -226,8 +188,7 @@ pub struct InstanceSummary {
     pub streams: BTreeMap<String, StreamExtent>,
 }
 
-/// The response to `GET /v1/machines/{machine}/instances`: one page of instances, by default sorted
-/// by id.
+/// The response to `GET /v1/machines/{machine}/instances`: one page of instances.
 // The Rust client sets `T` to an instance with the types of its machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -244,6 +205,12 @@ pub struct ListPage<T = InstanceSummary> {
     /// The value of `?cursor=` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
+    /// The parts of the index through which the instances were found, such as `["state", "entered"]`.
+    /// Without an index, it is `["id"]`.
+    pub index: Vec<String>,
+    /// The number of instances that the server has read for this page. If it is far above the number
+    /// of `instances`, another index would make the list faster.
+    pub scanned: u64,
     /// The position in the feed at which this page was read: the page reflects exactly the events
     /// up to it. Each page has its own position; to miss no change, watch from that of the first
     /// page. Absent if the cluster has applied no command yet.

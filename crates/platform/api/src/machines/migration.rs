@@ -2,6 +2,7 @@
 //! version.
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use crate::outcome::RejectionCode;
 
@@ -17,6 +18,9 @@ pub struct Migrate {
     /// Only instances that satisfy this expression in their old version.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
+    /// The values of the parameters in `where`, by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub params: Option<Map<String, Value>>,
     /// The most instances to migrate, at least 1. With it, only unfinished instances are selected.
     /// Refused ones do not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]

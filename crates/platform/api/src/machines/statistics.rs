@@ -55,8 +55,8 @@ pub struct StateStatistics {
 
 /// The transitions from one leaf state to another, or to the same one.
 ///
-/// The duration of a transition is the time since the previous transition of its instance, or
-/// since its creation.
+/// The duration of a transition is the time that its instance has spent in `from`. A transition that
+/// does not exit that state has none.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]

@@ -17,9 +17,12 @@ pub struct Bulk {
     /// Only instances in this state or its descendants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
-    /// Only instances for which this expression is true, such as `ctx.tenant == 'acme'`.
+    /// Only instances for which this expression is true, such as `ctx.tenant == $tenant`.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
+    /// The values of the parameters in `where`, by name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub params: Option<Map<String, Value>>,
     /// Only instances that had been in their state for at least this long when the job started, such
     /// as `1h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -20,6 +20,7 @@ use self::open_work::Omissions;
 use self::streams::{Copier, Streams};
 use crate::context::{TIMEOUT, all_definitions, pinned_client};
 use crate::error::CliError;
+use crate::filter::{WhereArgs, filtered};
 use crate::options::GlobalArgs;
 use crate::output::pages::PAGE_LEN;
 use crate::output::stderr::warn;
@@ -50,9 +51,8 @@ pub(crate) struct ExportArgs {
     /// Only export instances that are in this state
     #[arg(long)]
     state: Option<String>,
-    /// Only export instances that match this condition, e.g. 'ctx.amount > 100'
-    #[arg(long = "where", value_name = "CONDITION")]
-    condition: Option<String>,
+    #[command(flatten)]
+    filter: WhereArgs,
     /// Only export rows whose `time` or `updated_at` is at or after this time, e.g. 2026-01-31
     #[arg(long, value_name = "TIME", value_parser = utc_ms)]
     since: Option<u64>,
@@ -74,7 +74,9 @@ impl ExportArgs {
     }
 
     fn has_filter(&self) -> bool {
-        self.state.is_some() || self.condition.is_some() || self.since.or(self.until).is_some()
+        self.state.is_some()
+            || self.filter.condition.is_some()
+            || self.since.or(self.until).is_some()
     }
 }
 
@@ -202,15 +204,14 @@ impl Exporter<'_> {
         if let Some(state) = &self.args.state {
             list = list.state(state);
         }
-        if let Some(condition) = &self.args.condition {
-            list = list.filter(condition);
-        }
-        list
+        filtered!(list, self.args.filter)
     }
 
     /// Counts the open work of the instances, and adds their rows unless this exports histories.
     async fn instances(&mut self) -> Result<(), CliError> {
-        let list = self.selected().page_size(PAGE_LEN).summaries(!self.args.history).open_work();
+        // In any other order, an instance that changes meanwhile could be skipped or repeated.
+        let list = self.selected().order_by("id").page_size(PAGE_LEN);
+        let list = list.summaries(!self.args.history).open_work();
         let mut cursor = None;
         loop {
             let mut page = list.page(cursor).await.map_err(|error| self.failure(error))?;

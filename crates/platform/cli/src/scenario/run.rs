@@ -231,7 +231,7 @@ fn check(
         let text = Some(condition.get_ref().clone());
         let filter = Filter { condition: text, now_ms: simulation.now_ms, ..Filter::default() };
         let found = simulation.registry.list(&simulation.machine, &filter, usize::MAX, None);
-        let (found, _) = found.map_err(|error| Fault::at(condition, error.to_string()))?;
+        let found = found.map_err(|error| Fault::at(condition, error.to_string()))?.instances;
         if found.iter().all(|row| row.id != instance.id) {
             return Err(Fault::at(condition, "the condition is not true"));
         }

@@ -25,15 +25,20 @@ fn a_list_can_start_with_the_newest_instance() {
     for id in ["110", "3", "11"] {
         dev.run(&["propose", &format!("lifecycle/{id}"), "start"]).check(0, &[]);
     }
-    ids = list(&["--order", "oldest"]);
+    ids = list(&["--order-by", "entered"]);
     ids.reverse();
     assert_eq!((ids.len(), &ids[..3]), (1_200, &["11", "3", "110"].map(str::to_owned)[..]));
-    assert_eq!(list(&["--order", "newest"]), ids);
-    assert_eq!(list(&["--order", "newest", "--state", "Init"]), ids[3..]);
-    assert_eq!(list(&["--order", "newest", "--prefix", "11", "--limit", "2"]), ["11", "110"]);
+    assert_eq!(list(&["--order-by", "entered desc"]), ids);
+    assert_eq!(list(&["--order-by", "entered desc", "--state", "Init"]), ids[3..]);
+    assert_eq!(
+        list(&["--order-by", "entered desc", "--prefix", "11", "--limit", "2"]),
+        ["11", "110"]
+    );
     assert_eq!(list(&["--prefix", "119", "--limit", "2"]), ["119", "1190"]);
-    dev.run(&["list", "lifecycle", "--order", "id", "--older-than", "1s"])
-        .check(2, &["err:sorted by id"]);
+    dev.run(&["list", "lifecycle", "--order-by", "created"]).check(2, &[r#"err:add ["created"]"#]);
+    let filter =
+        ["--where", "id in $ids || id == $id", "--param", r#"ids:=["7"]"#, "--param", "id=8"];
+    assert_eq!(list(&filter), ["7", "8"]);
 }
 
 #[test]

@@ -82,6 +82,8 @@ pub(crate) struct Draft {
     pub(crate) request_id: Option<RequestId>,
     pub(super) age: Duration,
     pub(super) headers: BTreeMap<&'static str, String>,
+    /// The parameters of a filter.
+    params: Map<String, Value>,
     error: Option<ClientError>,
 }
 
@@ -100,6 +102,7 @@ impl Draft {
             request_id: None,
             age: Duration::ZERO,
             headers: BTreeMap::new(),
+            params: Map::new(),
             error: None,
         }
     }
@@ -114,6 +117,13 @@ impl Draft {
             self.fail(format!("invalid {what}: {error}"));
             T::default()
         })
+    }
+
+    /// Adds a parameter of a filter, and returns all of them as the value of `params`.
+    pub(crate) fn bind(&mut self, name: impl Into<String>, value: impl Serialize) -> Value {
+        let value = self.encode("parameter", value);
+        self.params.insert(name.into(), value);
+        self.params.clone().into()
     }
 
     pub(crate) fn fail(&mut self, detail: String) {

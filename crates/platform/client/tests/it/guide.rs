@@ -20,7 +20,7 @@ async fn the_examples_of_the_readme_work() -> Result<(), Box<dyn std::error::Err
         println!("{} has run since {}", instance.id, instance.since_ms);
     }
 
-    let (instances, mut changes) = client.list_and_watch("lifecycle").await?;
+    let (instances, mut changes) = client.list("lifecycle").and_watch().await?;
 
     match client.propose("lifecycle", "42", "stop").revision(started.revision).await {
         Ok(stopped) => println!("now at revision {}", stopped.revision),

@@ -119,14 +119,17 @@ async fn lists_have_all_pages_and_watches_all_later_changes() {
     };
     // More than the default size of a page.
     client.propose_all((0..120).map(add).chain([0; 120].map(add))).await.unwrap();
-    let small = || client.list("order").filter("ctx.amount == 1").page_size(50);
+    let small = || client.list("order").filter("ctx.amount == $n").param("n", 1).page_size(50);
     assert_eq!(small().all().await.unwrap().len(), 119);
     assert_eq!(small().histories().all().await.unwrap().len(), 119);
     assert_eq!(client.history("order", "0").all().await.unwrap().len(), 122);
     assert_eq!(client.machines().all().await.unwrap().len(), 2);
 
-    let (listed, mut watch) = client.list_and_watch("order").await.unwrap();
+    let (listed, mut watch) = client.list("order").and_watch().await.unwrap();
     assert_eq!((listed.len(), &listed[0].context["amount"]), (120, &json!(121)));
+    let (_, mut of_small) = small().and_watch().await.unwrap();
+    client.propose("order", "7", ("add", json!({ "amount": 1 }))).await.unwrap();
+    assert!(of_small.next().await.unwrap().departed && !watch.next().await.unwrap().departed);
     let mut paid = client.watch("order").state("Paid").await.unwrap();
     let before = paid.position().expect("a connected watch has a position");
     let bulk = Bulk { all: true, event: Some("pay".into()), ..Bulk::default() };
@@ -153,7 +156,10 @@ async fn a_list_can_be_read_page_by_page() {
     let second = list().summaries(false).page(first.cursor).await.unwrap();
     assert_eq!((first.instances.len(), &first.instances[0].context["amount"]), (1, &json!(0)));
     assert_eq!((second.instances[0].id.as_str(), &second.instances[0].context), ("b", &None));
-    assert_eq!(client.count("order").filter("ctx.amount == 1").await.unwrap().total, 0);
+    assert_eq!(
+        client.count("order").filter("ctx.amount == $n").param("n", 1).await.unwrap().total,
+        0
+    );
     let by_age = list().older_than(Duration::ZERO).histories().all().await;
     assert_eq!(kind(by_age), ErrorKind::InvalidArgument);
     assert_eq!(kind(client.machine("order").version(2).await), ErrorKind::NotFound);
@@ -219,7 +225,7 @@ fn _requests_are_send(client: quorate_client::Client, name: String) {
         client.create(name, ()).and_wait().await.map(drop)?;
         client.get_many(name, [name]).await?;
         client.get(name, "1").await?;
-        client.list_and_watch(name).await?;
+        client.list(name).and_watch().await?;
         client.list(name).state("New").page(None).await?;
         client.wait(name, "1").await.map(drop)?;
         client.poll_tasks(name, name, [name]).await?;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::expr::Expression;
 use crate::expr::field::Field;
+use crate::expr::{Expression, IndexPart};
 use crate::model::chart::{Actions, Limit, Schedule, StateId, TimerKind, Transition, Tree};
 use crate::model::definition::Migration;
 use crate::model::invocation::{Compensate, FinalResult, Invocation};
@@ -25,8 +25,8 @@ pub(crate) struct Draft {
     pub(crate) history: Option<u64>,
     /// The declared context fields, which hold the data of each instance.
     pub(crate) context: Vec<Field>,
-    /// The positions of the indexed context fields, in ascending order.
-    pub(crate) indexes: Vec<usize>,
+    /// The parts of each index. The indexes are in ascending order.
+    pub(crate) indexes: Vec<Vec<IndexPart>>,
     /// Sorted by name.
     pub(crate) tasks: Vec<Arc<Task>>,
     /// Indexed by [`InvocationId`](crate::invocation::InvocationId).

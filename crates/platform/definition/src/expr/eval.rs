@@ -162,32 +162,6 @@ impl Expression {
         Ok(Expression { text: text.into(), root, kind })
     }
 
-    /// Implements [`Definition::parse_filter`](crate::Definition::parse_filter).
-    pub(crate) fn parse_filter(
-        text: &str,
-        context: &[Field],
-        states: &[Arc<str>],
-        meter: &Meter,
-    ) -> Result<Expression, CompileError> {
-        const USUAL_COST_PER_BYTE: usize = 4;
-        let types = Meter::new(FILTER_TYPES_BUDGET);
-        let declarations = Declarations { context, event: None };
-        let filter = Expression::parse_with(text, declarations, &[], &[], states, &types);
-        meter.charge(types.spent().saturating_sub(USUAL_COST_PER_BYTE * text.len()));
-        let filter = filter?;
-        if filter.kind != Type::Bool {
-            let message = format!("expected a boolean, found {}", filter.kind.name());
-            return Err(CompileError::new(0..text.len(), message));
-        }
-        // A cluster has the rules only once a definition needs them, and a filter that fails would
-        // silently match nothing.
-        if !filter.zones().is_empty() {
-            let message = "a filter cannot use time zones".to_owned();
-            return Err(CompileError::new(0..text.len(), message));
-        }
-        Ok(filter)
-    }
-
     /// Returns the static type.
     pub fn kind(&self) -> &Type {
         &self.kind
@@ -203,32 +177,8 @@ impl Expression {
         self.root.len()
     }
 
-    /// Returns the fields that must have a certain value for this boolean expression to be true:
-    /// its conjuncts of the forms `ctx.f == literal`, `ctx.f`, `!ctx.f` and `!has(ctx.f)`. An index
-    /// can look them up. The values are scalars; [`Data::Null`] means that the field is not set.
-    ///
-    /// # Panics
-    /// If `context` is not the context with which the expression was parsed.
-    pub fn equalities<'f>(&self, context: &'f [Field]) -> Vec<(&'f str, Data)> {
-        let mut found = Vec::new();
-        let mut conjuncts = vec![&self.root];
-        while let Some(node) = conjuncts.pop() {
-            if let Operation::BinaryOp(BinaryOp::And, operands) = &node.what {
-                conjuncts.extend(operands.iter().rev());
-            } else if let Some((field, value)) = node.equality() {
-                found.push((context[field].name.as_str(), value));
-            }
-        }
-        found
-    }
-
-    /// Whether the whole expression is one of its [equalities](Self::equalities).
-    pub fn is_equality(&self) -> bool {
-        self.root.equality().is_some()
-    }
-
     /// Whether the value may depend on the time of evaluation.
-    fn reads_time(&self) -> bool {
+    pub(super) fn reads_time(&self) -> bool {
         use Function::{Backoff, NextMonthly};
         use Operation::{Call, Now, Time};
         self.root.any(&|what| matches!(what, Now | Time | Call(Backoff | NextMonthly, _)))
@@ -255,7 +205,8 @@ impl Expression {
         zones
     }
 
-    pub(crate) fn reads_created(&self) -> bool {
+    /// Whether the expression reads `created`.
+    pub fn reads_created(&self) -> bool {
         self.root.any(&|what| matches!(what, Operation::Created))
     }
 
@@ -265,14 +216,9 @@ impl Expression {
 
     /// Whether the expression is constant and does not evaluate to true.
     pub(crate) fn is_always_false(&self) -> bool {
-        use Operation::{Actor, Context, Created, Event, Id, State, StateIn};
-        let is_variable = |what: &_| {
-            matches!(*what, Context(_) | Event(_) | State | StateIn(_) | Created | Id | Actor)
-        };
         !self.reads_time()
-            && !self.reads_streams()
             && self.zones().is_empty()
-            && !self.root.any(&is_variable)
+            && !self.root.any(&Operation::reads_instance)
             && self.eval(&Scope::empty(&Meter::default())) != Ok(Data::Bool(true))
     }
 
@@ -310,8 +256,12 @@ impl Expression {
     /// # Errors
     /// See [`EvalErrorKind`].
     pub fn eval_optional(&self, scope: &Scope<'_>) -> Result<Data, EvalError> {
-        Evaluator { scope, local: None }.any_value(&self.root)
+        eval_node(&self.root, scope)
     }
+}
+
+pub(super) fn eval_node(node: &Node, scope: &Scope<'_>) -> Result<Data, EvalError> {
+    Evaluator { scope, local: None }.any_value(node)
 }
 
 struct Evaluator<'a> {

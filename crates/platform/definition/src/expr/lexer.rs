@@ -10,6 +10,8 @@ pub(super) enum Token<'a> {
     Double(Double),
     String(String),
     Ident(&'a str),
+    /// `$name`, which [`bind`](super::bind) replaces. It is not part of CEL.
+    Parameter(&'a str),
     Punct(&'static str),
     End,
 }
@@ -36,6 +38,10 @@ pub(super) fn next(text: &str, from: usize) -> Result<(Token<'_>, usize, usize),
         [b'a'..=b'z' | b'A'..=b'Z' | b'_', ..] => {
             let length = word_len(rest);
             (Token::Ident(&rest[..length]), length)
+        }
+        [b'$', b'a'..=b'z' | b'A'..=b'Z' | b'_', ..] => {
+            let length = 1 + word_len(&rest[1..]);
+            (Token::Parameter(&rest[1..length]), length)
         }
         _ => match PUNCTUATION.iter().find(|punct| rest.starts_with(**punct)) {
             Some(punct) => (Token::Punct(punct), punct.len()),

@@ -185,17 +185,8 @@ impl<'n> Typed<'n> {
         if let Operation::Value(Data::String(text)) = &self.node.what { Some(text) } else { None }
     }
 
-    /// Before comparing `other` with this value: checks its literals against the declaration, and
-    /// converts an integer as the comparison would, so that an index can look it up.
-    fn adapt(&self, other: &mut Typed<'_>) -> Result<(), CompileError> {
-        let literal = match &mut other.node.what {
-            Operation::Negate(operand) => &mut operand.what,
-            what => what,
-        };
-        if let (Type::Double, Operation::Value(Data::Int(number))) = (&self.kind, &*literal) {
-            *literal = Operation::Value(Data::Double((*number).into()));
-            other.kind = Type::Double;
-        }
+    /// Checks the literals of `other`, which is compared with this value, against the declaration.
+    fn check_comparable(&self, other: &Typed<'_>) -> Result<(), CompileError> {
         self.field.map_or(Ok(()), |field| other.node.check_enums(field))
     }
 }
@@ -271,13 +262,17 @@ impl<'a, 'n> Parser<'a, 'n> {
                 | (Type::Timestamp | Type::Duration, Type::Int) => error.with_hint(
                     "`now` is an integer; use `time`, and durations such as duration('1h')",
                 ),
+                (Type::String, time @ (Type::Timestamp | Type::Duration))
+                | (time @ (Type::Timestamp | Type::Duration), Type::String) => {
+                    error.with_hint(format!("convert the string with {time}()"))
+                }
                 _ => error,
             });
         };
         match (operator, &right.node.what) {
             (BinaryOp::Equal | BinaryOp::NotEqual, _) => {
-                left.adapt(&mut right)?;
-                right.adapt(&mut left)?;
+                left.check_comparable(&right)?;
+                right.check_comparable(&left)?;
             }
             (BinaryOp::Add, _) => {
                 left = self.converted(left, &kind)?;
@@ -473,6 +468,9 @@ impl<'a, 'n> Parser<'a, 'n> {
             Token::Punct("{") => self.map(at),
             Token::Punct(punct) => {
                 Err(self.error_at(at, format!("expected a value, found `{punct}`")))
+            }
+            Token::Parameter(_) => {
+                Err(self.error_at(at, "only the `where` of a request can have parameters"))
             }
             Token::End => Err(self.error_at(at, "expected a value, found end of expression")),
         }

@@ -7,7 +7,6 @@ use crate::expr::field::Field;
 use crate::expr::function::Function;
 use crate::expr::parser::CompileError;
 use crate::expr::types::Type;
-use crate::foundation::double::MAX_EXACT;
 use crate::foundation::quote::quoted;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -54,6 +53,17 @@ pub(super) enum Operation {
     Call(Function, Box<[Node]>),
     /// The list or map, and then the arguments after the variable.
     Macro(Macro, Box<[Node]>),
+}
+
+impl Operation {
+    /// Whether the operation reads the instance, its event or its caller.
+    pub(super) fn reads_instance(&self) -> bool {
+        use Operation::{Actor, Context, Created, Event, Id, State, StateIn, StreamLength};
+        matches!(
+            self,
+            Context(_) | Event(_) | State | StateIn(_) | Created | Id | Actor | StreamLength(_)
+        )
+    }
 }
 
 /// The operations with two operands.
@@ -148,33 +158,12 @@ impl Node {
         self.operands().iter().for_each(|operand| operand.zones(zones));
     }
 
-    /// Returns the field that this condition fixes, and its value.
-    pub(super) fn equality(&self) -> Option<(usize, Data)> {
-        if let Operation::BinaryOp(BinaryOp::Equal, operands) = &self.what {
-            let [left, right] = &**operands;
-            return left.field().zip(right.literal()).or_else(|| right.field().zip(left.literal()));
-        }
-        let Operation::Not(operand) = &self.what else {
-            return Some((self.field()?, Data::Bool(true)));
-        };
-        if let Operation::Has(operand) = &operand.what {
-            return Some((operand.field()?, Data::Null));
-        }
-        Some((operand.field()?, Data::Bool(false)))
-    }
-
-    fn field(&self) -> Option<usize> {
-        if let Operation::Context(field) = self.what { Some(field) } else { None }
-    }
-
     pub(super) fn literal(&self) -> Option<Data> {
-        let value = match &self.what {
-            Operation::Value(value) => value.clone(),
-            Operation::Negate(operand) => operand.literal()?.negate().ok()?,
-            _ => return None,
-        };
-        // Several integers are equal to a large double, so no single key finds them all.
-        Some(value).filter(|it| !matches!(it, Data::Double(it) if it.get().abs() >= MAX_EXACT))
+        match &self.what {
+            Operation::Value(value) => Some(value.clone()),
+            Operation::Negate(operand) => operand.literal()?.negate().ok(),
+            _ => None,
+        }
     }
 
     /// Checks that the string literals that become the value of an enum in `field` are among its

@@ -4,9 +4,6 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::ops::Range;
 
-/// 2^53: from here on, not every integer is a double.
-pub(crate) const MAX_EXACT: f64 = 9_007_199_254_740_992.0;
-
 /// An IEEE 754 binary64 number that is neither NaN nor infinite. The two zeros are equal.
 ///
 /// It is displayed as JSON, with the fewest digits that read back as the same number, and always

@@ -26,7 +26,9 @@ pub(crate) const MAX_ROLES: usize = 16;
 pub const MAX_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
 /// The maximum number of timers in the states that can be active together.
 pub const MAX_RUNNING_TIMERS: usize = 32;
-/// The maximum number of fields in `indexes`.
+/// The maximum number of `indexes`.
 pub(crate) const MAX_INDEXES: usize = 8;
+/// The maximum number of parts of one index.
+pub const MAX_INDEX_PARTS: usize = 3;
 /// The maximum number of `values` of an enum.
 pub(crate) const MAX_VALUES: usize = 256;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::expr::field::Field;
-use crate::expr::{CompileError, Data, Expression};
+use crate::expr::{CompileError, Data, Expression, IndexPart};
 use crate::foundation::hash::Hash;
 use crate::foundation::limits::MAX_WILDCARDS;
 use crate::foundation::meter::{ITEMS_PER_UNIT, Meter};
@@ -64,7 +64,7 @@ pub struct Definition {
     pub(crate) wildcards: Vec<(u16, Vec<Field>)>,
     /// The declared context fields, which hold the data of each instance, sorted by name.
     pub(crate) context: Vec<Field>,
-    pub(crate) indexes: Vec<usize>,
+    pub(crate) indexes: Vec<Vec<IndexPart>>,
     /// Sorted by name.
     pub(crate) streams: Vec<Stream>,
     /// Sorted by name.
@@ -118,8 +118,8 @@ impl Definition {
         states.filter_map(|state| self.declared_limit(state).map(|(max, per)| (state, max, per)))
     }
 
-    /// Returns the indexes of the context fields in `indexes`, in ascending order.
-    pub fn indexes(&self) -> &[usize] {
+    /// Returns the parts of each of the `indexes`. The order of the indexes in the source is lost.
+    pub fn indexes(&self) -> &[Vec<IndexPart>] {
         &self.indexes
     }
 
@@ -263,6 +263,7 @@ impl Definition {
     }
 
     /// Parses a `where` filter: a boolean expression over the context and the states of this version.
+    /// The one value of its [`Scope::event`](crate::expr::Scope::event) is the timestamp `entered`.
     /// Charges `meter` for unusual work; the caller pays for the rest by the length of `text`.
     ///
     /// # Errors

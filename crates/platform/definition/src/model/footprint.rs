@@ -41,6 +41,7 @@ pub(crate) fn footprint(definition: &Definition) -> u64 {
     definition.reached_machines.iter().for_each(|name| sum.text(name));
     definition.send_roles.iter().for_each(|role| sum.text(role));
     sum.fields(&definition.context);
+    sum.bytes += PART_BYTES * definition.indexes.len();
     for stream in &definition.streams {
         sum.bytes += PART_BYTES;
         sum.fields(std::slice::from_ref(&stream.items));

@@ -14,7 +14,7 @@ use crate::blocked::Status;
 use crate::catalog::Machine;
 use crate::chart::{Decision, Payload, Trigger, fire};
 use crate::choice::{BulkChoice, Choice};
-use crate::cost::{LOOKUP_COST, SEEK_COST, VERSION_COST};
+use crate::cost::{LOOKUP_COST, VERSION_COST};
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::Details;
 use crate::instance::{Apply, Condition, Instance, defer_event};
@@ -155,7 +155,7 @@ fn change_instances(
         state: bulk.state.as_deref(),
         condition: Condition::unchecked(bulk.condition.as_deref(), job.started_ms),
         accepts: &|it| {
-            bulk.min_age_ms == 0 || Some(it.entered(bulk.state.as_deref()).time_ms()) <= latest_ms
+            bulk.min_age_ms == 0 || Some(it.entered_ms(bulk.state.as_deref())) <= latest_ms
         },
     };
     let data =
@@ -252,10 +252,9 @@ fn find_candidates(
     candidates: &mut VecDeque<Candidate>,
 ) -> HasMore {
     let meter = apply.meter;
-    meter.charge(SEEK_COST);
     // Spend only part of the budget on looking ahead: the step may not reach later candidates.
     let max_spent = meter.spent() + meter.budget() / 8;
-    let equalities = selection.condition.equalities(machine.latest(), meter);
+    let predicate = selection.condition.predicate(machine.latest(), meter);
     let (filter, after) = ((selection.prefix, selection.state), job.position.after.clone());
     let mut passed = 0;
     let visit = |instance: &Instance<'_>| {
@@ -266,14 +265,14 @@ fn find_candidates(
         } else if candidates.is_empty() {
             job.counts.scanned += existed;
             job.position.after = Some(instance.id.to_owned());
-            return !meter.is_exhausted();
+            return true;
         } else {
             passed += existed;
         }
-        candidates.len() < MAX_CANDIDATES && meter.spent() < max_spent && !meter.is_exhausted()
+        candidates.len() < MAX_CANDIDATES && meter.spent() < max_spent
     };
     let population = apply.db.population(machine);
-    apply.db.scan_by_id(population, filter, &equalities, after.as_deref(), meter, visit).is_some()
+    apply.db.scan_by_id(population, filter, predicate, after.as_deref(), meter, visit)
 }
 
 fn is_selected(
@@ -288,7 +287,7 @@ fn is_selected(
         && instance.id.starts_with(selection.prefix)
         && selection.state.is_none_or(|state| is_within_path(instance.state_name(), state))
         && (selection.accepts)(instance)
-        && selection.condition.matches(instance, apply.meter)
+        && selection.condition.matches(instance, selection.state, apply.meter)
 }
 
 /// Applies the bulk action to one instance. Rejections are not added to its history, because

@@ -91,7 +91,7 @@ impl<'a> Usage<'a> {
         let unfinished = leaves.filter(|leaf| {
             !definition.is_final(leaf.state) && definition.region(leaf.state).is_none()
         });
-        unfinished.map(|leaf| population.occupants(leaf).count).sum()
+        unfinished.map(|leaf| population.occupants(leaf)).sum()
     }
 }
 

@@ -130,8 +130,24 @@ pub enum QueryError {
     #[error("the cursor is of another stream, or its instance was deleted and the id used again")]
     ForeignCursor,
     /// The pagination cursor was not returned by a previous page of this list.
-    #[error("invalid cursor; pass that of the previous page, unchanged")]
+    #[error("the cursor is not from this list, or the index that sorted it is gone")]
     InvalidCursor,
+    /// The order of a list is neither the id nor a part of an index.
+    #[error("cannot sort by {order_by:?}")]
+    InvalidOrder {
+        /// The requested order.
+        order_by: String,
+    },
+    /// No index has the instances that match the filter in the requested order.
+    #[error("no index serves the order {order_by} with this filter")]
+    MissingIndex {
+        /// The part by which the list should be sorted.
+        order_by: String,
+        /// An index that would, as an item of `indexes`.
+        index: String,
+        /// Whether the machine has new indexes that cannot be used yet.
+        is_building: bool,
+    },
     /// The `where` expression of a list query is invalid.
     #[error("invalid `where` expression: {what}")]
     Condition {

@@ -32,14 +32,14 @@ pub(crate) struct Event<'a> {
     pub(crate) machine: &'a str,
     /// The id of the instance, or empty if the event is about the machine itself.
     pub(crate) id: &'a str,
-    version: u64,
+    pub(crate) version: u64,
     pub(crate) revision: u64,
     /// The event with the previous revision of the instance.
     pub(super) previous: EventId,
     /// If the history's seek index points to this event: the instance's creation event (its key).
     pub(super) skip_pointer: Option<EventId>,
     #[serde(borrow)]
-    pub(super) kind: EventKind<'a>,
+    pub(crate) kind: EventKind<'a>,
     #[serde(borrow)]
     pub(super) context: StoredContext<'a>,
     /// The number of bytes that this event has written to the instance's context snapshot.
@@ -139,7 +139,7 @@ pub(crate) struct Signature<'a> {
 
 impl<'a> EventKind<'a> {
     /// The state of the instance after the event, if the event has changed an instance.
-    fn target(self) -> Option<&'a str> {
+    pub(crate) fn target(self) -> Option<&'a str> {
         match self {
             EventKind::Created { to }
             | EventKind::Committed { to, .. }
@@ -199,11 +199,11 @@ impl<'a> Event<'a> {
         LogPosition { index: self.index, sub: self.sub }
     }
 
-    pub(super) fn is_revision(&self) -> bool {
+    pub(crate) fn is_revision(&self) -> bool {
         self.kind.target().is_some()
     }
 
-    pub(super) fn is_deletion(&self) -> bool {
+    pub(crate) fn is_deletion(&self) -> bool {
         matches!(self.kind, EventKind::Deleted { .. })
     }
 
@@ -228,6 +228,23 @@ impl<'a> Event<'a> {
     /// Reads the snapshot that the event's context is a delta against, if any is still stored.
     pub(crate) fn read_base(&self, storage: &Storage) -> Option<Slice> {
         self.context.base()?.read(storage)
+    }
+
+    /// Returns the context after the event as a JSON object, unless retention has removed a part of it.
+    pub(crate) fn context_text(&self, storage: &Storage) -> Option<Cow<'a, str>> {
+        match self.context {
+            StoredContext::None => Some("{}".into()),
+            StoredContext::Whole(json) => Some(json.into()),
+            StoredContext::Difference { .. } => {
+                let context = self.context.to_json(Some(&self.read_base(storage)?))?;
+                Some(serde_json::Value::Object(context).to_string().into())
+            }
+        }
+    }
+
+    /// Returns the event without its context and details.
+    pub(super) fn stripped(&self) -> Event<'a> {
+        Event { context: StoredContext::None, details: Details::default(), ..*self }
     }
 
     /// Converts the event to its API type. `base` is the snapshot that its context refers to.

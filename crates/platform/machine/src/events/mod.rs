@@ -50,7 +50,7 @@ pub(crate) use self::origin::{Address, Origin};
 use self::purge::Purges;
 pub(crate) use self::purge::is_purged_after;
 pub use self::purge::{COMPACTION_DELAY_MS, Purge};
-pub(crate) use self::read::FeedReader;
+pub(crate) use self::read::{Delivery, FeedReader};
 pub use self::read::{FeedEvent, FeedPage};
 use self::retention::Sweep;
 use self::time_resets::TimeResets;

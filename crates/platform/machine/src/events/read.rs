@@ -32,6 +32,8 @@ pub struct FeedEvent {
     pub machine: Arc<str>,
     /// The id of the instance, or empty if the event is about the machine itself.
     pub id: Arc<str>,
+    /// Whether the instance stops matching the reader's filter. Such an event has no context or data.
+    pub is_departure: bool,
     encoded: Slice,
     /// The snapshot that its context is a delta against, if any.
     base: Option<Slice>,
@@ -46,6 +48,16 @@ pub struct FeedPage {
     pub through: Position,
 }
 
+/// What a page of the feed does with an event.
+pub(crate) enum Delivery {
+    Skip,
+    Whole,
+    /// The page has the event as a [departure](FeedEvent::is_departure).
+    Departure,
+    /// The page ends before the event.
+    NextPage,
+}
+
 impl FeedEvent {
     /// Copies a stored event.
     pub(crate) fn new(position: Position, event: &Event<'_>, storage: &Storage) -> FeedEvent {
@@ -53,6 +65,7 @@ impl FeedEvent {
             position,
             machine: event.machine.into(),
             id: event.id.into(),
+            is_departure: false,
             encoded: to_slice(event),
             base: event.read_base(storage),
         }
@@ -96,15 +109,15 @@ impl<'a> FeedReader<'a> {
         self.last_evicted(filter).position
     }
 
-    /// Returns at most `limit` events that come after `after`, match the filter, and whose machine
-    /// `is_visible`. The page ends once their data and contexts have `max_bytes`.
+    /// Returns at most `limit` events that come after `after`, belong to the machine of `filter`, and
+    /// that `deliver` selects. The page ends once their data and contexts have `max_bytes`.
     pub(crate) fn page(
         self,
         after: LogPosition,
         filter: &EventFilter,
         limit: usize,
         max_bytes: usize,
-        is_visible: impl Fn(&str) -> bool,
+        mut deliver: impl FnMut(&Event<'_>) -> Delivery,
     ) -> Result<FeedPage, QueryError> {
         if self.end().is_none() || after < self.start(filter) {
             return Err(QueryError::Gone);
@@ -116,9 +129,19 @@ impl<'a> FeedReader<'a> {
                 if events.len() >= limit || bytes >= max_bytes {
                     return false;
                 }
-                if event.matches(filter) && is_visible(event.machine) {
-                    bytes += event.payload_bytes();
-                    events.push(self.convert(event));
+                match deliver(event) {
+                    Delivery::Skip => {}
+                    Delivery::Whole => {
+                        bytes += event.payload_bytes();
+                        events.push(self.convert(event));
+                    }
+                    Delivery::Departure => {
+                        events.push(FeedEvent {
+                            is_departure: true,
+                            ..self.convert(&event.stripped())
+                        });
+                    }
+                    Delivery::NextPage => return false,
                 }
                 true
             }))
@@ -206,6 +229,17 @@ impl<'a> FeedReader<'a> {
             bytes += block.bytes.len();
         }
         feed.end
+    }
+
+    /// Passes the event with the previous revision of the instance to `read`, if it is still stored.
+    pub(crate) fn with_previous<T>(
+        self,
+        event: &Event<'_>,
+        read: impl FnOnce(&Event<'_>) -> T,
+    ) -> Option<T> {
+        let block = self.log.blocks.get(self.storage, event.previous.block())?;
+        let previous = block.frames().find(|frame| frame.id == event.previous)?;
+        Some(read(&previous.event()))
     }
 
     /// Whether an event is in the feed. The log also keeps evicted events while a history needs

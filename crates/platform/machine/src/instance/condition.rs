@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_definition::expr::{CompileError, Data, Expression, Scope};
+use quorate_definition::expr::{CompileError, Data, Expression, Predicate, Scope, Timestamp};
 use quorate_definition::meter::{FIELD_COST, Meter};
 use quorate_definition::{Definition, quoted};
 
 use super::population::Population;
 use super::record::Instance;
 use crate::cost::{LOOKUP_COST, VERSION_COST};
+use crate::error::QueryError;
 
 /// A filter expression for instances: its text, and a cache of its parsed form for each version of
 /// the machine.
@@ -31,7 +32,7 @@ pub(crate) enum ConditionError {
 
 impl ConditionError {
     /// Formats the error with a hint. `text` is the expression.
-    pub(crate) fn describe(&self, text: &str, population: Population<'_>) -> String {
+    fn describe(&self, text: &str, population: Population<'_>) -> String {
         let name = match self {
             ConditionError::Compile(error) => return error.describe(text),
             ConditionError::NotALeaf(name) => name,
@@ -76,51 +77,59 @@ impl<'a> Condition<'a> {
         Ok(Condition { text, versions, now_ms })
     }
 
+    /// Like [`new`](Self::new), for a query.
+    pub(crate) fn of_query(
+        text: Option<&'a str>,
+        population: Population<'_>,
+        now_ms: u64,
+    ) -> Result<Condition<'a>, QueryError> {
+        Condition::new(text, population, now_ms, &Meter::default()).map_err(|error| {
+            QueryError::Condition { what: error.describe(text.unwrap_or_default(), population) }
+        })
+    }
+
     /// Creates a condition without validating `text`. Where it is invalid, it matches no instance.
     pub(crate) fn unchecked(text: Option<&'a str>, now_ms: u64) -> Condition<'a> {
         Condition { text, versions: BTreeMap::new(), now_ms }
     }
 
-    /// The filter expression for a definition version, if it has been parsed and is valid.
-    pub(crate) fn parsed(&self, version: u64) -> Option<&Expression> {
-        self.versions.get(&version)?.as_ref()
+    /// Returns the expression for one version. `None` if there is none, or if it is invalid there.
+    pub(crate) fn parsed(&mut self, definition: &Definition, meter: &Meter) -> Option<&Expression> {
+        let text = self.text?;
+        let entry = self.versions.entry(definition.version());
+        entry.or_insert_with(|| read(text, definition, meter).ok()).as_ref()
     }
 
-    /// Returns the condition's `field == value` terms for `definition`, for use in an index lookup.
-    pub(crate) fn equalities<'b>(
-        &mut self,
-        definition: &'b Definition,
-        meter: &Meter,
-    ) -> Vec<(&'b str, Data)> {
-        let Some(text) = self.text else { return Vec::new() };
-        let parsed = self
-            .versions
-            .entry(definition.version())
-            .or_insert_with(|| read(text, definition, meter).ok());
-        parsed.as_ref().map(|it| it.equalities(definition.context())).unwrap_or_default()
+    /// Returns the parts of the condition that an index can look up.
+    pub(crate) fn predicate(&mut self, definition: &Definition, meter: &Meter) -> Predicate {
+        let now_ms = self.now_ms;
+        let parsed = self.parsed(definition, meter);
+        parsed.map_or(Predicate::Other, |it| it.predicate(definition.context(), now_ms, meter))
     }
 
-    /// Whether the instance satisfies the condition. False if the expression cannot be evaluated
-    /// for the instance.
+    /// Whether the instance satisfies the condition. `state` selects the region for `entered`.
     pub(crate) fn matches(
         &mut self,
-        Instance { id, record, definition, configuration, .. }: &Instance<'_>,
+        instance: &Instance<'_>,
+        state: Option<&str>,
         meter: &Meter,
     ) -> bool {
-        let Some(text) = self.text else { return true };
-        let found = self
-            .versions
-            .entry(definition.version())
-            .or_insert_with(|| read(text, definition, meter).ok());
         let scope = Scope {
-            context: &record.context,
-            state: configuration.name(),
-            id,
-            now_ms: self.now_ms,
-            created_ms: record.created_ms,
+            context: &instance.record.context,
+            event: &[Data::Timestamp(Timestamp::from_ms(instance.entered_ms(state)))],
+            state: instance.state_name(),
+            id: instance.id,
+            created_ms: instance.record.created_ms,
             ..Scope::empty(meter)
         };
-        found.as_ref().is_some_and(|condition| condition.eval(&scope) == Ok(Data::Bool(true)))
+        self.holds(&instance.definition, scope)
+    }
+
+    /// Evaluates the condition for an instance of `definition`. False if that fails.
+    pub(crate) fn holds(&mut self, definition: &Definition, scope: Scope<'_>) -> bool {
+        let scope = Scope { now_ms: self.now_ms, ..scope };
+        let is_true = |condition: &Expression| condition.eval(&scope) == Ok(Data::Bool(true));
+        self.text.is_none() || self.parsed(definition, scope.meter).is_some_and(is_true)
     }
 }
 

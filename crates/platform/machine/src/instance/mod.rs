@@ -8,7 +8,7 @@
 //! | `command`, `reply` | what enters and leaves the log | |
 //! | `record` | what is stored for one instance | `INSTANCE` machine, id |
 //! | `population` | how many instances are in each state | |
-//! | `index/` | finds instances by age, by deadline or by a field | see there |
+//! | `index/` | finds instances by age, by deadline or by their fields | see there |
 //! | `quota` | the storage quota, and the watermark of the disks | |
 //! | `apply` | the context in which a log entry changes the database | |
 //! | `write` | keeps record, history, indexes and counts consistent | |
@@ -55,7 +55,7 @@ pub(crate) use self::deferred::{
 pub(crate) use self::index::queue::{admissible_head, audit_queues, describe_queues, set_queues};
 use self::index::{DeadlineCache, IndexWork};
 use self::population::Counts;
-pub use self::query::{Filter, MAX_LIST_SCAN, StateUsage, Tally};
+pub use self::query::{ChangeFilter, Filter, MAX_LIST_SCAN, StateUsage, Tally};
 pub(crate) use self::quota::Demand;
 use self::record::history_finder;
 pub(crate) use self::record::{ActiveRun, Instance, InstanceHeader, Runs, SpawnGroup, UndoStack};

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Database;
 use super::index::Indexes;
-use super::index::age::Entered;
 use crate::catalog::Machine;
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
 use crate::storage::audit::Audit;
@@ -39,18 +38,7 @@ pub(super) struct Counts {
 struct VersionCounts {
     total: u64,
     /// The instance count of each state, indexed by `StateId`.
-    states: Vec<Occupants>,
-}
-
-/// The number of instances in one state of one version, with bounds on when they entered it.
-#[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Occupants {
-    pub(crate) count: u64,
-    /// For a leaf, a lower bound for when its instances entered it. It lets a search across many
-    /// versions open this leaf's index lazily.
-    pub(super) oldest: Entered,
-    /// For a leaf, an upper bound for when its instances entered it.
-    pub(super) newest: Entered,
+    states: Vec<u64>,
 }
 
 impl Counts {
@@ -60,15 +48,15 @@ impl Counts {
             && previous.total > 0
         {
             let definition = machine.definition(version);
-            for (state, occupants) in definition.states().zip(&previous.states) {
-                if occupants.count > 0 {
+            for (state, &count) in definition.states().zip(&previous.states) {
+                if count > 0 {
                     let path = definition.shared_state(state);
-                    *self.in_older_versions.entry(path).or_default() += occupants.count;
+                    *self.in_older_versions.entry(path).or_default() += count;
                 }
             }
             self.versions.insert(version, previous);
         }
-        let states = vec![Occupants::default(); machine.latest().state_count()];
+        let states = vec![0; machine.latest().state_count()];
         self.versions.insert(machine.latest().version(), VersionCounts { total: 0, states });
     }
 
@@ -83,19 +71,14 @@ impl Counts {
             && self.versions.iter().all(is_consistent)
     }
 
-    pub(super) fn enter(&mut self, definition: &Definition, leaf: StateId, entered: Entered) {
+    pub(super) fn enter(&mut self, definition: &Definition, leaf: StateId) {
         let is_older = self.is_older(definition);
         let counts = self.versions.get_mut(&definition.version()).expect("the version is in use");
-        let occupants = &mut counts.states[usize::from(leaf.0)];
-        occupants.oldest =
-            if occupants.count == 0 { entered } else { occupants.oldest.min(entered) };
-        occupants.newest =
-            if occupants.count == 0 { entered } else { occupants.newest.max(entered) };
         let is_outer = definition.region(leaf).is_none();
         self.total += u64::from(is_outer);
         counts.total += u64::from(is_outer);
         for state in counted_states(definition, leaf) {
-            counts.states[usize::from(state.0)].count += 1;
+            counts.states[usize::from(state.0)] += 1;
             if is_older {
                 *self.in_older_versions.entry(definition.shared_state(state)).or_default() += 1;
             }
@@ -111,7 +94,7 @@ impl Counts {
         self.total -= u64::from(is_outer);
         counts.total -= u64::from(is_outer);
         for state in counted_states(definition, leaf) {
-            counts.states[usize::from(state.0)].count -= 1;
+            counts.states[usize::from(state.0)] -= 1;
             if is_older {
                 let path = definition.state_name(state);
                 let count = self.in_older_versions.get_mut(path).expect("it was counted");
@@ -135,7 +118,7 @@ impl Counts {
         let mut versions = self.versions.clone();
         for counts in versions.values_mut() {
             counts.total = 0;
-            counts.states.fill(Occupants::default());
+            counts.states.fill(0);
         }
         Counts { versions, indexes: self.indexes.emptied(), ..Counts::default() }
     }
@@ -148,16 +131,7 @@ impl Counts {
         audit.quota_bytes += recounted.indexes.bytes();
         for (stored, recounted) in self.versions.values().zip(recounted.versions.values()) {
             audit.compare("instances of a version", stored.total, recounted.total);
-            for (stored, recounted) in stored.states.iter().zip(&recounted.states) {
-                audit.compare("instances in a state", stored.count, recounted.count);
-                let is_bound = stored.count == 0
-                    || (stored.oldest <= recounted.oldest && stored.newest >= recounted.newest);
-                audit.require(
-                    "all instances are between the oldest and the newest",
-                    is_bound,
-                    stored,
-                );
-            }
+            audit.compare("instances in each state", &stored.states, &recounted.states);
         }
     }
 }
@@ -205,10 +179,10 @@ impl<'a> Population<'a> {
         let version = self.latest().version();
         let newest = self.latest().state(path).map(|state| self.occupants(Leaf { version, state }));
         let older = self.counts.in_older_versions.get(path);
-        newest.map_or(0, |occupants| occupants.count) + older.copied().unwrap_or(0)
+        newest.unwrap_or(0) + older.copied().unwrap_or(0)
     }
 
-    pub(crate) fn occupants(self, leaf: Leaf) -> Occupants {
+    pub(crate) fn occupants(self, leaf: Leaf) -> u64 {
         let counts = self.counts.versions.get(&leaf.version);
         counts.map(|counts| counts.states[usize::from(leaf.state.0)]).unwrap_or_default()
     }
@@ -245,9 +219,8 @@ impl<'a> Population<'a> {
         let Some(counts) = self.counts.versions.get(&version) else { return Vec::new() };
         let definition = self.machine.definition(version);
         let states = definition.states().zip(&counts.states);
-        let used = states.filter(|(state, within)| {
-            within.count > 0 && definition.initial_leaf(*state) == *state
-        });
+        let used = states
+            .filter(|(state, within)| **within > 0 && definition.initial_leaf(*state) == *state);
         used.map(|(state, _)| Leaf { version, state }).collect()
     }
 

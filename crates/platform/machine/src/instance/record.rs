@@ -11,9 +11,8 @@ use quorate_api::token::Etag;
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::invocation::InvocationId;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
-use quorate_definition::{Configuration, Definition, MAX_ID_BYTES, StateId, field};
+use quorate_definition::{Configuration, Definition, StateId, field};
 use quorate_replica::state_machine::Context;
-use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
 use super::Database;
@@ -63,9 +62,6 @@ pub(crate) struct InstanceRecord {
     /// The timestamp and the position of the last revision.
     pub(super) changed_ms: u64,
     pub(super) position: LogPosition,
-    /// When the instance was created or took its last transition, for duration statistics. `None`
-    /// if that is `changed_ms`; the two differ after an import or a migration, for example.
-    pub(super) traversed_ms: Option<u64>,
     /// The bytes that the instance and its history currently count against the storage quota.
     pub(super) bytes: u64,
     /// The number of consecutive revisions made while the quota was exceeded.
@@ -89,6 +85,12 @@ pub(super) struct RegionRecord {
     pub(super) leaf: StateId,
     pub(super) since_ms: u64,
     pub(super) entered: EventId,
+}
+
+impl RegionRecord {
+    pub(super) fn entered(&self) -> Entered {
+        Entered::new(self.since_ms, self.entered)
+    }
 }
 
 /// The part of an instance's record that tracks the runs of its invocations, but not their items.
@@ -313,18 +315,23 @@ impl Instance<'_> {
         self.configuration.name()
     }
 
-    /// When the instance entered its leaf. In a parallel state, that is the leaf in the region of the
-    /// state `path`, or else the parallel state itself.
-    pub(crate) fn entered(&self, path: Option<&str>) -> Entered {
+    /// Returns the instance's leaf, and when it was entered. In a parallel state, that is the leaf in the
+    /// region of the state `path`, or else the parallel state itself.
+    pub(crate) fn leaf(&self, path: Option<&str>) -> (StateId, Entered) {
         let Instance { record, definition, .. } = self;
         let region = |state| definition.region(state);
         let is_named = |it: &&RegionRecord| {
             region(it.leaf) == path.and_then(|it| region(definition.state(it)?))
         };
         match record.regions.iter().find(is_named) {
-            Some(region) => Entered::new(region.since_ms, region.entered),
-            None => Entered::new(record.since_ms, record.entered),
+            Some(region) => (region.leaf, region.entered()),
+            None => (record.state, Entered::new(record.since_ms, record.entered)),
         }
+    }
+
+    /// When the instance entered its [leaf](Self::leaf), in milliseconds since the Unix epoch.
+    pub(crate) fn entered_ms(&self, path: Option<&str>) -> u64 {
+        self.leaf(path).1.time_ms()
     }
 
     pub(crate) fn is_final(&self) -> bool {
@@ -459,17 +466,15 @@ impl Database {
             .unwrap_or_else(|| broken_invariant("an indexed instance is missing"))
     }
 
-    /// Iterates in id order over the encoded instances whose id starts with `prefix` and is greater
-    /// than `after`. Neither argument has to be a valid id.
-    pub(super) fn records_by_id(
+    /// Iterates in id order over the ids of a machine's instances that are greater than `after`.
+    pub(super) fn ids_after(
         &self,
         machine: MachineId,
-        prefix: &str,
         after: Option<&str>,
-    ) -> impl Iterator<Item = (Slice, Slice)> + use<'_> {
-        let after = after.unwrap_or_default().as_bytes();
-        let from = instance_key(machine, "").bytes(&after[..after.len().min(MAX_ID_BYTES)]);
-        self.storage.scan_from(&instance_key(machine, prefix), &from.bytes(&[0]))
+    ) -> impl Iterator<Item = String> + use<'_> {
+        let from = instance_key(machine, after.unwrap_or_default()).bytes(&[0]);
+        let records = self.storage.scan_from(&instance_key(machine, ""), &from);
+        records.map(|(key, _)| id_of(&key).to_owned())
     }
 
     pub(crate) fn etag(&self, record: &InstanceRecord) -> Etag {

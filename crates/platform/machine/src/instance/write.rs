@@ -84,7 +84,6 @@ pub(crate) fn new_instance<'a>(
         ended_ms: if version.definition.is_final(change.to.state()) { since_ms } else { 0 },
         changed_ms: now_ms,
         position: LogPosition::default(),
-        traversed_ms: (since_ms != now_ms).then_some(since_ms),
         bytes: 0,
         revisions_over_quota: 0,
         paced_ms: None,
@@ -167,8 +166,6 @@ pub(crate) fn change_state(
 ) {
     instance.guard.note_change();
     if matches!(cause, Cause::Undone | Cause::Recorded) {
-        // This is not a transition, so keep measuring durations from the last one.
-        instance.record.traversed_ms.get_or_insert(instance.record.changed_ms);
         return;
     }
     apply.meter.charge(instance.index_cost());
@@ -186,7 +183,6 @@ pub(crate) fn change_state(
     if matches!(cause, Cause::Event(_) | Cause::Force | Cause::SendRejected | Cause::Always) {
         record.paced_ms = (!apply.db.is_within_quota()).then_some(now_ms);
     }
-    record.traversed_ms = None;
     if let Cause::Timer(id) = cause {
         record.timers.stop(id);
     }
@@ -206,9 +202,10 @@ fn count_transition(
 ) {
     let Instance { record, definition, .. } = instance;
     let now_ms = apply.entry.timestamp_ms;
-    let mut count = |from, to, previous_ms| {
-        // The duration is unknown if a restore has set the time back.
-        let duration_ms = now_ms.checked_sub(previous_ms);
+    let mut count = |from, to, since_ms| {
+        // A stay ends only if the state is exited. Its length is unknown if a restore set the time back.
+        let has_ended = !change.exits.keeps(definition, from);
+        let duration_ms = now_ms.checked_sub(since_ms).filter(|_| has_ended);
         let traversal =
             Traversal { definition, from: Some(from), to, trigger, duration_ms, now_ms };
         count_traversal(apply, instance.machine_id, &traversal);
@@ -224,7 +221,7 @@ fn count_transition(
         }
     }
     if !is_counted {
-        count(record.state, change.to.state(), record.traversed_ms.unwrap_or(record.changed_ms));
+        count(record.state, change.to.state(), record.since_ms);
     }
 }
 
@@ -255,8 +252,6 @@ pub(crate) fn change_version(
     let record = &mut instance.record;
     record.ended_ms = to.ended_ms;
     record.timers = to.timers;
-    // A migration is not a transition, so keep measuring durations from the last transition.
-    record.traversed_ms.get_or_insert(record.changed_ms);
 }
 
 /// Deletes an instance and hides its history. Its events stay until the feed evicts them.

@@ -101,7 +101,7 @@ pub fn simulate(
     let mut other_instances = Vec::new();
     for machine in others.iter().map(|other| other.name()).chain([definition.name()]) {
         let page = simulation.registry.list(machine, &Filter::default(), MAX_OTHERS, None);
-        let rows = page.map(|(rows, _)| rows).unwrap_or_default().into_iter();
+        let rows = page.map(|page| page.instances).unwrap_or_default().into_iter();
         let rows = rows.filter(|row| machine != definition.name() || row.id != DEFAULT_ID);
         other_instances.extend(rows.filter_map(|row| describe(machine, &row.id)));
     }

@@ -61,6 +61,16 @@ impl Storage {
         self.table.range(from, to).map(|entry| entry.unwrap_or_else(|error| storage_failed(error)))
     }
 
+    /// Like [`range`](Self::range), in descending order.
+    pub(crate) fn range_rev(
+        &self,
+        from: &[u8],
+        to: &[u8],
+    ) -> impl Iterator<Item = (Slice, Slice)> + use<'_> {
+        let entries = self.table.range_rev(from, to);
+        entries.map(|entry| entry.unwrap_or_else(|error| storage_failed(error)))
+    }
+
     /// Iterates over the entries under `prefix`.
     pub(crate) fn scan(&self, prefix: &Key) -> impl Iterator<Item = (Slice, Slice)> + use<'_> {
         self.scan_from(prefix, prefix)

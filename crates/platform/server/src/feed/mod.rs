@@ -114,6 +114,7 @@ pub(crate) fn decode_event(event: &FeedEvent, with_context: bool) -> Result<Even
         position: event.position,
         machine: event.machine.to_string(),
         id: Some(event.id.to_string()).filter(|id| !id.is_empty()),
+        departed: event.is_departure,
         record: decode_record(record)?,
     })
 }

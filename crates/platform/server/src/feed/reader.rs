@@ -9,7 +9,7 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use quorate_api::access::{Grant, Role};
 use quorate_api::feed::{EventFilter, LogPosition, Position, Start};
-use quorate_machine::{QueryError, Topic, View};
+use quorate_machine::{ChangeFilter, QueryError, Topic, View};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Feed, decode_event, resolve};
@@ -30,6 +30,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(10);
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Selection {
     pub(crate) filter: EventFilter,
+    /// If set, `filter` names a machine.
+    pub(crate) changes: Option<ChangeFilter>,
     /// If set, only the machines for which these have the reader role.
     pub(crate) grants: Option<Vec<Grant>>,
     pub(crate) with_context: bool,
@@ -50,8 +52,9 @@ pub(super) type Pages = Cache<PageKey, Page, PageWeight>;
 pub(super) struct PageWeight;
 
 impl Weighter<PageKey, Page> for PageWeight {
-    fn weight(&self, _: &PageKey, page: &Page) -> u64 {
-        PAGE_OVERHEAD_BYTES + page.text.len() as u64
+    fn weight(&self, (selection, ..): &PageKey, page: &Page) -> u64 {
+        let condition = selection.changes.as_ref().and_then(|it| it.condition.as_ref());
+        PAGE_OVERHEAD_BYTES + (page.text.len() + condition.map_or(0, String::len)) as u64
     }
 }
 
@@ -88,6 +91,11 @@ impl Reader {
         let selection = Arc::new(selection);
         let selected = Arc::clone(&selection);
         let read = feed.query(&client, move |view| {
+            if let Some((machine, changes)) =
+                selected.filter.machine.as_ref().zip(selected.changes.as_ref())
+            {
+                view.check_changes(machine, changes)?;
+            }
             let position = resolve(view, &selected.filter, from)?;
             Ok((position, view.feed_end().unwrap_or(position), selected.read(view, position.log)?))
         });
@@ -174,8 +182,12 @@ impl Selection {
             let allows = |grant: &Grant| grant.allows(Role::Reader, Some(machine));
             self.grants.as_ref().is_none_or(|grants| grants.iter().any(allows))
         };
-        let page =
-            view.visible_feed_after(after, &self.filter, PAGE_LEN, PAGE_BYTES, is_visible)?;
+        let page = match &self.changes {
+            Some(changes) => {
+                view.changes_after(after, (&self.filter, changes), PAGE_LEN, PAGE_BYTES)
+            }
+            None => view.visible_feed_after(after, &self.filter, PAGE_LEN, PAGE_BYTES, is_visible),
+        }?;
         let mut text = Vec::new();
         let encoded = page.events.iter().try_for_each(|event| {
             let event = decode_event(event, self.with_context)?;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::error::{ApiError, Result};
 use crate::http::request::media_type;
-use crate::service::{Page, RequestContext, parse_json};
+use crate::service::{Page, RequestContext, bind_condition, parse_json};
 
 impl<S: Sync> FromRequestParts<S> for RequestContext {
     type Rejection = ApiError;
@@ -117,6 +117,24 @@ pub(super) fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D
         "" | "true" => Ok(true),
         "false" => Ok(false),
         other => Err(D::Error::custom(format!("expected true or false, found {other:?}"))),
+    }
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+pub(super) struct WhereParams {
+    /// Only instances for which this expression is true, such as `ctx.customer == $customer`.
+    #[serde(rename = "where")]
+    condition: Option<String>,
+    /// The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`.
+    params: Option<String>,
+}
+
+impl WhereParams {
+    /// Returns the expression with the values of its parameters.
+    pub(super) fn bind(self) -> Result<Option<String>> {
+        let params = self.params.map(|text| parse_json("`params`", text.as_bytes())).transpose()?;
+        bind_condition(self.condition, params)
     }
 }
 

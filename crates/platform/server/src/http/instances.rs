@@ -4,9 +4,8 @@ use axum::extract::State;
 use axum::response::Response;
 use quorate_api::deletion::{Deleted, Deletion};
 use quorate_api::history::{HistoryList, HistoryPage};
-use quorate_api::instance::{Count, CreateInstance, Instance, ListOrder, ListPage};
+use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
-use quorate_api::problem::ProblemCode;
 use quorate_api::relations::{Abandonment, ChildList};
 use quorate_api::token::Etag;
 use quorate_api::wait::{InstanceWait, WaitOutcome};
@@ -15,10 +14,10 @@ use serde::Deserialize;
 #[cfg(feature = "schemas")]
 use super::annotations::Rejections;
 use super::extract::common::{ReadParams, Timeout, WriteHeaders};
-use super::extract::{InstancePath, Json, MachinePath, PageParams, Path, Query, flag};
+use super::extract::{InstancePath, Json, MachinePath, PageParams, Path, Query, WhereParams, flag};
 use super::openapi::resource;
 use super::response;
-use crate::error::{ApiError, Result};
+use crate::error::Result;
 use crate::service::{DeleteOptions, InstanceFilter, Read, RequestContext, Service};
 
 resource![
@@ -60,27 +59,24 @@ struct FilterParams {
     state: Option<String>,
     /// Only instances that have been in their state for at least this long, such as `1h`.
     older_than: Option<String>,
-    /// Only instances for which this expression is true, such as `ctx.amount > 100`.
-    #[serde(rename = "where")]
-    condition: Option<String>,
-    /// By `id` (the default), or by the time at which the instances entered their states: `oldest`
-    /// first (the default with `older_than`) or `newest` first.
-    #[cfg_attr(feature = "schemas", param(value_type = Option<ListOrder>, inline))]
-    order: Option<String>,
+    /// `id`, `entered`, or the part of an index that follows the equalities in `where`, such as
+    /// `created` or `ctx.amount`. Add ` desc` to reverse the order. By default, the list is in the order
+    /// of the index that it uses.
+    order_by: Option<String>,
     /// Include the context of each instance.
     #[serde(default, rename = "context", deserialize_with = "flag")]
     with_context: bool,
     /// Count the tasks, children, messages and other open work of each instance.
     #[serde(default, rename = "open_work", deserialize_with = "flag")]
     with_open_work: bool,
-    /// Reserved for a future version. Setting it fails with `not_supported`.
-    label: Option<String>,
 }
 
 /// List instances
+///
+/// Fails with `invalid_argument` if no index serves `order_by`, or if `cursor` is from another query.
 #[cfg_attr(feature = "schemas", utoipa::path(
     get, path = "/v1/machines/{machine}/instances", tag = "instances",
-    params(MachinePath, FilterParams, PageParams, ReadParams),
+    params(MachinePath, FilterParams, WhereParams, PageParams, ReadParams),
     responses((status = 200, description = "One page of instances.", body = ListPage)),
     extensions(("x-role" = json!("reader"))),
 ))]
@@ -89,56 +85,27 @@ async fn list_instances(
     context: RequestContext,
     Path(path): Path<MachinePath>,
     Query(filter): Query<FilterParams>,
+    Query(condition): Query<WhereParams>,
     Query(page): Query<PageParams>,
 ) -> Result<Read<ListPage>> {
-    let FilterParams {
+    let FilterParams { prefix, state, older_than, order_by, with_context, with_open_work } = filter;
+    let condition = condition.bind()?;
+    let filter = InstanceFilter {
         prefix,
         state,
         older_than,
         condition,
-        order,
+        order_by,
         with_context,
         with_open_work,
-        label: None,
-    } = filter
-    else {
-        let detail = format!("version {} cannot filter by `label`", env!("CARGO_PKG_VERSION"));
-        return Err(ApiError::new(
-            ProblemCode::NotSupported,
-            detail,
-            "filter with `where` instead",
-        ));
     };
-    service
-        .list_instances(
-            &context,
-            path.machine,
-            InstanceFilter {
-                prefix,
-                state,
-                older_than,
-                condition,
-                order,
-                with_context,
-                with_open_work,
-            },
-            page.into(),
-        )
-        .await
-}
-
-#[derive(Deserialize)]
-#[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-struct CountParams {
-    /// Only instances for which this expression is true, such as `ctx.customer == "c7"`.
-    #[serde(rename = "where")]
-    condition: Option<String>,
+    service.list_instances(&context, path.machine, filter, page.into()).await
 }
 
 /// Count instances by state
 #[cfg_attr(feature = "schemas", utoipa::path(
     get, path = "/v1/machines/{machine}/count", tag = "instances",
-    params(MachinePath, CountParams, ReadParams),
+    params(MachinePath, WhereParams, ReadParams),
     responses((status = 200, description = "The counts.", body = Count)),
     extensions(("x-role" = json!("reader"))),
 ))]
@@ -146,9 +113,9 @@ async fn count_instances(
     State(service): State<Service>,
     context: RequestContext,
     Path(path): Path<MachinePath>,
-    Query(query): Query<CountParams>,
+    Query(query): Query<WhereParams>,
 ) -> Result<Read<Count>> {
-    service.count_instances(&context, path.machine, query.condition).await
+    service.count_instances(&context, path.machine, query.bind()?).await
 }
 
 /// Get an instance
@@ -241,9 +208,6 @@ struct HistoriesParams {
     prefix: Option<String>,
     /// Only instances that are in this state now.
     state: Option<String>,
-    /// Only instances for which this expression is true now, such as `ctx.amount > 100`.
-    #[serde(rename = "where")]
-    condition: Option<String>,
 }
 
 /// List the histories of many instances
@@ -251,7 +215,7 @@ struct HistoriesParams {
 /// A page ends with the instance that brings it to `limit` records.
 #[cfg_attr(feature = "schemas", utoipa::path(
     get, path = "/v1/machines/{machine}/histories", tag = "instances",
-    params(MachinePath, HistoriesParams, PageParams, ReadParams),
+    params(MachinePath, HistoriesParams, WhereParams, PageParams, ReadParams),
     responses((status = 200, description = "The histories of some instances.", body = HistoryList)),
     extensions(("x-role" = json!("reader"))),
 ))]
@@ -260,9 +224,11 @@ async fn list_histories(
     context: RequestContext,
     Path(path): Path<MachinePath>,
     Query(filter): Query<HistoriesParams>,
+    Query(condition): Query<WhereParams>,
     Query(page): Query<PageParams>,
 ) -> Result<Read<HistoryList>> {
-    let HistoriesParams { prefix, state, condition } = filter;
+    let HistoriesParams { prefix, state } = filter;
+    let condition = condition.bind()?;
     service.list_histories(&context, path.machine, prefix, state, condition, page.into()).await
 }
 

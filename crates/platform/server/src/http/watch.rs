@@ -10,11 +10,12 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use hyper::body::Frame;
 use quorate_api::feed::{Event, EventFilter, Position, RecentEvents};
+use quorate_machine::ChangeFilter;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::extract::common::Timeout;
-use super::extract::{Json, Query, flag};
+use super::extract::{Json, Query, WhereParams, flag};
 use super::openapi::resource;
 use super::response;
 use crate::error::{ApiError, Result};
@@ -39,6 +40,12 @@ struct WatchParams {
     /// Only the events about incidents. It cannot be combined with `state`.
     #[serde(default, deserialize_with = "flag")]
     incidents: bool,
+    /// Only changes of instances whose id starts with this text. It needs `machine`.
+    prefix: Option<String>,
+    /// Also the changes with which an instance stops matching `state` and `where`, including its
+    /// deletion. They have `departed`. It needs `machine`.
+    #[serde(default, deserialize_with = "flag")]
+    departures: bool,
     /// Where to start: after a position, at `oldest`, or at an RFC 3339 time in UTC. By default,
     /// only new events are sent.
     from: Option<String>,
@@ -51,10 +58,14 @@ struct WatchParams {
 ///
 /// Streams server-sent events. An unnamed event is a change. The event `position` is a heartbeat
 /// with the data `{"position": …}`. The event `end` is the last one, and its data is a Problem.
+///
+/// `where` needs `machine`, and selects the changes after which an instance satisfies it. It cannot read
+/// `time`, `now` or `entered`.
 #[cfg_attr(feature = "schemas", utoipa::path(
     get, path = "/v1/watch", tag = "feed",
     params(
         WatchParams,
+        WhereParams,
         ("Last-Event-ID" = Option<String>, Header, nullable = false, description = "Overrides `from`. Browsers send it when they reconnect."),
     ),
     responses((status = 200, description = "The schema describes the data of an unnamed event.", body = Event, content_type = "text/event-stream")),
@@ -64,13 +75,20 @@ async fn watch(
     State(service): State<Service>,
     context: RequestContext,
     Query(query): Query<WatchParams>,
+    Query(condition): Query<WhereParams>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    let WatchParams { machine, id, state, incidents, from, context: with_context } = query;
+    let WatchParams { machine, id, state, incidents, prefix, departures, from, .. } = query;
     let from =
         single_header(&headers, "last-event-id")?.filter(|id| !id.is_empty()).or(from.as_deref());
     let filter = EventFilter { machine, id, state, incidents };
-    let subscription = service.watch(context, filter, from, with_context.unwrap_or(true)).await?;
+    let changes = ChangeFilter {
+        prefix: prefix.unwrap_or_default(),
+        condition: condition.bind()?,
+        with_departures: departures,
+    };
+    let with_context = query.context.unwrap_or(true);
+    let subscription = service.watch(context, filter, changes, from, with_context).await?;
     let frames = subscription.items.enumerate().map(|(index, item)| match item {
         Ok(WatchItem::Events(text)) => Ok(text),
         Ok(WatchItem::Heartbeat(position)) => Ok(position_event(position, index == 0)),

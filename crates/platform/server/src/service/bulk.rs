@@ -14,7 +14,7 @@ use quorate_machine::{
 };
 
 use super::request::context::parse_duration;
-use super::request::read::{decode_cursor, encode_cursor};
+use super::request::read::{Cursors, bind_condition};
 use super::request::write::validate;
 use super::{Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
@@ -62,8 +62,9 @@ impl Service {
         request: Migrate,
     ) -> Result<BulkOutcome> {
         self.authorize_machine(context, Role::Definer, &machine)?;
-        let Migrate { version, condition, limit, restart, force, allow_data_loss, dry_run, cursor } =
+        let Migrate { version, limit, restart, force, allow_data_loss, dry_run, cursor, .. } =
             request;
+        let condition = bind_condition(request.condition, request.params)?;
         let command = Command::Migrate(MigrateCommand {
             machine,
             version,
@@ -201,7 +202,8 @@ impl Service {
         if let Some(rejection) = validate(&command)? {
             return Ok(BulkOutcome::Rejected(rejection));
         }
-        let earlier = decode_cursor(cursor)?.map(|text| serde_json::from_str(&text)).transpose();
+        let cursors = Cursors::of(&command);
+        let earlier = cursors.decode(cursor)?.map(|text| serde_json::from_str(&text)).transpose();
         let mut earlier = earlier.map_err(|_| {
             ApiError::invalid_argument(
                 "invalid cursor",
@@ -227,7 +229,7 @@ impl Service {
         let Reply::Job(job) = reply else { return Err(ApiError::unexpected_reply()) };
         let cursor =
             job.is_running().then(|| serde_json::to_string(&job).expect("a job is plain data"));
-        Ok(BulkOutcome::Accepted(BulkJob { cursor: encode_cursor(cursor), ..(*job).into() }))
+        Ok(BulkOutcome::Accepted(BulkJob { cursor: cursors.encode(cursor), ..(*job).into() }))
     }
 }
 
@@ -237,7 +239,8 @@ fn job_not_found(id: u64) -> ApiError {
 }
 
 fn bulk_command(context: &RequestContext, machine: String, request: Bulk) -> Result<BulkCommand> {
-    let Bulk { state, condition, older_than, all, .. } = request;
+    let condition = bind_condition(request.condition, request.params)?;
+    let Bulk { state, older_than, all, .. } = request;
     let Bulk { prefix, event, to, delete, purge, force, skip_undo, data, .. } = request;
     if prefix.as_deref() == Some("") {
         let hint = r#"omit it; for every instance, send {"all": true}"#;

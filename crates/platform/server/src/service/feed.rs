@@ -6,11 +6,12 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use quorate_api::access::Role;
 use quorate_api::feed::{EventFilter, Position, RecentEvents, Start};
-use quorate_machine::View;
+use quorate_machine::{ChangeFilter, View};
 use tokio::time::{Interval, MissedTickBehavior};
 
 use crate::error::{ApiError, Result};
 use crate::feed::{Reader, Selection, check_satisfiable, decode_event};
+use crate::service::instances::check_prefix;
 use crate::service::request::read::page_len;
 use crate::service::{RequestContext, Service, Subscription};
 
@@ -39,19 +40,28 @@ impl Service {
         &self,
         context: RequestContext,
         filter: EventFilter,
+        changes: ChangeFilter,
         from: Option<&str>,
         with_context: bool,
     ) -> Result<Subscription<WatchItem>> {
         self.authorize_feed(&context, &filter)?;
         check_satisfiable(&filter)?;
         let from = from.map(parse_start).transpose()?;
+        let changes = Some(changes).filter(|it| *it != ChangeFilter::default());
+        if changes.is_some() && (filter.machine.is_none() || filter.incidents) {
+            return Err(ApiError::invalid_argument(
+                "`prefix`, `where` and `departures` select the instances of one machine",
+                "set `machine`, and do not set `incidents`",
+            ));
+        }
+        changes.iter().try_for_each(|it| check_prefix(it.prefix.clone()).map(drop))?;
         let interrupt = self.register_interrupt(&context)?;
         let grants = context
             .caller
             .as_ref()
             .filter(|_| filter.machine.is_none())
             .map(|it| it.grants.clone());
-        let selection = Selection { filter: filter.clone(), grants, with_context };
+        let selection = Selection { filter: filter.clone(), changes, grants, with_context };
         let open = self.feed.open(context.client.clone(), selection, from);
         let mut reader = interrupt.guard(open).await??;
         if !matches!(from, Some(Start::After(_))) {

@@ -8,7 +8,7 @@ use quorate_api::incident::{
 use quorate_api::task::{TaskError, error_code};
 use quorate_machine::{QueryError, View};
 
-use super::request::read::{decode_cursor, encode_cursor, page_len};
+use super::request::read::{Cursors, page_len};
 use super::{Page, Read, RequestContext, Service};
 use crate::error::Result;
 use crate::query;
@@ -50,11 +50,12 @@ impl Service {
     ) -> Result<Read<IncidentList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
-        let from = decode_cursor(page.cursor)?;
+        let cursors = Cursors::of(("incidents", &machine, &filter));
+        let from = cursors.decode(page.cursor)?;
         let read = self.scan(context, move |view, _| {
             view.incidents(&machine, &filter, limit, from.as_deref())
         });
-        Ok(read.await?.map(|list| IncidentList { cursor: encode_cursor(list.cursor), ..list }))
+        Ok(read.await?.map(|list| IncidentList { cursor: cursors.encode(list.cursor), ..list }))
     }
 
     pub(crate) async fn list_waiting(
@@ -65,10 +66,11 @@ impl Service {
     ) -> Result<Read<WaitingList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
-        let from = decode_cursor(page.cursor)?;
+        let cursors = Cursors::of(("waiting", &machine));
+        let from = cursors.decode(page.cursor)?;
         let read =
             self.scan(context, move |view, _| view.waiting_work(&machine, limit, from.as_deref()));
-        Ok(read.await?.map(|list| WaitingList { cursor: encode_cursor(list.cursor), ..list }))
+        Ok(read.await?.map(|list| WaitingList { cursor: cursors.encode(list.cursor), ..list }))
     }
 
     /// The problems of the machines that the caller may monitor, as far as this node has applied

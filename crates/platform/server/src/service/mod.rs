@@ -41,7 +41,7 @@ pub(crate) use self::request::context::{
 };
 use self::request::interrupt;
 pub(crate) use self::request::interrupt::Interrupt;
-pub(crate) use self::request::read::{Consistency, Page, Read};
+pub(crate) use self::request::read::{Consistency, Page, Read, bind_condition};
 use self::request::shares::Shares;
 pub(crate) use self::streams::{StreamPath, StreamStartParams};
 use self::tasks::TaskObserver;

@@ -9,6 +9,7 @@ use quorate_api::status_codes::Exit;
 
 use crate::context::{Context, all_definitions};
 use crate::error::CliError;
+use crate::filter::WhereArgs;
 use crate::job::{self, JobArgs};
 use crate::options::{duration, json_object};
 use crate::output::stderr::note;
@@ -81,9 +82,8 @@ pub(crate) struct BulkArgs {
     /// Only instances in this state
     #[arg(long)]
     state: Option<String>,
-    /// Only instances that match this condition, e.g. 'ctx.tenant == "acme"'
-    #[arg(long = "where", value_name = "CONDITION")]
-    condition: Option<String>,
+    #[command(flatten)]
+    filter: WhereArgs,
     /// Only instances that have been in their state at least this long
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     older_than: Option<Duration>,
@@ -119,13 +119,14 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
 }
 
 async fn start(context: &mut Context, args: BulkArgs, action: Bulk) -> Result<Exit, CliError> {
-    let BulkArgs { machine, state, condition, older_than, all, job } = args;
+    let BulkArgs { machine, state, filter, older_than, all, job } = args;
+    let (params, condition) = (filter.params(), filter.condition);
     if !all && state.is_none() && condition.is_none() && older_than.is_none() {
         let hint = format!("add --state, --where or --older-than, or --all for all of {machine}");
         return Err(CliError::usage("no filter was given").hint(hint));
     }
     let older_than = older_than.map(|age| format!("{}ms", age.as_millis()));
-    let bulk = Bulk { state, condition, older_than, all, dry_run: job.dry_run, ..action };
+    let bulk = Bulk { state, condition, params, older_than, all, dry_run: job.dry_run, ..action };
     if bulk.force.is_some()
         && let Some(state) = &bulk.to
     {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_api::instance::{InstanceSummary, ListOrder};
+use quorate_api::instance::InstanceSummary;
 use quorate_api::status_codes::Exit;
 
 use crate::context::Context;
 use crate::error::CliError;
+use crate::filter::{WhereArgs, filtered};
 use crate::options::duration;
 use crate::output::stderr::note;
 use crate::output::{number, pages, timestamp};
@@ -21,16 +22,18 @@ pub(crate) struct ListArgs {
     /// Only list instances in this state
     #[arg(long)]
     state: Option<String>,
-    /// Only list instances that have been in their state at least this long, oldest first
+    /// Only list instances that have been in their state at least this long
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     older_than: Option<Duration>,
-    /// Only list instances that match this condition, e.g. 'ctx.amount > 100'
-    #[arg(long = "where", value_name = "CONDITION")]
-    condition: Option<String>,
-    /// Sort by `id`, or by when the instances entered their states: `newest` or `oldest` first
-    /// [default: id]
+    #[command(flatten)]
+    filter: WhereArgs,
+    /// Sort by `id`, `entered` or a part of an index, e.g. 'created desc' [default: the order of the
+    /// index that is used]
+    #[arg(long, value_name = "ORDER")]
+    order_by: Option<String>,
+    /// Say which index was used, and how many instances were read
     #[arg(long)]
-    order: Option<ListOrder>,
+    explain: bool,
     /// Include the context of each instance
     #[arg(long = "context")]
     with_context: bool,
@@ -39,27 +42,36 @@ pub(crate) struct ListArgs {
     limit: Option<u64>,
     /// Show only the number of instances in each state; can be combined with --where
     #[arg(long)]
-    #[arg(conflicts_with_all = ["prefix", "state", "older_than", "order", "with_context", "limit"])]
+    #[arg(conflicts_with_all = ["prefix", "state", "older_than", "order_by", "explain", "with_context", "limit"])]
     count: bool,
 }
 
 pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, CliError> {
     if args.count {
-        return count(context, &args.machine, args.condition.as_deref()).await;
+        return count(context, &args.machine, &args.filter).await;
     }
     let ListArgs {
-        machine, prefix, state, older_than, condition, order, with_context, limit, ..
+        machine,
+        prefix,
+        state,
+        older_than,
+        filter,
+        order_by,
+        explain,
+        with_context,
+        limit,
+        ..
     } = args;
     let machine = &machine;
     let mut head = vec!["ID", "STATE", "REVISION", "VERSION", "SINCE"];
     head.extend(with_context.then_some("CONTEXT"));
     let request = async |context: &Context, page_len, cursor| {
-        let mut list = context.client.list(machine).page_size(page_len);
+        let mut list = filtered!(context.client.list(machine).page_size(page_len), filter);
         if let Some(prefix) = &prefix {
             list = list.prefix(prefix);
         }
-        if let Some(order) = order {
-            list = list.order(order);
+        if let Some(order) = &order_by {
+            list = list.order_by(order);
         }
         if let Some(state) = &state {
             list = list.state(state);
@@ -67,11 +79,13 @@ pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, C
         if let Some(age) = older_than {
             list = list.older_than(age);
         }
-        if let Some(condition) = &condition {
-            list = list.filter(condition);
-        }
         let page = list.summaries(with_context).page(cursor).await;
-        page.map_err(|error| CliError::from_read(error, machine))
+        let page = page.map_err(|error| CliError::from_read(error, machine))?;
+        if explain {
+            let (read, found) = (page.scanned, page.instances.len());
+            note(&format!("index ({}): {read} read, {found} matched", page.index.join(", ")));
+        }
+        Ok(page)
     };
     if pages::show(context, limit, None, &head, list_row, request).await?.is_some() {
         note("more instances are available; raise --limit to see them");
@@ -91,15 +105,8 @@ fn list_row(row: &InstanceSummary) -> Vec<String> {
     cells
 }
 
-async fn count(
-    context: &mut Context,
-    machine: &str,
-    condition: Option<&str>,
-) -> Result<Exit, CliError> {
-    let count = match condition {
-        Some(condition) => context.client.count(machine).filter(condition).await,
-        None => context.client.count(machine).await,
-    };
+async fn count(context: &mut Context, machine: &str, filter: &WhereArgs) -> Result<Exit, CliError> {
+    let count = filtered!(context.client.count(machine), filter).await;
     let count = count.map_err(|error| CliError::from_read(error, machine))?;
     if !context.output.is_table() {
         context.output.value(&count)?;

@@ -23,7 +23,7 @@ const ORDER_COMMANDS: &str = r#"quorate apply NAME.toml
 quorate create NAME/1 --context '{"customer":"c7","cents":1999}'
 quorate propose NAME/1 pay --data '{"cents":1999}'
 quorate propose NAME/1 ship --data '{"tracking":"1Z999"}'
-quorate list NAME --where 'ctx.customer == "c7"'
+quorate list NAME --where 'ctx.customer == $customer' --param customer=c7
 quorate history NAME/1"#;
 
 #[derive(clap::Args, Debug)]

@@ -9,6 +9,7 @@ use quorate_api::text::escape;
 
 use crate::context::Context;
 use crate::error::CliError;
+use crate::filter::WhereArgs;
 use crate::job::{self, JobArgs};
 use crate::output::stderr::{note, warn};
 use crate::output::{Output, number, pluralize};
@@ -17,9 +18,8 @@ use crate::output::{Output, number, pluralize};
 pub(crate) struct MigrateArgs {
     /// The machine name
     machine: String,
-    /// Only instances that satisfy this expression in their old version
-    #[arg(long = "where", value_name = "EXPR")]
-    condition: Option<String>,
+    #[command(flatten)]
+    filter: WhereArgs,
     /// Migrate at most this many instances, and only unfinished ones
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -42,9 +42,9 @@ pub(crate) struct MigrateArgs {
 
 pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit, CliError> {
     let MigrateArgs { limit, restart, force, allow_data_loss, .. } = args;
-    let condition = args.condition.clone();
+    let (condition, params) = (args.filter.condition.clone(), args.filter.params());
     let request =
-        Migrate { condition, limit, restart, force, allow_data_loss, ..Migrate::default() };
+        Migrate { condition, params, limit, restart, force, allow_data_loss, ..Migrate::default() };
     let plan = context
         .client
         .migrate(&args.machine, &Migrate { dry_run: true, ..request.clone() })
@@ -81,7 +81,7 @@ fn show(output: &mut Output, args: &MigrateArgs, job: &BulkJob) -> Result<(), Cl
     let version = job.version.unwrap_or_default();
     if !output.is_table() {
         output.value(job)?;
-    } else if rows.is_empty() && (args.condition.is_some() || args.limit.is_some()) {
+    } else if rows.is_empty() && (args.filter.condition.is_some() || args.limit.is_some()) {
         note(&format!("no instance of {machine} below version {version} matches"));
     } else if rows.is_empty() {
         note(&format!("all instances of {machine} are at version {version}"));

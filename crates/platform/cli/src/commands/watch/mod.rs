@@ -13,6 +13,7 @@ use self::forward::PositionFile;
 use crate::commands::instance::history::{change, describe_details};
 use crate::context::Context;
 use crate::error::CliError;
+use crate::filter::{WhereArgs, filtered};
 use crate::output::stderr::{note, warn};
 use crate::output::timestamp;
 use crate::signals::Signals;
@@ -27,6 +28,11 @@ pub(crate) struct WatchArgs {
     /// Only show changes that end in this state
     #[arg(long)]
     state: Option<String>,
+    #[command(flatten)]
+    filter: WhereArgs,
+    /// Also show the changes with which an instance stops matching --state and --where
+    #[arg(long)]
+    departures: bool,
     /// Only show incidents, and what operators do with them
     #[arg(long, conflicts_with = "state")]
     incidents: bool,
@@ -46,7 +52,9 @@ pub(crate) struct WatchArgs {
 }
 
 pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, CliError> {
-    let WatchArgs { target, state, incidents, no_context, mut from, webhook, position_file } = args;
+    let WatchArgs {
+        target, state, incidents, no_context, mut from, webhook, position_file, ..
+    } = args;
     let forwarding = match (Webhook::open(&webhook)?, position_file) {
         (Some(webhook), Some(path)) => {
             let file = PositionFile::open(path)?;
@@ -64,6 +72,10 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
         Some(machine) => context.client.watch(machine),
         None => context.client.watch_all(),
     };
+    request = filtered!(request, args.filter);
+    if args.departures {
+        request = request.departures();
+    }
     if let Some(id) = id.flatten() {
         request = request.id(id);
     }
@@ -105,7 +117,8 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
                     .output
                     .line(&format!("{:24}  {:30}  {:9}  CHANGE", "TIME", "INSTANCE", "REVISION"))?;
             }
-            context.output.line(&line(&event))?;
+            let departed = if event.departed { " (no longer matches)" } else { "" };
+            context.output.line(&(line(&event) + departed))?;
             for detail in describe_details(&event.record) {
                 context.output.line(&format!("{:24}    {detail}", ""))?;
             }

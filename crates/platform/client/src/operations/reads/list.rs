@@ -1,5 +1,6 @@
 //! Lists, which are fetched page by page.
 
+use std::collections::HashSet;
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -12,7 +13,7 @@ use quorate_api::definition::{MachineList, MachineSummary};
 use quorate_api::feed::Start;
 use quorate_api::history::{HistoryList, HistoryPage, HistoryRecord};
 use quorate_api::incident::{Incident, IncidentList, WaitingList, WaitingWork};
-use quorate_api::instance::{ListOrder, ListPage};
+use quorate_api::instance::ListPage;
 use quorate_api::relations::{ChildList, InvocationItem};
 use quorate_api::task::{Task, TaskList};
 use quorate_api::token::Etag;
@@ -51,12 +52,12 @@ pub struct ListedInstance<S = String, C = Map<String, Value>> {
 
 /// Lists.
 impl Client {
-    /// Lists the instances of a machine, by default sorted by id.
+    /// Lists the instances of a machine.
     ///
     /// # Errors
     ///
     /// Reading the list is refused with `machine_not_found`, or with `invalid_argument` if the
-    /// state or the filter is invalid. See also [`List::page`].
+    /// state or the filter is invalid, or if no index serves the order. See also [`List::page`].
     ///
     /// # Examples
     ///
@@ -69,40 +70,16 @@ impl Client {
     /// }
     ///
     /// // A web page would keep the cursor, and fetch one page at a time.
-    /// let list = client.list("lifecycle").page_size(2);
+    /// let list = client.list("lifecycle").filter("id != $id").param("id", "x");
+    /// let list = list.order_by("entered desc").page_size(2);
     /// let first = list.page(None).await?;
     /// let second = list.page(first.cursor).await?;
-    /// assert_eq!(second.instances[0].id, "c");
+    /// assert_eq!(second.instances[0].id, "a");
     /// # Ok(()) }
     /// ```
     pub fn list<M: Machine>(&self, machine: M) -> Instances<M::State, M::Context> {
         let path = ["v1", "machines", machine.name(), "instances"];
         List::new(Draft::new(self, machine.name()), Operation::get(&path)).set("context", true)
-    }
-
-    /// Reads all instances of a machine into memory, and returns them with a watch that has every
-    /// change since.
-    ///
-    /// The watch starts where the first page was read, so it may repeat changes that a later page
-    /// already reflects. Their revisions are not above that of the listed instance.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`list`](Self::list) and [`watch`](Self::watch).
-    pub async fn list_and_watch<M: Machine>(
-        &self,
-        machine: M,
-    ) -> Result<(Vec<ListedInstance<M::State, M::Context>>, Watch), ClientError> {
-        let watch = self.watch(machine.name().to_owned());
-        let list = self.list(machine);
-        let mut all = list.page(None).await?;
-        while let Some(cursor) = all.cursor {
-            let mut page = list.page(Some(cursor)).await?;
-            all.instances.append(&mut page.instances);
-            all.cursor = page.cursor;
-        }
-        let start = all.position.map_or(Start::Oldest, Start::After);
-        Ok((all.instances, watch.from(start).await?))
     }
 
     /// Lists the retained history of an instance, oldest first. Its pages start at revisions.
@@ -154,19 +131,60 @@ impl<S: Serialize, C> Instances<S, C> {
         self.set("state", state)
     }
 
-    /// Selects the instances that match an expression, e.g. `ctx.amount > 100`.
+    /// Selects the instances that match an expression, e.g. `ctx.amount > $min`. Pass values with
+    /// [`param`](Self::param), and never as a part of the text.
     pub fn filter(self, condition: impl Into<String>) -> Self {
         self.set("where", condition.into())
     }
 
-    /// Selects the instances that have been in their state at least this long, oldest first.
+    /// Sets `$name` in the [`filter`](Self::filter) to a string, a number, a boolean or a list of these.
+    pub fn param(mut self, name: impl Into<String>, value: impl Serialize) -> Self {
+        let params = self.draft.bind(name, value);
+        self.set("params", params)
+    }
+
+    /// Selects the instances that have been in their state at least this long.
     pub fn older_than(self, age: Duration) -> Self {
         self.set("older_than", format!("{}ms", age.as_millis()))
     }
 
-    /// Sets the order. Default: by id, or oldest first with [`older_than`](Self::older_than).
-    pub fn order(self, order: ListOrder) -> Self {
-        self.set("order", order.name())
+    /// Sorts by `id`, `entered` or a part of an index, e.g. `created desc` or `ctx.amount`. Default: the
+    /// order of the index that the list uses.
+    pub fn order_by(self, order: impl Into<String>) -> Self {
+        self.set("order_by", order.into())
+    }
+
+    /// Reads the selected instances into memory, and returns them with a watch that keeps the list up to
+    /// date. It has each change after which an instance matches, and each with which one
+    /// [stops matching](quorate_api::feed::Event::departed).
+    ///
+    /// The watch starts where the first page was read, so it may repeat changes that a later page
+    /// already reflects. Applying all of them in order gives the current list.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Client::list`] and [`Client::watch`]; `invalid_argument` after
+    /// [`older_than`](Self::older_than), or if the filter reads the time.
+    pub async fn and_watch(self) -> Result<(Vec<ListedInstance<S, C>>, Watch), ClientError>
+    where
+        ListPage<ListedInstance<S, C>>: Page<Next = String>,
+    {
+        let mut all = self.page(None).await?;
+        while let Some(cursor) = all.cursor {
+            let mut page = self.page(Some(cursor)).await?;
+            all.instances.append(&mut page.instances);
+            all.cursor = page.cursor;
+        }
+        // An instance that has moved to a later page is listed twice.
+        let mut ids = HashSet::new();
+        let mut instances: Vec<_> =
+            all.instances.into_iter().rev().filter(|it| ids.insert(it.id.clone())).collect();
+        instances.reverse();
+
+        let mut watch = self.draft.client.watch(self.draft.machine).departures();
+        let filter = self.operation.query.into_iter();
+        watch.operation.query.extend(filter.filter(|it| !matches!(it.0, "order_by" | "limit")));
+        Ok((instances, watch.from(all.position.map_or(Start::Oldest, Start::After)).await?))
     }
 
     /// Lists the selected instances as [summaries](quorate_api::instance::InstanceSummary), whose
@@ -181,7 +199,7 @@ impl<S: Serialize, C> Instances<S, C> {
     /// # Errors
     ///
     /// Those of [`Client::list`]; `invalid_argument` after [`older_than`](Self::older_than) or
-    /// [`order`](Self::order).
+    /// [`order_by`](Self::order_by).
     pub fn histories(self) -> List<HistoryList> {
         let mut operation = Operation::get(&["v1", "machines", &self.draft.machine, "histories"]);
         operation.query = self.operation.query;

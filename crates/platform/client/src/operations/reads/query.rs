@@ -4,10 +4,11 @@ use std::marker::PhantomData;
 
 use quorate_api::definition::MachineDefinition;
 use quorate_api::instance::Count;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::http::Operation;
-use crate::operations::draft::{ResponseFuture, Types};
+use crate::operations::draft::{Draft, ResponseFuture, Types};
 use crate::{Client, ClientError, Machine};
 
 /// Counts.
@@ -27,22 +28,32 @@ impl Client {
 #[derive(Debug)]
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Query<T> {
-    client: Client,
+    draft: Draft,
     operation: Operation,
     response: Types<T>,
 }
 
 impl<T> Query<T> {
     pub(crate) fn new(client: &Client, path: &[&str]) -> Self {
-        Query { client: client.clone(), operation: Operation::get(path), response: PhantomData }
+        Query {
+            draft: Draft::new(client, ""),
+            operation: Operation::get(path),
+            response: PhantomData,
+        }
     }
 }
 
 impl Query<Count> {
-    /// Counts only the instances that match an expression, e.g. `ctx.customer == "c7"`. Unless it
-    /// has an equality on an indexed field, the server reads every instance, and may time out.
+    /// Counts only the instances that match an expression, e.g. `ctx.customer == $customer`. Unless an
+    /// index serves it, the server reads every instance, and may time out.
     pub fn filter(self, condition: impl Into<String>) -> Self {
         Query { operation: self.operation.query("where", Some(condition.into())), ..self }
+    }
+
+    /// Sets `$name` in the [`filter`](Self::filter) to a string, a number, a boolean or a list of these.
+    pub fn param(mut self, name: impl Into<String>, value: impl Serialize) -> Self {
+        let params = self.draft.bind(name, value);
+        Query { operation: self.operation.query("params", Some(params)), ..self }
     }
 }
 
@@ -58,6 +69,9 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for Query<T> {
     type IntoFuture = ResponseFuture<T>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.client.call(&self.operation).await })
+        Box::pin(async move {
+            self.draft.check()?;
+            self.draft.client.call(&self.operation).await
+        })
     }
 }

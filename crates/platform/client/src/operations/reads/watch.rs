@@ -1,5 +1,6 @@
 //! The change feed: a stream of server-sent events that resumes on another node after a failure.
 
+use std::fmt::Display;
 use std::marker::PhantomData;
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use quorate_api::feed::{Event, EventFilter, Position, RecentEvents, Start};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
+use serde::Serialize;
 
 use crate::client::Client;
 use crate::error::{AttemptError, AttemptErrorKind, ClientError};
@@ -38,8 +40,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    filter: EventFilter,
-    with_context: bool,
+    /// The request, without its start.
+    operation: Operation,
     /// Where the next connection starts. It becomes a position with the first message.
     from: Option<Start>,
     stream: Option<Incoming>,
@@ -60,18 +62,12 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Refused with `machine_not_found`, `invalid_argument` if the state is unknown, or `compacted`
+    /// Refused with `machine_not_found`, `invalid_argument` if the state or the filter is invalid, or `compacted`
     /// if the changes since [`from`](Subscribe::from) are no longer retained. See also the
     /// [common errors](Client#errors).
     pub fn watch<M: Machine>(&self, machine: M) -> Subscribe<M> {
-        let filter = EventFilter { machine: Some(machine.name().into()), ..EventFilter::default() };
-        Subscribe {
-            draft: Draft::new(self, ""),
-            filter,
-            with_context: true,
-            from: None,
-            types: PhantomData,
-        }
+        let operation = Operation::get(&["v1", "watch"]).query("machine", Some(machine.name()));
+        Subscribe { draft: Draft::new(self, ""), operation, from: None, types: PhantomData }
     }
 
     /// Watches the changes of all machines that the caller may read.
@@ -80,7 +76,7 @@ impl Client {
     ///
     /// Those of [`watch`](Self::watch).
     pub fn watch_all(&self) -> Subscribe<String> {
-        Subscribe { filter: EventFilter::default(), ..self.watch(String::new()) }
+        Subscribe { operation: Operation::get(&["v1", "watch"]), ..self.watch(String::new()) }
     }
 
     /// Returns the newest `limit` events (1 to 1,000) that match `filter`, oldest first. Only the
@@ -109,35 +105,57 @@ impl Client {
 #[must_use = "a request does nothing until it is awaited"]
 pub struct Subscribe<M> {
     draft: Draft,
-    filter: EventFilter,
-    with_context: bool,
+    pub(super) operation: Operation,
     from: Option<Start>,
     types: Types<M>,
 }
 
 impl<M: Machine> Subscribe<M> {
+    fn set(self, name: &'static str, value: impl Display) -> Self {
+        Subscribe { operation: self.operation.query(name, Some(value)), ..self }
+    }
+
     /// Selects the changes of one instance.
-    pub fn id(mut self, id: impl Into<String>) -> Self {
-        self.filter.id = Some(id.into());
-        self
+    pub fn id(self, id: impl Into<String>) -> Self {
+        self.set("id", id.into())
+    }
+
+    /// Selects the changes of the instances whose id starts with `prefix`.
+    pub fn prefix(self, prefix: impl Into<String>) -> Self {
+        self.set("prefix", prefix.into())
     }
 
     /// Selects the changes that lead into this state or one of its descendants.
     pub fn state(mut self, state: impl Into<M::State>) -> Self {
-        self.filter.state = self.draft.encode("state", state.into());
-        self
+        let state: String = self.draft.encode("state", state.into());
+        self.set("state", state)
     }
 
-    /// Selects only the events about incidents. It cannot be combined with [`state`](Self::state).
-    pub fn incidents(mut self) -> Self {
-        self.filter.incidents = true;
-        self
+    /// Selects the changes after which the instance matches an expression, e.g. `ctx.tenant == $tenant`.
+    /// It cannot read `time`, `now` or `entered`.
+    pub fn filter(self, condition: impl Into<String>) -> Self {
+        self.set("where", condition.into())
+    }
+
+    /// Sets `$name` in the [`filter`](Self::filter) to a string, a number, a boolean or a list of these.
+    pub fn param(mut self, name: impl Into<String>, value: impl Serialize) -> Self {
+        let params = self.draft.bind(name, value);
+        self.set("params", params)
+    }
+
+    /// Adds the changes with which an instance [stops matching](Event::departed).
+    pub fn departures(self) -> Self {
+        self.set("departures", true)
+    }
+
+    /// Selects only the events about incidents. It can be combined only with [`id`](Self::id).
+    pub fn incidents(self) -> Self {
+        self.set("incidents", true)
     }
 
     /// Leaves out the contexts, which can be much larger than the changes.
-    pub fn without_context(mut self) -> Self {
-        self.with_context = false;
-        self
+    pub fn without_context(self) -> Self {
+        self.set("context", false)
     }
 
     /// Starts after a [`Position`], or at another [`Start`]. Default: now.
@@ -155,8 +173,7 @@ impl<M> IntoFuture for Subscribe<M> {
         let checked = self.draft.check();
         let watch = Watch {
             client: self.draft.client,
-            filter: self.filter,
-            with_context: self.with_context,
+            operation: self.operation.without_timeout(),
             from: self.from,
             stream: None,
             endpoint: None,
@@ -277,14 +294,7 @@ impl Watch {
     /// Tries each endpoint once. Returns `Ok` without a stream if the caller should try again.
     async fn connect(&mut self) -> Result<(), ClientError> {
         self.buffer.clear();
-        let operation = Operation::get(&["v1", "watch"])
-            .query("machine", self.filter.machine.as_ref())
-            .query("id", self.filter.id.as_ref())
-            .query("state", self.filter.state.as_ref())
-            .query("incidents", self.filter.incidents.then_some(true))
-            .query("context", (!self.with_context).then_some(false))
-            .query("from", self.from)
-            .without_timeout();
+        let operation = self.operation.clone().query("from", self.from);
         let since = *self.connecting_since.get_or_insert_with(Instant::now);
         let mut endpoints = self.client.endpoints().to_vec();
         if let Some(previous) = &self.endpoint {

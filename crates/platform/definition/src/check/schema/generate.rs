@@ -19,9 +19,9 @@ pub(super) use serde_json::json;
 
 pub(super) use crate::check::schema::keys::SCHEDULE_KEYS;
 pub(super) use crate::expr::field::MAX_CONTEXT_BYTES;
-pub(super) use crate::foundation::limits::MAX_INDEXES;
 pub(super) use crate::foundation::limits::MAX_ROLES;
 pub(super) use crate::foundation::limits::MAX_VALUES;
+pub(super) use crate::foundation::limits::{MAX_INDEX_PARTS, MAX_INDEXES};
 pub(super) use crate::model::invocation::{MAX_FAN_OUT_ITEMS, MAX_INVOCATIONS_PER_STATE};
 
 pub(super) const NAME: &str = "^[A-Za-z0-9_-]{1,64}$";

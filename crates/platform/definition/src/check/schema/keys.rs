@@ -127,8 +127,11 @@ tables! {
         history: positive(),
         /// The data of each instance.
         context: shared("fields"),
-        /// The context fields to index, such as `ctx.customer`.
-        indexes: list(context_path(), 0..=MAX_INDEXES),
+        /// The indexes for lists, such as `ctx.customer` or `["ctx.tenant", "state", "entered"]`.
+        indexes: list(
+            one_or_list(matching(r"^(ctx\..+|state|created|entered)$"), 1..=MAX_INDEX_PARTS),
+            0..=MAX_INDEXES,
+        ),
         /// The append-only streams of each instance, by name.
         streams: map_by(FIELD, shared("stream")),
         /// The payloads of events.

@@ -21,7 +21,10 @@ impl Draft {
     /// are left out, so that optional keys added by later releases do not change existing hashes.
     pub(crate) fn to_value(&self) -> Value {
         let name = |field| self.field_name(field);
-        let indexes = self.indexes.iter().map(|field| self.field_path(*field));
+        let indexes = self.indexes.iter().map(|parts| match &parts[..] {
+            [part] => Value::string(&part.to_string()).into(),
+            _ => Value::strings(parts.iter().map(ToString::to_string)).into(),
+        });
         let event = |(event, payload): (&String, &Vec<Field>)| {
             member(event, EventTable { payload: Some(fields::to_value(payload)) }.into_value())
         };
@@ -37,7 +40,7 @@ impl Draft {
             meta: root.meta,
             history: self.history.map(integer),
             context: fields::to_value(&self.context).non_empty(),
-            indexes: Value::strings(indexes).non_empty(),
+            indexes: Value::Array(indexes.collect()).non_empty(),
             events: Value::Object(self.payloads.iter().map(event).collect()).non_empty(),
             streams: streams::to_value(&self.streams),
             tasks: tasks::to_value(&self.tasks),

@@ -14,7 +14,6 @@ use super::set::IndexSet;
 use super::{Indexed, Reindexing};
 use crate::cost::LOOKUP_COST;
 use crate::instance::Database;
-use crate::instance::record::id_of;
 use crate::quota::Quota;
 use crate::storage::Storage;
 use crate::storage::audit::Audit;
@@ -99,28 +98,26 @@ impl Database {
     /// Starts an index build if the newest version of a machine declares different `indexes`, and
     /// indexes the first batch of instances.
     pub(in crate::instance) fn plan_indexes(&mut self, name: &str) {
-        let latest = self.catalog.known(name).latest();
-        let fields: Arc<[String]> =
-            latest.indexes().iter().map(|field| latest.context()[*field].name.clone()).collect();
-        let has_fields =
-            |set: &Option<IndexSet>| set.as_ref().is_some_and(|set| set.fields == fields);
+        let declared: Arc<[_]> = self.catalog.known(name).latest().indexes().into();
+        let is_declared =
+            |set: &Option<IndexSet>| set.as_ref().is_some_and(|set| set.indexes == declared);
         let indexes = self.indexes_mut(name);
-        if has_fields(&indexes.pending) {
+        if is_declared(&indexes.pending) {
             return;
         }
-        let is_active = has_fields(&indexes.active);
+        let is_active = is_declared(&indexes.active);
         let pending = indexes.pending.take();
-        let unwanted = indexes.active.take_if(|_| fields.is_empty());
+        let unwanted = indexes.active.take_if(|_| declared.is_empty());
         self.retire(pending.as_ref());
         self.retire(unwanted.as_ref());
-        if fields.is_empty() || is_active {
+        if declared.is_empty() || is_active {
             return;
         }
 
         let generation = Generation(self.index_work_mut().next_generation);
         self.index_work_mut().next_generation += 1;
         let indexes = self.indexes_mut(name);
-        indexes.pending = Some(IndexSet { generation, fields, bytes: 0 });
+        indexes.pending = Some(IndexSet { generation, indexes: declared, bytes: 0 });
         indexes.built = None;
         if !self.suspensions.contains(name) {
             self.build_step(name, &Meter::new(BUILD_BUDGET));
@@ -161,10 +158,8 @@ impl Database {
         let machine = self.catalog.known(name);
         let population = self.population(machine);
         let max = self.limits().max_instances_per_build_step;
-        let missing =
-            self.records_by_id(machine.id(), "", population.counts.indexes.built.as_deref());
-        let missing: Vec<_> =
-            missing.map(|(key, _)| id_of(&key).to_owned()).take(max.saturating_add(1)).collect();
+        let missing = self.ids_after(machine.id(), population.counts.indexes.built.as_deref());
+        let missing: Vec<_> = missing.take(max.saturating_add(1)).collect();
 
         for (number, id) in missing.into_iter().enumerate() {
             if number == max || meter.is_exhausted() {

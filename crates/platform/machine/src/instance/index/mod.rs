@@ -7,20 +7,25 @@
 //! | `occupancy` | `OCCUPANCY` machine, state, value | the number of instances, for `limit.per` |
 //! | `queue` | `WAITER` machine, state, value, ticket | an instance that waits for a limit |
 //! | `keys`, `set`, `build` | `INDEX` generation, … | nothing; the declared `indexes` (ADR 48) |
+//!
+//! A query uses them through `plan`, and `interval` finds the values that its filter allows.
 
 pub(super) mod age;
 mod audit;
 mod build;
 mod deadline;
+mod interval;
 mod keys;
 mod occupancy;
+pub(super) mod plan;
 pub(super) mod queue;
 mod set;
 
-use quorate_definition::Definition;
 use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
+use quorate_definition::{Definition, StateId};
 
+use self::age::Entered;
 pub(super) use self::build::{IndexWork, Indexes};
 pub(super) use self::deadline::DeadlineCache;
 use super::Database;
@@ -34,6 +39,7 @@ struct Indexed<'a> {
     position: IndexPosition,
     regions: &'a [RegionRecord],
     context: &'a [Data],
+    created_ms: u64,
 }
 
 impl<'a> Indexed<'a> {
@@ -44,6 +50,7 @@ impl<'a> Indexed<'a> {
             position: instance.record.index_position(instance.definition_id),
             regions: &instance.record.regions,
             context: &instance.record.context,
+            created_ms: instance.record.created_ms,
         }
     }
 
@@ -55,7 +62,14 @@ impl<'a> Indexed<'a> {
             position: stored.position,
             regions: &stored.regions,
             context: stored.context.as_ref().unwrap_or(&instance.record.context),
+            created_ms: instance.record.created_ms,
         })
+    }
+
+    /// The leaf of each region, and then the leaf or parallel state, each with when it was entered.
+    fn leaves(self) -> impl Iterator<Item = (StateId, Entered)> + 'a {
+        let regions = self.regions.iter().map(|it| (it.leaf, it.entered()));
+        regions.chain([(self.position.state, self.position.entered)])
     }
 }
 

@@ -1,22 +1,44 @@
 //! The counts for `limit.per`: how many instances within a state have each value of a field.
 
-use quorate_definition::expr::Data;
-use quorate_definition::{Definition, StateId};
+use std::convert::Infallible;
 
-use super::{Indexed, Reindexing, keys};
+use quorate_definition::expr::Data;
+use quorate_definition::{Definition, Hash, StateId};
+
+use super::{Indexed, Reindexing};
 use crate::catalog::{Machine, MachineId};
 use crate::instance::Database;
 use crate::job::LimitKey;
 use crate::storage::key::{Key, kind};
-use crate::storage::record::{decode, to_slice};
+use crate::storage::record::{decode, encode, to_slice};
+use crate::storage::values::flatten;
 use crate::storage::{Storage, broken_invariant};
+
+/// The maximum size of a field value in a key. A longer value is replaced by its hash.
+const MAX_VALUE_BYTES: u8 = 40;
+
+/// Encodes the value of `per`. A double without a fraction is encoded as an integer, because the type
+/// of a field can change by version.
+fn encode_value(value: &Data) -> Vec<u8> {
+    let mut bytes = vec![0];
+    let whole = if let Data::Double(number) = value { number.to_exact_int() } else { None };
+    let Ok(()) = flatten(whole.map(Data::Int).as_ref().unwrap_or(value), &mut |part| {
+        encode(&part, &mut bytes);
+        Ok::<(), Infallible>(())
+    });
+    match u8::try_from(bytes.len() - 1) {
+        Ok(len @ ..=MAX_VALUE_BYTES) => bytes[0] = len,
+        _ => bytes = [&[MAX_VALUE_BYTES + 1][..], &Hash::of(&[&bytes]).0].concat(),
+    }
+    bytes
+}
 
 pub(super) fn limit_key(
     definition: &Definition,
     state: StateId,
     per_value: Option<&Data>,
 ) -> LimitKey {
-    LimitKey { state: definition.shared_state(state), per_value: per_value.map(keys::value) }
+    LimitKey { state: definition.shared_state(state), per_value: per_value.map(encode_value) }
 }
 
 /// Returns the table key of a state's limit within `kind`. No such key is a prefix of another.

@@ -9,12 +9,13 @@ use quorate_definition::{LEAF_SEPARATOR, ancestor_paths, is_within_path};
 use super::list::{Filter, MAX_LIST_SCAN, Selection};
 use crate::error::QueryError;
 use crate::instance::Database;
+use crate::instance::index::plan::Order;
 
 /// The progress of an incremental count; see [`View::count_step`](crate::View::count_step).
 #[derive(Clone, Debug)]
 pub struct Tally {
     filter: Filter,
-    after: Option<String>,
+    after: Option<Vec<u8>>,
     /// The instances that were found so far, by state.
     pub count: Count,
     /// Whether the scan has finished, so that `count` is final.
@@ -60,7 +61,7 @@ impl Database {
         }
         for leaf in occupied {
             let sum = count.states.get_mut(population.path(leaf)).expect("it was added above");
-            *sum += population.occupants(leaf).count;
+            *sum += population.occupants(leaf);
         }
         Ok(count)
     }
@@ -84,25 +85,24 @@ impl Database {
             return Ok(());
         };
         let population = self.find_population(&count.machine)?;
-        let meter = &Meter::new(MAX_LIST_SCAN);
-        let mut selection = Selection::new(population, filter, meter)?;
-        let mut add = |state: &str| add_to_count(count, state);
-        // If the condition is a single equality, try to count from an index alone. That lacks the
-        // leaves of regions.
+        let mut selection = Selection::new(self, population, filter)?;
+        let plans = selection.planner.plans(&Order::Any, &Meter::default());
+        // An index may answer alone, but it does not have the leaves of all regions in one entry.
         let has_regions =
             population.occupied_leaves().any(|it| population.outer_path(it) != population.path(it));
-        let decisive =
-            if selection.is_equality && !has_regions { &selection.equalities[..] } else { &[] };
-        if let Some(found) = self.find_equal(population, decisive, None, after.as_deref()) {
-            let mut found = found.peekable();
-            for (id, state) in found.by_ref().take(MAX_LIST_SCAN) {
-                add(state);
-                *after = Some(id);
-            }
-            after.take_if(|_| found.peek().is_none());
+        let covering = plans.iter().find(|it| it.is_covering(&selection.planner.predicate));
+        let start = after.take();
+        if let Some(plan) = covering.filter(|_| !has_regions) {
+            let mut entries = plan.entries(self, false, start.as_deref()).peekable();
+            let counted = entries.by_ref().take(MAX_LIST_SCAN).inspect(|entry| {
+                add_to_count(count, entry.state.expect("a covering index has the state"));
+            });
+            *after =
+                counted.last().filter(|_| entries.peek().is_some()).map(|it| it.position.to_vec());
         } else {
-            *after = self.select_by_id(population, &mut selection, after.as_deref(), |instance| {
-                add(instance.state_name());
+            let entries = plans[0].entries(self, false, start.as_deref());
+            *after = selection.walk(&plans[0], entries, |instance| {
+                add_to_count(count, instance.state_name());
                 true
             });
         }

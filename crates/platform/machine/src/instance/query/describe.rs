@@ -1,11 +1,10 @@
 //! Adds the details to a rejection that are left out when a command is applied, such as hints.
 
 use quorate_api::outcome::Rejection;
-use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, did_you_mean, is_built_in_event, is_wildcard};
 
 use crate::catalog::Machine;
-use crate::error::{FieldSource, MAX_SUGGESTION_CANDIDATES, QueryError, Reason, Rejected};
+use crate::error::{FieldSource, MAX_SUGGESTION_CANDIDATES, Reason, Rejected};
 use crate::instance::Database;
 use crate::instance::condition::Condition;
 
@@ -36,9 +35,7 @@ impl Database {
     fn detail(&self, reason: &Reason, definition: Option<&Definition>) -> Option<String> {
         if let Reason::InvalidCondition { condition } = reason {
             let population = self.population(self.catalog.get(definition?.name())?);
-            let error = Condition::new(Some(condition), population, 0, &Meter::default()).err()?;
-            let what = error.describe(condition, population);
-            return Some(QueryError::Condition { what }.to_string());
+            return Some(Condition::of_query(Some(condition), population, 0).err()?.to_string());
         }
         let name = reason.unknown_name()?;
         let similar = if let Reason::UnknownTimeZone { .. } = reason {

@@ -2,9 +2,8 @@
 
 use quorate_api::feed::LogPosition;
 use quorate_api::history::HistoryPage;
-use quorate_definition::meter::Meter;
 
-use super::list::{Filter, MAX_LIST_SCAN, Selection};
+use super::list::{Filter, Selection};
 use crate::error::{PAGE_BYTES, QueryError};
 use crate::events::{FeedEvent, HistoryRange};
 use crate::instance::Database;
@@ -51,20 +50,19 @@ impl Database {
         limit: usize,
         after: Option<&str>,
     ) -> Result<(Vec<HistoryPage<String>>, Option<String>), QueryError> {
-        let population = self.find_population(machine)?;
-        let meter = &Meter::new(MAX_LIST_SCAN);
-        let selection = &mut Selection::new(population, filter, meter)?;
+        let filter = Filter { order_by: Some("id".to_owned()), ..filter.clone() };
+        let mut selection = Selection::new(self, self.find_population(machine)?, &filter)?;
         let mut pages = Vec::new();
         let mut records = 0;
         let mut bytes = 0;
-        let next = self.select_by_id(population, selection, after, |instance| {
+        let scan = selection.select(after, |instance| {
             let (page, page_bytes) = self.history_page(instance, None, limit);
             records += page.records.len();
             bytes += page_bytes;
             pages.push(page);
             records < limit && bytes < PAGE_BYTES
-        });
-        Ok((pages, next))
+        })?;
+        Ok((pages, scan.cursor))
     }
 
     /// Reads a page of a history, and returns it with the size of its data.

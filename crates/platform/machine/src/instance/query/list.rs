@@ -1,90 +1,270 @@
-//! Lists the instances that match a filter.
+//! Lists the instances that match a filter, one page at a time.
 
-use quorate_api::instance::InstanceSummary;
-use quorate_definition::expr::{Data, Expression};
+use itertools::Itertools;
+use quorate_api::instance::{InstanceSummary, ListPage};
+use quorate_definition::expr::{Comparison, Data, IndexPart, Predicate, Timestamp};
 use quorate_definition::meter::Meter;
-use quorate_definition::{field, is_within_path};
+use quorate_definition::{Hash, MAX_INDEX_PARTS, field, is_within_path, quoted};
 
 use crate::error::{QueryError, page_bytes};
 use crate::instance::Database;
 use crate::instance::condition::Condition;
-use crate::instance::index::age::Entered;
+use crate::instance::index::plan::{Entry, Order, Plan, Planner, sections};
 use crate::instance::population::Population;
-use crate::instance::record::{Instance, id_of};
+use crate::instance::record::Instance;
+use crate::storage::record::to_slice;
 
 /// The maximum number of instances that one call of [`View::list`](crate::View::list) looks at.
 pub const MAX_LIST_SCAN: usize = 100_000;
 
-/// The cost of reading an instance through an index, rather than sequentially by id.
-const RANDOM_READ_COST: usize = 8;
-/// The budget that one page may spend on sorting the instances with an id prefix by age.
-const SORT_BUDGET: usize = 10_000;
+/// The most ranges of a declared index that one page merges.
+const MAX_RANGES: usize = 4_096;
+/// The most instances that a page sorts in memory, and the budget for reading them.
+const MAX_SORTED: usize = 1_000;
+const SORT_BUDGET: usize = 20_000;
 /// A page ends when its contexts reach this size, as [`page_bytes`] counts it.
 const PAGE_CONTEXT_BYTES: usize = 1 << 20;
 
-/// Selects the instances that a list query returns.
+/// Selects the instances that a list query returns, and their order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Filter {
     /// Only instances whose id starts with this text.
     pub prefix: String,
     /// Only instances in this state or its descendants.
     pub state: Option<String>,
-    /// Only instances that entered their leaf at or before this time, in milliseconds since the
-    /// Unix epoch.
-    pub before_ms: Option<u64>,
-    /// Whether to start with the instance that has entered its leaf last.
-    pub newest_first: bool,
+    /// Only instances that entered their leaf at least this many milliseconds before `now_ms`.
+    pub min_age_ms: Option<u64>,
     /// Only instances that satisfy this [expression](https://cel.dev), as in `ctx.amount > 100`.
     pub condition: Option<String>,
-    /// The value of `now` in `condition`, in milliseconds since the Unix epoch.
+    /// `id` or a part of an index, optionally followed by ` asc` or ` desc`. Without it, the list is in
+    /// the order of the index that serves the filter best.
+    pub order_by: Option<String>,
+    /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// Whether each row includes the context of its instance.
     pub with_context: bool,
 }
 
-/// A list query's filter in parsed form, with the meter that limits the work for one page.
+/// A filter in parsed form, with the meter that limits the work for one page.
 pub(super) struct Selection<'a> {
-    prefix: &'a str,
-    state: Option<&'a str>,
+    db: &'a Database,
+    filter: &'a Filter,
     condition: Condition<'a>,
-    pub(super) equalities: Vec<(&'a str, Data)>,
-    /// Whether the filter's condition is a single `field == value` comparison.
-    pub(super) is_equality: bool,
-    meter: &'a Meter,
+    pub(super) planner: Planner<'a>,
+    meter: Meter,
+    /// The number of instances that were read.
+    scanned: u64,
+}
+
+/// How a page was read, and where the next one starts.
+pub(super) struct Scan<'a> {
+    index: &'a [IndexPart],
+    pub(super) cursor: Option<String>,
 }
 
 impl<'a> Selection<'a> {
     pub(super) fn new(
+        db: &'a Database,
         population: Population<'a>,
         filter: &'a Filter,
-        meter: &'a Meter,
     ) -> Result<Selection<'a>, QueryError> {
         let state = filter.state.as_deref();
-        let text = filter.condition.as_deref();
         state.map_or(Ok(()), |state| population.check_state(state))?;
-        let condition = Condition::new(text, population, filter.now_ms, &Meter::default())
-            .map_err(|error| QueryError::Condition {
-                what: error.describe(text.unwrap_or_default(), population),
-            })?;
-        let latest = population.latest();
-        let parsed = condition.parsed(population.latest().version());
-        let equalities = parsed.map(|it| it.equalities(latest.context())).unwrap_or_default();
-        let is_equality = parsed.is_some_and(Expression::is_equality);
-        Ok(Selection { prefix: &filter.prefix, state, condition, equalities, is_equality, meter })
+        let mut condition =
+            Condition::of_query(filter.condition.as_deref(), population, filter.now_ms)?;
+        let unlimited = &Meter::default();
+        let mut predicate = condition.predicate(population.latest(), unlimited);
+        let mut leaves = population.occupied(state);
+        let tests_state = !allows_state(&predicate, "");
+        if tests_state {
+            // `stateIn` may mean another path in each version.
+            let by_version = leaves.chunk_by(|one, other| one.version == other.version);
+            let allowed = by_version.flat_map(|leaves| {
+                let definition = population.machine.definition(leaves[0].version);
+                let predicate = condition.predicate(definition, unlimited);
+                leaves
+                    .iter()
+                    .filter(move |it| allows_state(&predicate, population.outer_path(**it)))
+            });
+            leaves = allowed.copied().collect();
+        }
+        if let Some(time_ms) = filter.entered_by_ms() {
+            let time = Data::Timestamp(Timestamp::from_ms(time_ms));
+            let is_old = Predicate::Compare(IndexPart::Entered, Comparison::LessOrEqual, time);
+            predicate = Predicate::All(vec![predicate, is_old]);
+        }
+        let planner = Planner {
+            population,
+            prefix: &filter.prefix,
+            state,
+            predicate,
+            leaves,
+            selects_states: state.is_some() || tests_state,
+            max_ranges: MAX_RANGES,
+        };
+        Ok(Selection {
+            db,
+            filter,
+            condition,
+            planner,
+            meter: Meter::new(MAX_LIST_SCAN),
+            scanned: 0,
+        })
     }
 
-    /// Passes an instance to `accept` if it matches. Returns whether to continue.
-    fn offer(
+    /// Passes the matching instances after `cursor` to `accept`, until it returns false or the budget
+    /// is spent.
+    pub(super) fn select(
         &mut self,
-        instance: &Instance<'_>,
-        accept: impl FnOnce(&Instance<'_>) -> bool,
-    ) -> bool {
-        self.meter.charge(1);
-        self.meter.start_instance();
-        let is_match = instance.id.starts_with(self.prefix)
-            && self.state.is_none_or(|state| is_within_path(instance.state_name(), state))
-            && self.condition.matches(instance, self.meter);
-        (!is_match || accept(instance)) && !self.meter.is_exhausted()
+        cursor: Option<&str>,
+        accept: impl FnMut(&Instance<'_>) -> bool,
+    ) -> Result<Scan<'a>, QueryError> {
+        let (order, is_descending) = self.order()?;
+        let unlimited = &Meter::default();
+        let plans = self.planner.plans(&order, unlimited);
+        let cursor = cursor.map(hex::decode).transpose().map_err(|_| QueryError::InvalidCursor)?;
+        let (plan, after) = match &cursor {
+            None => (plans.first().ok_or_else(|| self.missing_index(&order))?, None),
+            Some(cursor) => {
+                let position = |plan| cursor.strip_prefix(&self.fingerprint(plan)).map(Some);
+                let found = plans.iter().find_map(|plan| Some((plan, position(plan)?)));
+                found.ok_or(QueryError::InvalidCursor)?
+            }
+        };
+
+        // Another index may narrow the search so much that it is faster to sort its instances.
+        let narrowest = &self.planner.plans(&Order::Any, unlimited)[0];
+        let is_narrower = narrowest.selectivity > plan.selectivity;
+        let few =
+            is_narrower.then(|| self.sort_few(narrowest, plan, is_descending, after)).flatten();
+        let (index, last) = match few {
+            Some(entries) => (narrowest.parts(), self.walk(plan, entries.into_iter(), accept)),
+            None => {
+                let entries = plan.entries(self.db, is_descending, after);
+                (plan.parts(), self.walk(plan, entries, accept))
+            }
+        };
+        let cursor = last.map(|last| hex::encode([&self.fingerprint(plan), &*last].concat()));
+        Ok(Scan { index, cursor })
+    }
+
+    /// Passes the matching instances among `entries` to `accept`. Returns as [`Plan::walk`] does.
+    pub(super) fn walk(
+        &mut self,
+        plan: &Plan<'a>,
+        entries: impl Iterator<Item = Entry<'a>>,
+        mut accept: impl FnMut(&Instance<'_>) -> bool,
+    ) -> Option<Vec<u8>> {
+        let Selection { db, filter, condition, meter, scanned, .. } = self;
+        let state = filter.state.as_deref();
+        let visit = |instance: &Instance<'_>| {
+            *scanned += 1;
+            meter.charge(1);
+            meter.start_instance();
+            let is_match = instance.id.starts_with(&filter.prefix)
+                && state.is_none_or(|state| is_within_path(instance.state_name(), state))
+                && filter
+                    .entered_by_ms()
+                    .is_none_or(|time_ms| instance.entered_ms(state) <= time_ms)
+                && condition.matches(instance, state, meter);
+            !is_match || accept(instance)
+        };
+        plan.walk(db, entries, meter, visit).map(|position| position.to_vec())
+    }
+
+    /// Returns the entries that the instances of `narrow` have in `ordered`, from the position `after`.
+    /// Returns `None` if there are too many.
+    fn sort_few(
+        &mut self,
+        narrow: &Plan<'a>,
+        ordered: &Plan<'a>,
+        is_descending: bool,
+        after: Option<&[u8]>,
+    ) -> Option<Vec<Entry<'a>>> {
+        let candidates = || narrow.entries(self.db, false, None);
+        if candidates().nth(MAX_SORTED).is_some() {
+            return None;
+        }
+        let mut entries = Vec::new();
+        let rest = narrow.walk(self.db, candidates(), &Meter::new(SORT_BUDGET), |instance| {
+            entries.push(ordered.entry_of(instance));
+            true
+        });
+        self.scanned += entries.len() as u64;
+        entries.sort_unstable_by(|one, other| one.position.cmp(&other.position));
+        if is_descending {
+            entries.reverse();
+        }
+        let mut sorted = Vec::new();
+        for section in sections(is_descending, after) {
+            sorted.extend(entries.extract_if(.., |it| section.contains(&it.position.to_vec())));
+        }
+        rest.is_none().then_some(sorted)
+    }
+
+    /// Identifies the query and the format of its positions. It is the start of each cursor.
+    fn fingerprint(&self, plan: &Plan<'_>) -> [u8; 8] {
+        let Filter { prefix, state, min_age_ms, condition, order_by, .. } = self.filter;
+        let machine = self.planner.population.machine.name();
+        let query = (machine, prefix, state, min_age_ms, condition, order_by);
+        Hash::of(&[&to_slice(&(query, plan.position_format()))]).first()
+    }
+
+    /// Parses `order_by`. Also returns whether the order is descending.
+    fn order(&self) -> Result<(Order, bool), QueryError> {
+        let Some(text) = &self.filter.order_by else { return Ok((Order::Any, false)) };
+        let (name, direction) = text.split_once(' ').unwrap_or((text, "asc"));
+        let context = self.planner.population.latest().context();
+        let is_scalar =
+            |name| field::position(context, name).is_some_and(|it| context[it].kind.is_scalar());
+        let part = IndexPart::parse(name);
+        let order = match &part {
+            None if name == "id" => Some(Order::Id),
+            Some(IndexPart::Field(name)) if !is_scalar(name) => None,
+            _ => part.clone().map(Order::Part),
+        };
+        match (order, direction) {
+            (Some(order), "asc" | "desc") => Ok((order, direction == "desc")),
+            _ => Err(QueryError::InvalidOrder { order_by: text.clone() }),
+        }
+    }
+
+    /// Returns the error for an order that no index serves, with the index that would.
+    fn missing_index(&self, order: &Order) -> QueryError {
+        let Order::Part(last) = order else { unreachable!("the records are sorted by id") };
+        let Planner { population, selects_states, .. } = self.planner;
+        let fields =
+            population.latest().context().iter().map(|it| IndexPart::Field(it.name.clone()));
+        let fixed = fields.filter(|field| self.planner.has_equality(field));
+        let fixed = fixed.chain(selects_states.then_some(IndexPart::State)).filter(|it| it != last);
+        let parts = fixed.take(MAX_INDEX_PARTS - 1).chain([last.clone()]);
+        QueryError::MissingIndex {
+            order_by: last.to_string(),
+            index: format!(
+                "[{}]",
+                parts.map(|part| quoted(&part.to_string()).to_string()).join(", ")
+            ),
+            is_building: population.is_building_indexes(),
+        }
+    }
+}
+
+impl Filter {
+    fn entered_by_ms(&self) -> Option<u64> {
+        self.min_age_ms.map(|age_ms| self.now_ms.saturating_sub(age_ms))
+    }
+}
+
+/// Whether an instance in the leaf or parallel state `path` can satisfy `predicate`.
+fn allows_state(predicate: &Predicate, path: &str) -> bool {
+    match predicate {
+        Predicate::All(all) => all.iter().all(|it| allows_state(it, path)),
+        Predicate::Any(any) => any.iter().any(|it| allows_state(it, path)),
+        Predicate::StateIn(state)
+        | Predicate::Compare(IndexPart::State, Comparison::Equal, Data::String(state)) => {
+            is_within_path(path, state) || is_within_path(state, path)
+        }
+        Predicate::Compare(..) | Predicate::Other => true,
     }
 }
 
@@ -95,15 +275,13 @@ impl Database {
         machine: &str,
         filter: &Filter,
         limit: usize,
-        after: Option<&str>,
-    ) -> Result<(Vec<InstanceSummary>, Option<String>), QueryError> {
-        let population = self.find_population(machine)?;
-        let meter = &Meter::new(MAX_LIST_SCAN);
-        let selection = &mut Selection::new(population, filter, meter)?;
+        cursor: Option<&str>,
+    ) -> Result<ListPage, QueryError> {
+        let mut selection = Selection::new(self, self.find_population(machine)?, filter)?;
         let mut rows = Vec::new();
         let mut json = Vec::new();
         let mut bytes = 0;
-        let accept = |instance: &Instance<'_>| {
+        let Scan { index, cursor } = selection.select(cursor, |instance| {
             let Instance { id, record, definition, .. } = instance;
             let context = filter.with_context.then(|| {
                 json.clear();
@@ -117,154 +295,23 @@ impl Database {
                 revision: record.revision,
                 version: record.version,
                 created_ms: record.created_ms,
-                since_ms: instance.entered(filter.state.as_deref()).time_ms(),
+                since_ms: instance.entered_ms(filter.state.as_deref()),
                 changed_ms: record.changed_ms,
                 etag: self.etag(record),
                 streams: context.iter().flat_map(|_| self.describe_streams(instance)).collect(),
                 context,
             });
             rows.len() < limit && bytes < PAGE_CONTEXT_BYTES
-        };
-        let next = match filter.before_ms {
-            _ if limit == 0 => after.map(str::to_owned),
-            before_ms if filter.newest_first => {
-                let before_ms = before_ms.unwrap_or(u64::MAX);
-                self.select_newest(population, selection, before_ms, after, accept)
-            }
-            Some(before_ms) => self.select_by_age(population, selection, before_ms, after, accept),
-            None => self.select_by_id(population, selection, after, accept),
-        };
-        Ok((rows, next))
-    }
-
-    /// Passes the matching instances to `accept` in id order, until it returns false or the budget
-    /// is spent. Returns the cursor for the next page.
-    pub(super) fn select_by_id(
-        &self,
-        population: Population<'_>,
-        selection: &mut Selection<'_>,
-        after: Option<&str>,
-        mut accept: impl FnMut(&Instance<'_>) -> bool,
-    ) -> Option<String> {
-        let Selection { prefix, state, meter, .. } = *selection;
-        let equalities = selection.equalities.clone();
-        let offer = |instance: &Instance<'_>| selection.offer(instance, &mut accept);
-        self.scan_by_id(population, (prefix, state), &equalities, after, meter, offer)
-    }
-
-    /// Passes instances to `visit` in id order until it returns false, and returns the last id if
-    /// more follow. `visit` must filter: it may also see instances that do not match.
-    pub(crate) fn scan_by_id(
-        &self,
-        population: Population<'_>,
-        (prefix, state): (&str, Option<&str>),
-        equalities: &[(&str, Data)],
-        after: Option<&str>,
-        meter: &Meter,
-        mut visit: impl FnMut(&Instance<'_>) -> bool,
-    ) -> Option<String> {
-        let start = just_before(prefix);
-        let start = after.max(start.as_deref());
-        if let Some(found) = self.find_equal(population, equalities, state, start) {
-            let mut found =
-                found.take_while(|(id, _)| id.as_str() < prefix || id.starts_with(prefix));
-            let (last, _) = found.find(|(id, _)| {
-                meter.charge(RANDOM_READ_COST);
-                !visit(&self.load_indexed(population.machine, id, meter))
-            })?;
-            return found.next().map(|_| last);
-        }
-        let mut all = self.records_by_id(population.machine.id(), prefix, after);
-        let (last, _) = all.find(|(key, record)| {
-            let instance = self.decode(population.machine, id_of(key), record, meter);
-            !visit(&instance)
         })?;
-        all.next().map(|_| id_of(&last).to_owned())
+        let parts = index.iter().map(IndexPart::to_string);
+        Ok(ListPage {
+            machine: machine.to_owned(),
+            instances: rows,
+            cursor,
+            index: parts.pad_using(1, |_| "id".to_owned()).collect(),
+            scanned: selection.scanned,
+            position: self.feed().end(),
+            open_work: None,
+        })
     }
-
-    /// Passes `accept` the matches that entered their state by `before_ms`, oldest first.
-    fn select_by_age(
-        &self,
-        population: Population<'_>,
-        selection: &mut Selection<'_>,
-        before_ms: u64,
-        after: Option<&str>,
-        mut accept: impl FnMut(&Instance<'_>) -> bool,
-    ) -> Option<String> {
-        let leaves = population.occupied(selection.state);
-        let after = after.and_then(|cursor| cursor.parse().ok()).map(Entered);
-        // Charge index seeks to a throwaway meter, or a page might end before its first instance.
-        let seeks = Meter::default();
-        let mut next = None;
-        let few = self.few_by_age(population, selection);
-        let all = few.is_none().then(|| self.by_age(population, &leaves, after, &seeks));
-        let few = few.into_iter().flatten().filter(|(entered, _)| Some(*entered) > after);
-        for (entered, id) in few.chain(all.into_iter().flatten()) {
-            let instance = self.load_indexed(population.machine, &id, selection.meter);
-            if instance.entered(selection.state).time_ms() > before_ms {
-                break;
-            }
-            if next.is_some() {
-                return next;
-            }
-            selection.meter.charge(RANDOM_READ_COST);
-            next = (!selection.offer(&instance, &mut accept)).then(|| entered.0.to_string());
-        }
-        None
-    }
-
-    /// Passes `accept` the matches that entered their state by `before_ms`, newest first.
-    fn select_newest(
-        &self,
-        population: Population<'_>,
-        selection: &mut Selection<'_>,
-        before_ms: u64,
-        after: Option<&str>,
-        mut accept: impl FnMut(&Instance<'_>) -> bool,
-    ) -> Option<String> {
-        let leaves = population.occupied(selection.state);
-        let end = after.and_then(|cursor| cursor.parse().ok()).map(Entered);
-        let few = self.few_by_age(population, selection);
-        let all = few.is_none().then(|| self.newest_first(population, &leaves, end));
-        let few = few.into_iter().flatten().rev();
-        let few = few.filter(|(entered, _)| end.is_none_or(|end| *entered < end));
-        let mut found = few.chain(all.into_iter().flatten());
-        let (last, _) = found.find(|(_, id)| {
-            let instance = self.load_indexed(population.machine, id, selection.meter);
-            selection.meter.charge(RANDOM_READ_COST);
-            let is_too_new = instance.entered(selection.state).time_ms() > before_ms;
-            !selection.offer(&instance, |instance| is_too_new || accept(instance))
-        })?;
-        found.next().map(|_| last.0.to_string())
-    }
-
-    /// Sorts the instances with an id prefix by age. `None` if `prefix` is empty or has too many.
-    fn few_by_age(
-        &self,
-        population: Population<'_>,
-        &Selection { prefix, state, .. }: &Selection<'_>,
-    ) -> Option<Vec<(Entered, String)>> {
-        if prefix.is_empty() {
-            return None;
-        }
-        let meter = Meter::new(SORT_BUDGET);
-        let with_age =
-            self.records_by_id(population.machine.id(), prefix, None).map(|(key, record)| {
-                meter.charge(1);
-                let instance = self.decode(population.machine, id_of(&key), &record, &meter);
-                (!meter.is_exhausted()).then(|| (instance.entered(state), instance.id.to_owned()))
-            });
-        let mut found: Vec<_> = with_age.collect::<Option<_>>()?;
-        found.sort_unstable();
-        Some(found)
-    }
-}
-
-/// Returns a string that sorts just before `prefix`, to use as an exclusive start for an index
-/// scan. `None` for the empty prefix.
-fn just_before(prefix: &str) -> Option<String> {
-    let mut text = prefix.to_owned();
-    let last = text.pop()?;
-    text.extend(('\0'..last).next_back().into_iter().flat_map(|lower| [lower, char::MAX]));
-    Some(text)
 }

@@ -1,5 +1,6 @@
 //! Read-only queries about machines and instances. They return the types of the HTTP API.
 
+mod changes;
 mod count;
 mod describe;
 mod history;
@@ -13,6 +14,7 @@ use quorate_api::instance as api;
 use quorate_definition::meter::Meter;
 use quorate_definition::{BUILT_IN, did_you_mean, field};
 
+pub use self::changes::ChangeFilter;
 pub use self::count::Tally;
 pub use self::list::{Filter, MAX_LIST_SCAN};
 pub use self::usage::StateUsage;

@@ -117,11 +117,11 @@ impl Database {
         leaves: &[Leaf],
         meter: &Meter,
     ) -> Option<(u64, u64)> {
-        if leaves.is_empty() || meter.is_exhausted() {
+        if meter.is_exhausted() {
             return None;
         }
-        let (entered, id) = self.by_age(population, leaves, None, meter).next()?;
-        Some((entered.time_ms(), self.load_indexed(population.machine, &id, meter).record.version))
+        meter.charge(SEEK_COST * leaves.len());
+        leaves.iter().filter_map(|it| Some((self.oldest_ms(population, *it)?, it.version))).min()
     }
 }
 
@@ -131,7 +131,7 @@ fn states_in_use(population: Population<'_>) -> BTreeMap<Arc<str>, PathUsage> {
     for leaf in population.occupied_leaves() {
         let definition = population.machine.definition(leaf.version);
         let usage = states.entry(definition.shared_state(leaf.state)).or_default();
-        usage.instances += population.occupants(leaf).count;
+        usage.instances += population.occupants(leaf);
         if !definition.is_final(leaf.state) {
             usage.open.push(leaf);
         }

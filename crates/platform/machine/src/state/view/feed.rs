@@ -4,7 +4,8 @@ use quorate_api::feed::{EventFilter, LogPosition, Position};
 
 use super::View;
 use crate::error::{PAGE_BYTES, QueryError, reading};
-use crate::events::{FeedEvent, FeedPage, Purge, is_purged_after};
+use crate::events::{Delivery, FeedEvent, FeedPage, Purge, is_purged_after};
+use crate::instance::ChangeFilter;
 
 impl View {
     /// Returns the feed position of the newest event, or `None` before the first command.
@@ -59,7 +60,7 @@ impl View {
         filter: &EventFilter,
         limit: usize,
     ) -> Result<FeedPage, QueryError> {
-        self.db.feed().page(after, filter, limit, PAGE_BYTES, |_| true)
+        self.visible_feed_after(after, filter, limit, PAGE_BYTES, |_| true)
     }
 
     /// Like [`View::feed_after`], but only with the events whose machine satisfies `is_visible`, and
@@ -75,7 +76,34 @@ impl View {
         max_bytes: usize,
         is_visible: impl Fn(&str) -> bool,
     ) -> Result<FeedPage, QueryError> {
-        self.db.feed().page(after, filter, limit, max_bytes, is_visible)
+        self.db.feed().page(after, filter, limit, max_bytes, |event| {
+            let is_selected = event.matches(filter) && is_visible(event.machine);
+            if is_selected { Delivery::Whole } else { Delivery::Skip }
+        })
+    }
+
+    /// Checks that [`View::changes_after`] can evaluate `filter` for the instances of `machine`.
+    ///
+    /// # Errors
+    /// If the machine does not exist, or if the condition is not valid or depends on the time.
+    pub fn check_changes(&self, machine: &str, filter: &ChangeFilter) -> Result<(), QueryError> {
+        self.db.check_changes(machine, filter)
+    }
+
+    /// Like [`View::visible_feed_after`], but only with the changes of instances that match both
+    /// filters afterwards, and with departures if those are requested. The first filter must name a
+    /// machine. If an instance's previous revision is no longer stored, it is assumed to have matched.
+    ///
+    /// # Errors
+    /// As [`View::feed_after`].
+    pub fn changes_after(
+        &self,
+        after: LogPosition,
+        filters: (&EventFilter, &ChangeFilter),
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<FeedPage, QueryError> {
+        self.db.changes_after(after, filters, limit, max_bytes)
     }
 
     /// Returns the creation, the transitions and the migrations of one instance that come after

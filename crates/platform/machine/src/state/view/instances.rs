@@ -1,7 +1,7 @@
 //! Queries about instances.
 
 use quorate_api::history::HistoryPage;
-use quorate_api::instance::{Count, Instance, InstanceSummary};
+use quorate_api::instance::{Count, Instance, ListPage};
 
 use super::View;
 use crate::error::{QueryError, reading};
@@ -41,24 +41,22 @@ impl View {
         })
     }
 
-    /// Returns at most `limit` instances that match the filter. They are sorted by id, or by age if
-    /// `Filter::before_ms` or `Filter::newest_first` is set. If more instances may follow, also
-    /// returns the value of `after` for the next page. A page may be shorter than `limit`, because
-    /// one call scans at most [`MAX_LIST_SCAN`](crate::MAX_LIST_SCAN) instances, and fewer if they
-    /// are large, the condition is expensive or the order is by age. In id order, an equality on an
-    /// indexed field narrows the scan to the matching instances. An id prefix also narrows the
-    /// scan, but in age order only if few ids have that prefix.
+    /// Returns a page of at most `limit` instances that match the filter, but at least one if it finds
+    /// any. `cursor` is that of the previous page. A page may be short or empty although more follow,
+    /// because one call reads at most [`MAX_LIST_SCAN`](crate::MAX_LIST_SCAN) instances, and fewer if
+    /// they are large, are found through an index, or the condition is expensive.
     ///
     /// # Errors
-    /// If the machine or the state does not exist, the condition is not valid, or the store fails.
+    /// If the machine or the state does not exist, the condition is not valid, no index serves the
+    /// order, the cursor is from another query, or the store fails.
     pub fn list(
         &self,
         machine: &str,
         filter: &Filter,
         limit: usize,
-        after: Option<&str>,
-    ) -> Result<(Vec<InstanceSummary>, Option<String>), QueryError> {
-        reading(|| self.db.list(machine, filter, limit, after))
+        cursor: Option<&str>,
+    ) -> Result<ListPage, QueryError> {
+        reading(|| self.db.list(machine, filter, limit, cursor))
     }
 
     /// Returns one page of an instance's history, by default from the oldest revision. The records

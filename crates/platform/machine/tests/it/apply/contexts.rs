@@ -1,6 +1,7 @@
 //! Contexts, payloads, guards, assignments, roles and timeouts.
 
 use quorate_api::history::HistoryKind;
+use quorate_api::instance::ListPage;
 use quorate_machine::{BulkCommand, Command, Filter, Limits};
 use quorate_replica::state_machine::StateMachine;
 
@@ -199,10 +200,15 @@ fn a_list_by_age_begins_with_the_oldest_and_has_pages() {
     let begin_ms = driver.now_ms() - 3_000;
     driver.line("propose order/c cancel");
     let list = |filter: &Filter, limit, after: Option<&str>| {
-        let (rows, next) = driver.registry.list("order", filter, limit, after).unwrap();
+        let ListPage { instances: rows, cursor: next, .. } =
+            driver.registry.list("order", filter, limit, after).unwrap();
         (rows.into_iter().map(|row| row.id).collect::<Vec<_>>().join(" "), next)
     };
-    let old = |before_ms| Filter { before_ms: Some(begin_ms + before_ms), ..Filter::default() };
+    let old = |before_ms| Filter {
+        min_age_ms: Some(0),
+        now_ms: begin_ms + before_ms,
+        ..Filter::default()
+    };
     assert_eq!(list(&old(60_000), 9, None), ("b a d c".to_owned(), None));
     assert_eq!(list(&old(2_000), 9, None), ("b a".to_owned(), None));
     let (page, next) = list(&old(60_000), 3, None);

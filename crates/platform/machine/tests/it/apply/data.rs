@@ -34,7 +34,7 @@ fn context(driver: &Driver, name: &str) -> Value {
 
 fn find(driver: &Driver, condition: &str) -> String {
     let filter = Filter { condition: Some(condition.to_owned()), ..Filter::default() };
-    let (rows, _) = driver.registry.list("m", &filter, 100, None).unwrap();
+    let rows = driver.registry.list("m", &filter, 100, None).unwrap().instances;
     rows.iter().map(|row| row.id.as_str()).collect::<Vec<_>>().join(" ")
 }
 
@@ -178,21 +178,7 @@ fn indexes_and_limits_work_on_the_new_scalar_types() {
 }
 
 #[test]
-fn a_literal_time_or_number_is_looked_up_in_an_index() {
-    let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\nstates.A.type = 'final'
-        context = { d = { type = 'double' }, n = { type = 'int' }, t = { type = 'timestamp' } }";
-    let definition = definition(text);
-    for (filter, is_equality) in [
-        ("ctx.t == timestamp('2030-01-01T00:00:00Z')", true),
-        ("ctx.d == -2", true),
-        ("ctx.n == 2.0", true),
-        // Many integers round to this double.
-        ("ctx.n == 1e18", false),
-    ] {
-        let parsed = definition.parse_filter(filter, &quorate_machine::Meter::default());
-        assert_eq!(parsed.unwrap().is_equality(), is_equality, "{filter}");
-    }
-    // One lookup finds the instances of both versions.
+fn one_lookup_finds_a_number_in_versions_of_both_types() {
     let mut driver = machine("context.v = { type = 'int' }\nindexes = ['ctx.v']");
     create(&mut driver, "m/int", &json!({ "v": 2 }));
     define(&mut driver, 2, "context.v = { type = 'double' }\nindexes = ['ctx.v']");

@@ -1,5 +1,6 @@
 //! Imported instances, and the query that exports histories.
 
+use quorate_api::instance::ListPage;
 use quorate_machine::{Command, Filter, Import, Limits};
 
 use crate::support::{Driver, summary};
@@ -65,7 +66,8 @@ fn imported_instances_are_listed_by_their_ages() {
     let list = |filter: Filter| {
         let (mut ids, mut after) = (Vec::new(), None);
         loop {
-            let (rows, next) = driver.registry.list("order", &filter, 1, after.as_deref()).unwrap();
+            let ListPage { instances: rows, cursor: next, .. } =
+                driver.registry.list("order", &filter, 1, after.as_deref()).unwrap();
             ids.extend(rows.into_iter().map(|row| row.id));
             after = next;
             if after.is_none() {
@@ -73,8 +75,11 @@ fn imported_instances_are_listed_by_their_ages() {
             }
         }
     };
-    assert_eq!(list(Filter { before_ms: Some(7_000), ..Filter::default() }), ["a", "b", "c"]);
-    let newest = Filter { newest_first: true, ..Filter::default() };
+    assert_eq!(
+        list(Filter { min_age_ms: Some(0), now_ms: 7_000, ..Filter::default() }),
+        ["a", "b", "c"]
+    );
+    let newest = Filter { order_by: Some("entered desc".into()), ..Filter::default() };
     assert_eq!(list(newest), ["future", "now", "c", "b", "a"]);
 }
 

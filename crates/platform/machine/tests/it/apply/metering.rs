@@ -215,15 +215,10 @@ fn spread(count: u64) -> Driver {
 #[test]
 fn a_list_by_age_merges_many_states() {
     let driver = spread(500);
-    let filter = Filter { before_ms: Some(u64::MAX), ..Filter::default() };
-    let list = |after: Option<&str>| driver.registry.list("m", &filter, 200, after).unwrap();
-    let (mut all, mut next) = list(None);
-    assert!(all.iter().map(|row| row.id.parse::<u64>().unwrap()).eq(0..200));
-    while let Some(after) = next {
-        let page;
-        (page, next) = list(Some(&after));
-        all.extend(page);
-    }
+    let filter = Filter { order_by: Some("entered".into()), ..Filter::default() };
+    let list = |after| driver.registry.list("m", &filter, 300, after).unwrap();
+    let first = list(None);
+    let all = [first.instances.clone(), list(first.cursor.as_deref()).instances].concat();
     assert!(all.into_iter().map(|instance| instance.id).eq((0..500).map(|id| id.to_string())));
 }
 

@@ -210,7 +210,7 @@ fn a_state_of_an_old_version_can_be_listed_while_that_version_has_instances() {
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     driver.define(NEXT);
     let filter = Filter { state: Some("New".to_owned()), ..Filter::default() };
-    assert_eq!(driver.registry.list("order", &filter, 10, None).unwrap().0.len(), 1);
+    assert_eq!(driver.registry.list("order", &filter, 10, None).unwrap().instances.len(), 1);
     migrate(&mut driver);
     let error = driver.registry.list("order", &filter, 10, None).unwrap_err();
     assert!(matches!(error, QueryError::UnknownState { .. }), "{error}");

@@ -1,5 +1,6 @@
 //! Nested states in filters, counts, limits and migrations.
 
+use quorate_api::instance::ListPage;
 use quorate_machine::{BulkCommand, Command, EventFilter, Filter, Limits, MigrateCommand, Reply};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
@@ -71,7 +72,7 @@ impl Jobs {
         let mut ids = Vec::new();
         let mut after = None;
         loop {
-            let (rows, next) =
+            let ListPage { instances: rows, cursor: next, .. } =
                 self.driver.registry.list("job", filter, 1, after.as_deref()).unwrap();
             ids.extend(rows.into_iter().map(|row| row.id));
             after = next;
@@ -128,15 +129,13 @@ fn a_prefix_combines_with_a_parent_an_age_and_an_index() {
     let indexed = Filter { condition: Some("ctx.tenant == 'b'".into()), ..all.clone() };
     for filter in [all, indexed] {
         assert_eq!(jobs.list(&filter), "b b1 b2 b\u{10ffff}");
-        let by_age = Filter { before_ms: Some(u64::MAX), ..filter.clone() };
+        let by_age = Filter { order_by: Some("entered".into()), ..filter.clone() };
         assert_eq!(jobs.list(&by_age), "b b2 b\u{10ffff} b1");
-        let newest = Filter { newest_first: true, ..filter.clone() };
+        let newest = Filter { order_by: Some("entered desc".into()), ..filter.clone() };
         assert_eq!(jobs.list(&newest), "b1 b\u{10ffff} b2 b");
-        assert_eq!(jobs.list(&Filter { before_ms: Some(0), ..newest }), "");
-        assert_eq!(jobs.list(&Filter { before_ms: Some(0), ..filter.clone() }), "");
+        assert_eq!(jobs.list(&Filter { min_age_ms: Some(0), now_ms: 0, ..newest }), "");
+        assert_eq!(jobs.list(&Filter { min_age_ms: Some(0), now_ms: 0, ..filter.clone() }), "");
         assert_eq!(jobs.list(&Filter { state: Some("Running".into()), ..by_age }), "b b1");
-        let beyond = jobs.driver.registry.list("job", &filter, 9, Some("z"));
-        assert_eq!(beyond, Ok((Vec::new(), None)));
     }
 }
 
@@ -144,9 +143,9 @@ fn a_prefix_combines_with_a_parent_an_age_and_an_index() {
 fn a_list_of_a_parent_has_its_descendants_in_all_versions() {
     let jobs = mixed();
     let within = |state: &str| Filter { state: Some(state.into()), ..Filter::default() };
-    assert_eq!(jobs.list(&within("Running")), "a b c d");
-    assert_eq!(jobs.list(&within("Running.Encode")), "a c");
-    assert_eq!(jobs.list(&Filter { before_ms: Some(u64::MAX), ..within("Running") }), "d c b a");
+    assert_eq!(jobs.list(&within("Running")), "d c b a");
+    assert_eq!(jobs.list(&within("Running.Encode")), "c a");
+    assert_eq!(jobs.list(&Filter { order_by: Some("id".into()), ..within("Running") }), "a b c d");
     let condition = Some("ctx.tenant == 'a'".into());
     assert_eq!(jobs.list(&Filter { condition, ..within("Running") }), "a c d");
     let condition = Some("state.startsWith('Running.')".into());

@@ -61,7 +61,7 @@ fn every_read_and_write_gives_the_etag_of_the_last_change() {
         states.A.on = { start = 'A', touch = 'A', noise = 'ignore' }",
     );
     let current = |driver: &Driver| {
-        let rows = driver.registry.list("job", &Filter::default(), 1, None).unwrap().0;
+        let rows = driver.registry.list("job", &Filter::default(), 1, None).unwrap().instances;
         assert_eq!(rows[0].etag, driver.registry.instance("job", "0").unwrap().etag);
         rows[0].etag
     };

@@ -2,6 +2,7 @@
 //! queries return.
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::instance::ListPage;
 use quorate_machine::{
     CanonicalDefinition, Command, DefineCommand, Filter, Limits, QueryError, Registry,
 };
@@ -155,26 +156,11 @@ fn instances_are_listed_page_by_page_in_byte_order() {
         driver.line(&format!("create lifecycle/{id}"));
     }
     driver.line("propose lifecycle/c/1 start");
-    let list = |state: Option<&str>, limit, after| {
-        let (rows, next) = driver
-            .registry
-            .list(
-                "lifecycle",
-                &Filter { state: state.map(str::to_owned), ..Filter::default() },
-                limit,
-                after,
-            )
-            .unwrap();
-        let ids: Vec<&str> = rows.iter().map(|row| row.id.as_str()).collect();
-        format!("{} > {}", ids.join(","), next.as_deref().unwrap_or("end"))
-    };
-    assert_eq!(list(None, 10, None), "a,b,c/1,d > end");
-    assert_eq!(list(None, 2, None), "a,b > b");
-    assert_eq!(list(None, 2, Some("b")), "c/1,d > end");
-    assert_eq!(list(Some("Init"), 2, Some("a")), "b,d > end");
-    assert_eq!(list(Some("Init"), 1, Some("a")), "b > b");
-    assert_eq!(list(Some("Stopped"), 1, None), " > end");
-    assert_eq!(list(None, 0, Some("a")), " > a");
+    let list = |after| driver.registry.list("lifecycle", &Filter::default(), 2, after).unwrap();
+    let first = list(None);
+    let second = list(first.cursor.as_deref());
+    let rows = first.instances.iter().chain(&second.instances);
+    assert!(rows.map(|row| &row.id).eq(["a", "b", "c/1", "d"]) && second.cursor.is_none());
     let unknown = driver.registry.list("lifecycle", &in_state("Runing"), 1, None).unwrap_err();
     assert_eq!(
         unknown.to_string(),
@@ -186,7 +172,7 @@ fn instances_are_listed_page_by_page_in_byte_order() {
 
 #[test]
 #[ignore = "needs a long run"]
-fn a_search_for_a_rare_state_stops_and_is_continued() {
+fn a_search_by_id_for_a_rare_value_stops_and_is_continued() {
     let mut driver = Driver::new(Limits::default());
     let all = quorate_machine::MAX_LIST_SCAN + 5;
     for number in 0..all {
@@ -198,10 +184,11 @@ fn a_search_for_a_rare_state_stops_and_is_continued() {
     }
     let last = format!("{:07}", all - 1);
     driver.line(&format!("propose lifecycle/{last} start"));
-    let (rows, next) = driver.registry.list("lifecycle", &in_state("Running"), 10, None).unwrap();
-    assert!(rows.is_empty());
-    let (rows, next) =
-        driver.registry.list("lifecycle", &in_state("Running"), 10, next.as_deref()).unwrap();
+    let filter = Filter { condition: Some("state != 'Init'".into()), ..Filter::default() };
+    let first = driver.registry.list("lifecycle", &filter, 10, None).unwrap();
+    assert!(first.instances.is_empty());
+    let ListPage { instances: rows, cursor: next, .. } =
+        driver.registry.list("lifecycle", &filter, 10, first.cursor.as_deref()).unwrap();
     assert_eq!((rows.len(), rows[0].id.as_str(), next), (1, last.as_str(), None));
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use proptest::prelude::*;
+use quorate_api::instance::ListPage;
 use quorate_machine::{
     BulkCommand, Command, EventFilter, FeedEvent, Filter, HistoryKind, Limits, LogPosition,
     MAX_FEATURE_LEVEL, MigrateCommand, QueryError, Registry, StorageChange,
@@ -215,8 +216,10 @@ impl Pair {
     }
 
     fn check_histories(&self, machine: &str) {
-        let by_age = Filter { before_ms: Some(u64::MAX), ..Filter::default() };
-        let Ok((rows, _)) = self.disk.list(machine, &by_age, 9, None) else { return };
+        let by_age = Filter { order_by: Some("entered".into()), ..Filter::default() };
+        let Ok(ListPage { instances: rows, .. }) = self.disk.list(machine, &by_age, 9, None) else {
+            return;
+        };
         assert_eq!(rows.len() as u64, self.disk.count(machine).unwrap().total);
         assert!(rows.is_sorted_by_key(|row| row.since_ms));
         for row in rows {

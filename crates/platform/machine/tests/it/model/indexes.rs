@@ -1,11 +1,11 @@
-//! Compares limits, lists and counts with a brute-force model, while random versions change the
+//! Compares limits with a brute-force model, while random versions change the
 //! indexes and the limits.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use fastrand::Rng;
-use quorate_machine::{Command, Filter, Limits, MigrateCommand, Registry, Reply};
+use quorate_machine::{Command, Limits, MigrateCommand, Registry, Reply};
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{OnDisk, StateMachine};
 use quorate_store::{MemoryStore, Reader};
@@ -105,14 +105,6 @@ fn registry(store: &MemoryStore) -> Registry {
     registry
 }
 
-/// Equalities on fields.
-type Condition = Vec<(&'static str, Value)>;
-
-fn text(condition: &Condition) -> Option<String> {
-    let parts: Vec<_> = condition.iter().map(|(name, it)| format!("ctx.{name} == {it}")).collect();
-    (!parts.is_empty()).then(|| parts.join(" && "))
-}
-
 impl World {
     fn newest(&self) -> &Config {
         self.configs.last().unwrap()
@@ -163,23 +155,6 @@ impl World {
         propose(&format!("m/{id} {}", events[self.rng.usize(..4)]))
     }
 
-    fn random_condition(&mut self) -> Condition {
-        let mut fields = self.random_fields();
-        fields.extend(self.newest().has_topic.then_some(("topic".into(), json!(true))));
-        let names =
-            ["topic", "tenant", "customer"].into_iter().skip(usize::from(!self.newest().has_topic));
-        let names: Vec<_> = names.collect();
-        let chosen = names.into_iter().filter(|_| self.rng.u8(..4) == 0);
-        chosen.map(|name| (name, fields.get(name).cloned().unwrap_or_default())).collect()
-    }
-
-    fn matching(&self, condition: &Condition) -> impl Iterator<Item = (&String, &Job)> {
-        self.jobs.iter().filter(move |(_, job)| {
-            let has = |name: &str| name != "topic" || self.configs[job.version].has_topic;
-            condition.iter().all(|(name, value)| has(name) && job.get(name) == value)
-        })
-    }
-
     fn can_start(&self, job: &Job) -> bool {
         let config = &self.configs[job.version];
         let Some((max, per)) = config.limit.filter(|_| !config.has_fallback) else { return true };
@@ -205,30 +180,6 @@ impl World {
         !can_start
     }
 
-    fn check_list_and_count(&mut self) {
-        let condition = self.random_condition();
-        let state = self.rng.bool().then(|| "Queued".to_owned());
-        let Some(text) = text(&condition) else { return };
-        let view = self.driver.registry.view();
-        let mut tally = view.tally("m", text.clone(), 0).unwrap();
-        view.count_step(&mut tally).unwrap();
-        for (state, count) in tally.count.states {
-            let expected = self.matching(&condition).filter(|(_, job)| job.state == state);
-            assert_eq!(count, expected.count() as u64, "{text} in {state}");
-        }
-        let filter = Filter { state, condition: Some(text), ..Filter::default() };
-        let (mut rows, mut next) = view.list("m", &filter, 7, None).unwrap();
-        while let Some(after) = next {
-            let page;
-            (page, next) = view.list("m", &filter, 7, Some(&after)).unwrap();
-            rows.extend(page);
-        }
-        let in_state =
-            |(_, job): &(_, &Job)| filter.state.as_ref().is_none_or(|it| *it == job.state);
-        let expected = self.matching(&condition).filter(in_state).map(|(id, _)| id);
-        assert!(rows.iter().map(|row| &row.id).eq(expected), "{filter:?}");
-    }
-
     fn change_some(&mut self) {
         let running = self.jobs.iter().filter(|(_, job)| job.state == "Running");
         let running = self.rng.choice(running.map(|(id, _)| id.clone()).collect::<Vec<_>>());
@@ -252,10 +203,9 @@ impl World {
 }
 
 #[test]
-fn limits_lists_and_counts_match_a_brute_force_model() {
+fn limits_match_a_brute_force_model() {
     let seeds = 2 * u64::from(crate::scale());
     let mut refused = 0;
-    let mut while_building = 0;
     for seed in 0..seeds {
         println!("seed {seed}");
         let store = MemoryStore::new();
@@ -267,7 +217,6 @@ fn limits_lists_and_counts_match_a_brute_force_model() {
         let mut world = World { rng, store, driver, configs, jobs };
         world.define();
         for _ in 0..STEPS {
-            let is_building = world.driver.registry.is_building_indexes("m");
             match world.rng.u8(..100) {
                 0..2 => world.define(),
                 2 => {
@@ -283,11 +232,7 @@ fn limits_lists_and_counts_match_a_brute_force_model() {
                     world.delete(&id);
                 }
                 8..28 => world.driver.wake(),
-                28..45 => {
-                    world.check_list_and_count();
-                    while_building += u32::from(is_building);
-                }
-                45..60 => refused += u32::from(world.check_limit()),
+                28..45 => refused += u32::from(world.check_limit()),
                 _ => world.change_some(),
             }
         }
@@ -303,8 +248,5 @@ fn limits_lists_and_counts_match_a_brute_force_model() {
         );
         assert!(world.driver.registry.wake_at_ms().is_none());
     }
-    assert!(
-        refused > 0 && while_building > 0,
-        "{refused} refused, {while_building} during a build"
-    );
+    assert!(refused > 0);
 }

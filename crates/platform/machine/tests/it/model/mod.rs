@@ -4,5 +4,6 @@ mod event_log;
 mod fuzz;
 mod incidents;
 mod indexes;
+mod queries;
 mod random;
 mod xstate;

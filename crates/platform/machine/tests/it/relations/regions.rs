@@ -38,7 +38,7 @@ fn fleet() -> Machines {
 
 impl Machines {
     fn ids(&self, filter: &Filter) -> Vec<String> {
-        let (rows, _) = self.driver.registry.list("m", filter, 100, None).unwrap();
+        let rows = self.driver.registry.list("m", filter, 100, None).unwrap().instances;
         rows.into_iter().map(|row| row.id).collect()
     }
 
@@ -105,7 +105,7 @@ fn lists_select_by_the_state_of_any_region() {
 #[test]
 fn the_age_in_a_list_is_that_of_the_selected_region() {
     let machines = fleet();
-    let older = |state| Filter { before_ms: Some(1_005_000), ..in_state(state) };
+    let older = |state| Filter { min_age_ms: Some(0), now_ms: 1_005_000, ..in_state(state) };
     assert_eq!(machines.ids(&older("A.Link.Up")), ["p"]);
     assert_eq!(machines.ids(&older("A.Rental")), ["q"]);
 }

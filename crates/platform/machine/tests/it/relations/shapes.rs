@@ -134,7 +134,7 @@ impl Invoker {
         let mut begun = Vec::new();
         if self.shape.has_children {
             let registry = &self.machines.driver.registry;
-            for child in registry.list("work", &Filter::default(), 100, None).unwrap().0 {
+            for child in registry.list("work", &Filter::default(), 100, None).unwrap().instances {
                 let target = format!("work/{}", child.id);
                 let n = self.machines.field(&target, "n").as_u64().unwrap();
                 if child.state == "A" && self.children.insert(n, target.clone()) != Some(target) {

@@ -24,7 +24,7 @@ fn a_failed_read_fails_queries_and_stops_apply() {
 
     let view = driver.registry.view();
     let all = EventFilter::default();
-    let by_age = Filter { before_ms: Some(u64::MAX), ..Filter::default() };
+    let by_age = Filter { order_by: Some("entered".into()), ..Filter::default() };
     let start = LogPosition { index: 1, sub: 0 };
     for error in [
         view.instance("lifecycle", "a").err(),

@@ -74,7 +74,7 @@ fn everything(registry: &Registry) -> String {
         }
         let rows = registry.list(&machine.machine, &Filter::default(), 100, None);
         summary += &format!("{rows:?}\n");
-        for row in rows.into_iter().flat_map(|(rows, _)| rows) {
+        for row in rows.into_iter().flat_map(|page| page.instances) {
             summary += &format!("{:?}\n", registry.instance(&machine.machine, &row.id));
             summary += &format!("{:?}\n", registry.history(&machine.machine, &row.id, None, 100));
         }

@@ -5,7 +5,7 @@ use quorate_api::relations::{Abandoned, Abandonment, ChildList};
 use quorate_machine::{Command, Reply};
 
 use crate::error::{ApiError, Result};
-use crate::service::request::read::{decode_cursor, encode_cursor, page_len};
+use crate::service::request::read::{Cursors, page_len};
 use crate::service::{Page, Read, RequestContext, Service};
 
 impl Service {
@@ -20,11 +20,12 @@ impl Service {
     ) -> Result<Read<ChildList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
-        let from = decode_cursor(page.cursor)?;
+        let cursors = Cursors::of(("children", &machine, &id, invocation));
+        let from = cursors.decode(page.cursor)?;
         let read = self.scan(context, move |view, _| {
             view.children(&machine, &id, invocation, limit, from.as_deref())
         });
-        Ok(read.await?.map(|list| ChildList { cursor: encode_cursor(list.cursor), ..list }))
+        Ok(read.await?.map(|list| ChildList { cursor: cursors.encode(list.cursor), ..list }))
     }
 
     /// Lets a child run on without its parent, which takes that as the child's failure.

@@ -20,7 +20,7 @@ use quorate_api::access::Role;
 use quorate_api::batch::Mutation;
 use quorate_api::deletion::Deletion;
 use quorate_api::history::{HistoryList, HistoryPage};
-use quorate_api::instance::{Count, CreateInstance, Instance, ListOrder, ListPage};
+use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::token::Etag;
@@ -34,7 +34,7 @@ use crate::error::{ApiError, Result};
 use crate::feed::decode_record;
 use crate::query;
 use crate::service::request::context::parse_duration;
-use crate::service::request::read::{decode_cursor, encode_cursor, page_len};
+use crate::service::request::read::page_len;
 
 /// Selects instances for a list. An instance must match all fields that are set.
 pub(crate) struct InstanceFilter {
@@ -45,8 +45,8 @@ pub(crate) struct InstanceFilter {
     pub(crate) older_than: Option<String>,
     /// An expression, such as `ctx.amount > 100`.
     pub(crate) condition: Option<String>,
-    /// A [`ListOrder`].
-    pub(crate) order: Option<String>,
+    /// The id or a part of an index, and a direction, such as `created desc`.
+    pub(crate) order_by: Option<String>,
     /// Whether each row includes the context.
     pub(crate) with_context: bool,
     /// Whether the page includes the open work of its instances.
@@ -113,36 +113,25 @@ impl Service {
     ) -> Result<Read<ListPage>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
-        let after = decode_cursor(page.cursor)?;
         let InstanceFilter {
             prefix,
             state,
             older_than,
             condition,
-            order,
+            order_by,
             with_context,
             with_open_work,
         } = filter;
         let prefix = check_prefix(prefix.unwrap_or_default())?;
         let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
         let min_age_ms = min_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        let order = parse_order(order.as_deref(), min_age.is_some())?;
         let query = move |view: &View, now_ms: u64| {
-            let before_ms = min_age_ms.map_or(u64::MAX, |age_ms| now_ms.saturating_sub(age_ms));
-            let before_ms = (order != ListOrder::Id).then_some(before_ms);
-            let newest_first = order == ListOrder::Newest;
             let filter =
-                Filter { prefix, state, before_ms, newest_first, condition, now_ms, with_context };
-            let (instances, next) = view.list(&machine, &filter, limit, after.as_deref())?;
-            let ids = instances.iter().map(|row| row.id.as_str());
+                Filter { prefix, state, min_age_ms, condition, order_by, now_ms, with_context };
+            let page = view.list(&machine, &filter, limit, page.cursor.as_deref())?;
+            let ids = page.instances.iter().map(|row| row.id.as_str());
             let open_work = with_open_work.then(|| view.open_work(&machine, ids)).transpose()?;
-            Ok(ListPage {
-                open_work,
-                machine,
-                instances,
-                cursor: encode_cursor(next),
-                position: view.feed_end(),
-            })
+            Ok(ListPage { open_work, ..page })
         };
         self.scan(context, query).await
     }
@@ -210,18 +199,14 @@ impl Service {
     ) -> Result<Read<HistoryList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
-        let after = decode_cursor(page.cursor)?;
         let prefix = check_prefix(prefix.unwrap_or_default())?;
         let query = move |view: &View, now_ms| {
             let filter = Filter { prefix, state, condition, now_ms, ..Filter::default() };
-            view.histories(&machine, &filter, limit, after.as_deref())
+            view.histories(&machine, &filter, limit, page.cursor.as_deref())
         };
-        self.scan(context, query).await?.try_map(|(pages, next)| {
+        self.scan(context, query).await?.try_map(|(pages, cursor)| {
             let pages = pages.into_iter().map(|page| page.try_map_records(decode_record));
-            Ok(HistoryList {
-                histories: pages.collect::<Result<_>>()?,
-                cursor: encode_cursor(next),
-            })
+            Ok(HistoryList { histories: pages.collect::<Result<_>>()?, cursor })
         })
     }
 
@@ -281,19 +266,6 @@ impl Service {
             return Err(ApiError::invalid_argument("a forced change requires a reason", hint));
         }
         Ok(())
-    }
-}
-
-/// Only the index by age can answer `older_than`, so that implies its order.
-fn parse_order(text: Option<&str>, has_min_age: bool) -> Result<ListOrder> {
-    let default = if has_min_age { ListOrder::Oldest } else { ListOrder::Id };
-    match text.map_or(Ok(default), str::parse) {
-        Ok(ListOrder::Id) if has_min_age => Err(ApiError::invalid_argument(
-            "a list with `older_than` cannot be sorted by id",
-            "use the order `oldest` or `newest`",
-        )),
-        Ok(order) => Ok(order),
-        Err(error) => Err(ApiError::invalid_argument("invalid `order`", error.to_string())),
     }
 }
 

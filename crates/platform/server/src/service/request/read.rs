@@ -1,5 +1,6 @@
 //! Reading the replicated state, and paging through lists.
 
+use std::fmt;
 use std::io::ErrorKind;
 use std::str::FromStr;
 use std::time::Duration;
@@ -8,7 +9,8 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use quorate::{Node, NodeStatus, ReadError};
 use quorate_api::header::{QUORATE_APPLIED, QUORATE_APPLIED_MS, QUORATE_CONTACT_MS};
 use quorate_api::problem::ProblemCode;
-use quorate_machine::{QueryError, Registry, View, page_bytes};
+use quorate_machine::{Hash, QueryError, Registry, View, bind, page_bytes};
+use serde_json::{Map, Value};
 
 use crate::clock::now_ms;
 use crate::erased::Erased;
@@ -265,19 +267,36 @@ pub(in crate::service) fn page_len(limit: Option<i64>) -> Result<usize> {
     })
 }
 
-/// Cursors are hex-encoded so that clients do not build them from names.
-pub(in crate::service) fn encode_cursor(after: Option<String>) -> Option<String> {
-    after.map(hex::encode)
+/// Encodes the cursors of one query. They are opaque, and every other query refuses them.
+pub(in crate::service) struct Cursors {
+    fingerprint: [u8; 8],
 }
 
-pub(in crate::service) fn decode_cursor(cursor: Option<String>) -> Result<Option<String>> {
-    let Some(cursor) = cursor else { return Ok(None) };
-    let after = hex::decode(&cursor).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    after.filter(|after| !after.is_empty()).map(Some).ok_or_else(|| {
-        let hint =
-            "pass the `cursor` of the previous page unchanged, or omit it for the first page";
-        ApiError::invalid_argument(format!("invalid cursor {cursor:?}"), hint)
-    })
+impl Cursors {
+    pub(in crate::service) fn of(query: impl fmt::Debug) -> Cursors {
+        Cursors { fingerprint: Hash::of(&[format!("{query:?}").as_bytes()]).first() }
+    }
+
+    pub(in crate::service) fn encode(&self, after: Option<String>) -> Option<String> {
+        after.map(|after| hex::encode([&self.fingerprint, after.as_bytes()].concat()))
+    }
+
+    pub(in crate::service) fn decode(&self, cursor: Option<String>) -> Result<Option<String>> {
+        let Some(cursor) = cursor else { return Ok(None) };
+        let bytes = hex::decode(cursor).unwrap_or_default();
+        let after = bytes.strip_prefix(&self.fingerprint).and_then(|it| str::from_utf8(it).ok());
+        Ok(Some(after.ok_or(QueryError::InvalidCursor)?.to_owned()))
+    }
+}
+
+/// Returns a `where` expression with the values of its parameters.
+pub(crate) fn bind_condition(
+    condition: Option<String>,
+    params: Option<Map<String, Value>>,
+) -> Result<Option<String>> {
+    let text = bind(condition.as_deref().unwrap_or_default(), &params.unwrap_or_default());
+    let text = text.map_err(|error| QueryError::Condition { what: error.to_string() })?;
+    Ok(condition.and(Some(text)))
 }
 
 /// Returns `None` if `future` takes longer than `timeout`.

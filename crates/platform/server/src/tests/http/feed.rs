@@ -149,6 +149,29 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
 }
 
 #[tokio::test]
+async fn a_watch_with_a_condition_reports_departures_without_their_data() {
+    let cluster = Cluster::one().await;
+    let query =
+        "machine=lifecycle&state=Init&where=id!=$id&params=%7B%22id%22:%22a%22%7D&departures";
+    let mut watch = Watch::open(cluster.servers[0].api_address().unwrap(), query).await;
+    for id in ["a", "b"] {
+        cluster.create("lifecycle", id).await;
+        let path = format!("/v1/machines/lifecycle/instances/{id}/proposals");
+        cluster.post(&path, r#"{"event":"start","data":{"n":1}}"#).await;
+    }
+    for departed in [None, Some(&json!(true))] {
+        let event = watch.next().await.unwrap();
+        assert_eq!(
+            (&event["id"], event.get("departed"), event.get("data")),
+            (&json!("b"), departed, None)
+        );
+    }
+    for query in ["departures", "machine=lifecycle&where=now==0", "machine=lifecycle&where=7"] {
+        assert_eq!(cluster.check(get(&format!("/v1/watch?{query}"))).await.0, 400, "{query}");
+    }
+}
+
+#[tokio::test]
 async fn a_filter_with_an_unknown_machine_or_state_is_refused() {
     let cluster = Cluster::one().await;
     for (query, expected, suggestion) in [

@@ -157,7 +157,7 @@ impl RustDriver {
                 Value::Null
             }
             "list_and_watch" => {
-                let (instances, watch) = client.list_and_watch(machine).await?;
+                let (instances, watch) = client.list(machine).and_watch().await?;
                 *self.watch.lock().await = Some(watch);
                 json!(instances)
             }

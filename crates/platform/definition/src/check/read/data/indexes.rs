@@ -1,48 +1,67 @@
 //! Reads the key `indexes`.
 
 use crate::check::read::reader::Reader;
-use crate::expr::field;
-use crate::foundation::limits::MAX_INDEXES;
+use crate::expr::{IndexPart, field};
+use crate::foundation::limits::{MAX_INDEX_PARTS, MAX_INDEXES};
 use crate::foundation::quote::quoted;
-use crate::syntax::diagnostic::Span;
 use crate::syntax::members::{find, string, type_mismatch};
-use crate::syntax::tree::{Member, Value};
+use crate::syntax::tree::{Item, Member, Value};
 
 impl Reader<'_, '_> {
-    /// Reads the key `indexes`. Returns the positions of the fields in ascending order.
-    pub(crate) fn indexes(&mut self, members: &[Member]) -> Vec<usize> {
+    /// Reads the key `indexes`. Returns the parts of each index, and the indexes in ascending order.
+    pub(crate) fn indexes(&mut self, members: &[Member]) -> Vec<Vec<IndexPart>> {
         let Some(found) = find(members, "indexes") else { return Vec::new() };
         let Value::Array(items) = &found.item.value else {
-            type_mismatch(&found.item, "indexes", "an array of strings", self.report);
+            type_mismatch(&found.item, "indexes", "an array", self.report);
             return Vec::new();
         };
         if items.len() > MAX_INDEXES {
-            let message = format!("too many fields: {} (limit {MAX_INDEXES})", items.len());
+            let message = format!("too many indexes: {} (limit {MAX_INDEXES})", items.len());
             self.report.error(found.key_span, "indexes", message, None);
             return Vec::new();
         }
-        let mut fields = Vec::new();
-        for (index, item) in items.iter().enumerate() {
-            let path = format!("indexes[{index}]");
-            let Some(text) = string(item, &path, self.report) else { continue };
-            let Some(field) = self.scalar_field(text, item.span, &path) else { continue };
-            if fields.contains(&field) {
-                let message = format!("duplicate field {}", quoted(text));
-                self.report.error(item.span, &path, message, None);
+        let mut indexes = Vec::new();
+        for (number, item) in items.iter().enumerate() {
+            let path = format!("indexes[{number}]");
+            let Some(parts) = self.index(item, &path) else { continue };
+            if indexes.contains(&parts) {
+                self.report.error(item.span, &path, "duplicate index", None);
             }
-            fields.push(field);
+            indexes.push(parts);
         }
-        fields.sort_unstable();
-        fields
+        indexes.sort_unstable();
+        indexes
     }
 
-    /// Resolves a text such as `ctx.customer` to the position of a scalar field.
-    fn scalar_field(&mut self, text: &str, span: Span, path: &str) -> Option<usize> {
+    /// Reads one index: a part, or an array of parts.
+    fn index(&mut self, item: &Item, path: &str) -> Option<Vec<IndexPart>> {
+        let Value::Array(items) = &item.value else { return Some(vec![self.part(item, path)?]) };
+        if !(1..=MAX_INDEX_PARTS).contains(&items.len()) {
+            let message =
+                format!("an index has 1 to {MAX_INDEX_PARTS} parts, found {}", items.len());
+            self.report.error(item.span, path, message, None);
+            return None;
+        }
+        let mut parts = Vec::new();
+        for (number, item) in items.iter().enumerate() {
+            let path = format!("{path}[{number}]");
+            let part = self.part(item, &path)?;
+            if parts.contains(&part) {
+                self.report.error(item.span, &path, format!("duplicate part \"{part}\""), None);
+            }
+            parts.push(part);
+        }
+        Some(parts)
+    }
+
+    fn part(&mut self, item: &Item, path: &str) -> Option<IndexPart> {
+        let text = string(item, path, self.report)?;
         let name = text.strip_prefix("ctx.");
         let (message, hint) = match name.map(|name| (name, field::position(self.context, name))) {
             Some((_, Some(field))) if self.context[field].kind.is_scalar() => {
-                return Some(field);
+                return IndexPart::parse(text);
             }
+            None if IndexPart::parse(text).is_some() => return IndexPart::parse(text),
             Some((name, Some(field))) => (
                 format!(
                     "context field {} is {}",
@@ -58,11 +77,11 @@ impl Reader<'_, '_> {
                 (format!("unknown context field {}", quoted(name)), hint)
             }
             None => (
-                format!("expected a context field, found {}", quoted(text)),
-                "for example, \"ctx.customer\"".to_owned(),
+                format!("cannot index {}", quoted(text)),
+                "use \"ctx.FIELD\", \"state\", \"created\" or \"entered\"".to_owned(),
             ),
         };
-        self.report.error(span, path, message, Some(hint));
+        self.report.error(item.span, path, message, Some(hint));
         None
     }
 }

@@ -244,4 +244,16 @@ async fn lists_and_counts_take_a_condition() {
     assert_eq!(cluster.check(get(list)).await.1["instances"][0].get("context"), None);
     let (status, problem) = cluster.check(get("/v1/machines/job/count?where=ctx.custmer==7")).await;
     assert_eq!(status, 400, "{problem}");
+
+    for route in ["instances", "count", "histories"] {
+        for (value, expected) in [("7", 200), ("%227%22", 400), ("null", 400), ("", 400)] {
+            let path = format!(
+                "/v1/machines/job/{route}?where=ctx.customer==$c&params=%7B%22c%22:{value}%7D"
+            );
+            let (status, body) = cluster.check(get(&path)).await;
+            assert_eq!(status, expected, "{path}: {body}");
+        }
+    }
+    let bulk = json!({ "where": "ctx.customer == $c", "params": { "c": 6 }, "delete": true, "force": "test" });
+    assert_eq!(cluster.post("/v1/machines/job/bulk", &bulk.to_string()).await.1["changed"], 1);
 }

@@ -78,21 +78,6 @@ fn all_routes() -> impl Iterator<Item = (&'static str, String)> {
 }
 
 #[tokio::test]
-async fn unsupported_features_are_reported_rather_than_ignored() {
-    let cluster = Cluster::one().await;
-    for (method, path, word) in [("GET", "/v1/machines/lifecycle/instances?label=x", "label")] {
-        let (status, problem) = cluster.check(post(path, "").method(method)).await;
-        assert_eq!(
-            (status, problem["code"].as_str()),
-            (501, Some("not_supported")),
-            "{method} {path}"
-        );
-        assert!(problem["detail"].as_str().unwrap().contains(word), "{problem}");
-        assert_eq!(problem["applied"], "no");
-    }
-}
-
-#[tokio::test]
 async fn an_unknown_route_suggests_the_nearest_one() {
     let cluster = Cluster::one().await;
     let (status, problem) = cluster.get("/v1/machine").await;

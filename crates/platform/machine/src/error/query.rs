@@ -130,7 +130,7 @@ pub enum QueryError {
     #[error("the cursor is of another stream, or its instance was deleted and the id used again")]
     ForeignCursor,
     /// The pagination cursor was not returned by a previous page of this list.
-    #[error("the cursor is not from this list, or the index that sorted it is gone")]
+    #[error("invalid cursor: it is not from this list, or the index that sorted the list is gone")]
     InvalidCursor,
     /// The order of a list is neither the id nor a part of an index.
     #[error("cannot sort by {order_by:?}")]

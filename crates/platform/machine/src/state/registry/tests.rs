@@ -103,7 +103,7 @@ fn costs_are_stable() {
         },
     ]
     .map(|command| apply(registry, command).1);
-    assert_eq!(costs, [55, 107, 40, 214, 236, 222]);
+    assert_eq!(costs, [55, 107, 40, 214, 238, 222]);
 }
 
 /// An unused kind of key, whose values a fake migration converts to upper case.

@@ -147,8 +147,9 @@ fn histories_are_listed_in_pages_of_whole_instances() {
         (pages.collect::<Vec<_>>().join(", "), next)
     };
     let all = Filter::default();
-    assert_eq!(list(&all, None), ("a 1 None, b 4 Some(5)".into(), Some("b".into())));
-    assert_eq!(list(&all, Some("b")), ("c 2 None, d 1 None".into(), None));
+    let (first, cursor) = list(&all, None);
+    assert_eq!(first, "a 1 None, b 4 Some(5)");
+    assert_eq!(list(&all, cursor.as_deref()), ("c 2 None, d 1 None".into(), None));
     let new = Filter { state: Some("Init".into()), ..all };
     assert_eq!(list(&new, None), ("a 1 None, d 1 None".into(), None));
 }

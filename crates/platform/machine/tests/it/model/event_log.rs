@@ -179,7 +179,7 @@ impl Pair {
     fn check_statistics(&self, machine: &str) {
         let Ok(statistics) = self.disk.statistics(machine, 0) else { return };
         let mut edges = BTreeMap::<_, (BTreeMap<String, u64>, Vec<u64>)>::new();
-        let mut previous_ms = BTreeMap::new();
+        let mut entered_ms = BTreeMap::new();
         for event in self.events.iter().filter(|event| *event.machine == *machine) {
             let record = event.record();
             let (from, to, trigger) = match record.kind {
@@ -193,7 +193,9 @@ impl Pair {
                 _ => continue,
             };
             let time_ms = record.time_ms;
-            let start_ms = previous_ms.insert(&event.id, time_ms).filter(|_| from.is_some());
+            let is_entered = from.as_ref() != Some(&to) || trigger == "(timeout)";
+            let start_ms = is_entered.then(|| entered_ms.insert(&event.id, time_ms)).flatten();
+            let start_ms = start_ms.filter(|_| from.is_some());
             let (triggers, durations) = edges.entry((from, to)).or_default();
             *triggers.entry(trigger).or_default() += 1;
             durations.extend(start_ms.and_then(|start_ms| time_ms.checked_sub(start_ms)));

@@ -289,10 +289,12 @@ fn scan(view: &View, filter: &Filter) -> BTreeSet<String> {
         let regions = view.instance("m", &row.id).unwrap().regions;
         let region =
             regions.first().filter(|_| filter.state.as_ref().is_some_and(|it| it.contains(".Pay")));
-        let age_ms = filter.now_ms - region.map_or(row.since_ms, |region| region.since_ms);
+        let since_ms = region.map_or(row.since_ms, |region| region.since_ms);
         row.id.starts_with(&filter.prefix)
             && quorate_machine::is_within_path(&row.state, state)
-            && filter.min_age_ms.is_none_or(|min_ms| age_ms >= min_ms)
+            && filter
+                .min_age_ms
+                .is_none_or(|min_ms| since_ms <= filter.now_ms.saturating_sub(min_ms))
     };
     page.instances.into_iter().filter(is_selected).map(|row| row.id).collect()
 }

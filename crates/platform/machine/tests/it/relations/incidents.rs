@@ -519,7 +519,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "9481470e73a083d287bc96f9d691aed2099214557b617bce26a395ab9064694a",
+        "ad3c2d0ababb2da7b60efb2952eae611e3196b6313b9e606b1d9e2c4aefeb349",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

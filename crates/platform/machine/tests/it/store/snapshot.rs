@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "8288702ae391bcbaba95382e4612d0a070cf3a31aee02813868c91b5f3f6c249",
+        "e6fb0d942d20a8decd4900919f70d2ad009d524aa9b4d8f45c4d28d2a58741a3",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

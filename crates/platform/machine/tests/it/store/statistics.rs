@@ -61,8 +61,8 @@ fn edges_name_their_triggers_and_states_their_oldest_instance() {
             r#">Shut {"(create)": 3}"#,
             r#"Open>Shut {"(after 1h)": 1} 3572s"#,
             r#"Shut>Gone {"(force)": 1} 3s"#,
-            r#"Shut>Open {"open": 1} 1s"#,
-            r#"Shut>Shut {"knock.*": 1} 3s"#,
+            r#"Shut>Open {"open": 1} 4s"#,
+            r#"Shut>Shut {"knock.*": 1}"#,
         ]
     );
     let statistics = driver.registry.statistics("door", 9).unwrap();

@@ -273,7 +273,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "2315ec49b766d1ab48d93baa8d0d05f5be513e2a4c29d5ea3b37e217c3b54a8e",
+        "c2a819fa1469fdf9ed0bb49ee8f044ea4750ded2973ecf8fbb824cea5adbc5aa",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

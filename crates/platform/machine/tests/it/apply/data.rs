@@ -5,7 +5,7 @@ use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
 
 use crate::store::snapshot::snapshot_bytes;
-use crate::support::{Driver, definition, summary};
+use crate::support::{Driver, summary};
 
 fn define(driver: &mut Driver, version: u64, body: &str) {
     let head = format!("format = 1\nmachine = 'm'\nversion = {version}\ninitial = 'A'");

@@ -110,7 +110,7 @@ fn a_page_reads_only_the_instances_that_it_returns() {
     for (condition, order_by, ids, index) in [
         ("ctx.topic == 't7'", None, "j257 j507", "ctx.topic"),
         ("ctx.topic in ['t8', 't7'] || ctx.topic == 't9'", Some("id desc"), "j9 j8", "ctx.topic"),
-        ("ctx.topic in []", Some("ctx.topic"), "", "ctx.topic"),
+        ("ctx.tenant in []", None, "", by_tenant),
         ("ctx.topic < 't99'", Some("ctx.topic desc"), "j98 j848", "ctx.topic"),
         ("ctx.topic.startsWith('t24')", None, "j24 j274", "ctx.topic"),
         ("stateIn('Running')", None, "j257", "state, entered"),

@@ -281,9 +281,11 @@ impl World {
 /// Returns the ids that match `filter`, by reading all instances. No index looks behind `!!`.
 fn scan(view: &View, filter: &Filter) -> BTreeSet<String> {
     let condition = filter.condition.as_ref().map(|text| format!("!!({text})"));
-    let all = Filter { condition, now_ms: filter.now_ms, ..Filter::default() };
+    // The state selects the region whose time is `entered`.
+    let state = filter.state.clone().filter(|_| condition.iter().any(|it| it.contains("entered")));
+    let all = Filter { state, condition, now_ms: filter.now_ms, ..Filter::default() };
     let page = view.list("m", &all, usize::MAX, None).unwrap();
-    assert_eq!((page.index, page.cursor), (vec!["id".to_owned()], None));
+    assert!(page.cursor.is_none() && (page.index == ["id"] || all.state.is_some()));
     let is_selected = |row: &InstanceSummary| {
         let state = filter.state.as_deref().unwrap_or(&row.state);
         let regions = view.instance("m", &row.id).unwrap().regions;

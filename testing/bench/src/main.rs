@@ -21,7 +21,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::capacity::{deletion, orders, replies, scaling, timers, transcript};
 use crate::harness::{embedded, node, server};
 use crate::isolation::{neighbour, watchers};
-use crate::throughput::{children, compare, connector, engine, floor, live, reads};
+use crate::throughput::{children, compare, connector, engine, floor, live, queries, reads};
 
 /// Faster than the system allocator here, because most allocations are freed by another thread.
 #[global_allocator]
@@ -78,6 +78,8 @@ enum Benchmark {
     Transcript(transcript::TranscriptArgs),
     /// Throughput of transitions in batches on many live instances
     Live(live::LiveArgs),
+    /// Pages of indexed lists among few and many instances, compared with PostgreSQL (needs it)
+    Queries(queries::QueriesArgs),
     /// The CPU time of each thread, and the throughput that it allows with more cores
     Scaling(scaling::ScalingArgs),
     /// The rate of the PostgreSQL mirror, and the latency of the outbox (needs PostgreSQL)
@@ -180,6 +182,9 @@ fn main() -> Result<()> {
             in_temp_dir(&args.cluster.dir, |dir| transcript::measure(&args, dir))
         }
         Benchmark::Live(args) => in_temp_dir(&args.cluster.dir, |dir| live::measure(&args, dir)),
+        Benchmark::Queries(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| queries::measure(&args, dir))
+        }
         Benchmark::Scaling(args) => {
             in_temp_dir(&args.cluster.dir, |dir| scaling::measure(&args, dir))
         }

@@ -85,6 +85,12 @@ pub(crate) struct Run {
     pub(crate) elapsed: Duration,
 }
 
+impl Run {
+    pub(crate) fn per_second(&self) -> f64 {
+        self.latencies.len() as f64 / self.elapsed.as_secs_f64()
+    }
+}
+
 impl Cluster {
     /// Starts the servers with their data in `dir`, and waits until both standbys are streaming.
     pub(crate) fn start(dir: &Path) -> Result<Cluster> {

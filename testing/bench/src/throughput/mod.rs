@@ -6,4 +6,5 @@ pub(crate) mod connector;
 pub(crate) mod engine;
 pub(crate) mod floor;
 pub(crate) mod live;
+pub(crate) mod queries;
 pub(crate) mod reads;

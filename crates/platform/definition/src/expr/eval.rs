@@ -205,8 +205,7 @@ impl Expression {
         zones
     }
 
-    /// Whether the expression reads `created`.
-    pub fn reads_created(&self) -> bool {
+    pub(crate) fn reads_created(&self) -> bool {
         self.root.any(&|what| matches!(what, Operation::Created))
     }
 

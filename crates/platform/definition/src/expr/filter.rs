@@ -1,5 +1,6 @@
 //! `where` filters: their parameters, and the parts of them that an index can look up.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, LazyLock};
 
@@ -109,9 +110,10 @@ impl Expression {
         Ok(filter)
     }
 
-    /// Whether this filter reads the current time or `entered`.
-    pub fn reads_age(&self) -> bool {
-        self.reads_time() || self.root.any(&|what| matches!(what, Operation::Event(_)))
+    /// Whether this filter reads the current time, `created` or `entered`.
+    pub fn reads_times(&self) -> bool {
+        self.reads_time()
+            || self.root.any(&|what| matches!(what, Operation::Created | Operation::Event(_)))
     }
 
     /// Simplifies this filter. Operands that do not depend on the instance are evaluated at `now_ms`
@@ -181,6 +183,7 @@ impl Simplifier<'_> {
             }
             Operation::State => Some(IndexPart::State),
             Operation::Created => Some(IndexPart::Created),
+            // The only one of the `VARIABLES`.
             Operation::Event(_) => Some(IndexPart::Entered),
             _ => None,
         }
@@ -230,7 +233,7 @@ pub enum ParameterError {
 /// See [`ParameterError`]. Types are checked when the result is parsed.
 pub fn bind(text: &str, params: &Map<String, Value>) -> Result<String, ParameterError> {
     let is_scalar = |value: &Value| value.is_string() || value.is_number() || value.is_boolean();
-    let mut unused: Vec<&String> = params.keys().collect();
+    let mut unused: BTreeSet<&str> = params.keys().map(String::as_str).collect();
     let mut bound = String::new();
     let mut copied = 0;
     loop {
@@ -241,7 +244,7 @@ pub fn bind(text: &str, params: &Map<String, Value>) -> Result<String, Parameter
             if !value.as_array().map_or(is_scalar(value), |items| items.iter().all(is_scalar)) {
                 return Err(ParameterError::Type(name.to_owned()));
             }
-            unused.retain(|other| *other != name);
+            unused.remove(name);
             // This JSON is also CEL. The spaces keep it from joining the tokens around it.
             write!(bound, "{} {value} ", &text[copied..start]).expect("a string grows");
         } else {
@@ -254,7 +257,7 @@ pub fn bind(text: &str, params: &Map<String, Value>) -> Result<String, Parameter
         if token == Token::End {
             return unused
                 .first()
-                .map_or(Ok(bound), |it| Err(ParameterError::Unused((*it).clone())));
+                .map_or(Ok(bound), |it| Err(ParameterError::Unused((*it).to_owned())));
         }
     }
 }

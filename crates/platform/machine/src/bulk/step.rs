@@ -252,12 +252,13 @@ fn find_candidates(
     candidates: &mut VecDeque<Candidate>,
 ) -> HasMore {
     let meter = apply.meter;
-    // Spend only part of the budget on looking ahead: the step may not reach later candidates.
-    let max_spent = meter.spent() + meter.budget() / 8;
+    let mut max_spent = None;
     let predicate = selection.condition.predicate(machine.latest(), meter);
     let (filter, after) = ((selection.prefix, selection.state), job.position.after.clone());
     let mut passed = 0;
     let visit = |instance: &Instance<'_>| {
+        // Spend only part of the budget on looking ahead: the step may not reach later candidates.
+        let max_spent = *max_spent.get_or_insert(meter.spent() + meter.budget() / 8);
         let existed = u64::from(instance.record.history.created().0 < job.position.end);
         if is_selected(apply, instance, selection, job) {
             let passed = std::mem::take(&mut passed);

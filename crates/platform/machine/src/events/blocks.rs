@@ -125,6 +125,12 @@ impl Blocks {
         self.get(storage, from).or_else(next_full).or_else(|| self.get(storage, self.open_block))
     }
 
+    /// Returns the number of the last full block below `end`.
+    pub(super) fn last_before(&self, storage: &Storage, end: u64) -> Option<u64> {
+        let mut blocks = storage.range_rev(&block_key(self.first_block), &block_key(end));
+        blocks.next().map(|(key, _)| last_number(&key))
+    }
+
     /// Binary-searches for the last block whose first event satisfies `is_before`. The predicate
     /// must be true for a prefix of the event log, and false for all later events.
     pub(super) fn last_where(
@@ -152,7 +158,7 @@ impl Blocks {
 
 /// Chooses the next block for a binary search. Most readers are near the end of the log, so the
 /// search starts there, with steps that double (exponential search).
-pub(super) fn probe(candidates: &Range<u64>, step: &mut u64) -> u64 {
+fn probe(candidates: &Range<u64>, step: &mut u64) -> u64 {
     let middle = candidates.start + (candidates.end - candidates.start) / 2;
     let next = candidates.end.saturating_sub(*step).max(middle);
     *step = step.saturating_mul(2);

@@ -203,7 +203,7 @@ impl<'a> Event<'a> {
         self.kind.target().is_some()
     }
 
-    pub(crate) fn is_deletion(&self) -> bool {
+    pub(super) fn is_deletion(&self) -> bool {
         matches!(self.kind, EventKind::Deleted { .. })
     }
 

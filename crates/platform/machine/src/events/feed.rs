@@ -274,6 +274,20 @@ impl Feed {
         entries.map(|(key, bytes)| (last_number(&key), decode(&bytes)))
     }
 
+    /// Returns the last full block below `end` that has unevicted events of a machine.
+    pub(super) fn last_block_before(
+        &self,
+        storage: &Storage,
+        machine: &str,
+        end: u64,
+    ) -> Option<u64> {
+        let first = segment_key(machine, self.machine(machine)?.first_block);
+        storage
+            .range_rev(&first, &segment_key(machine, end))
+            .next()
+            .map(|(key, _)| last_number(&key))
+    }
+
     pub(super) fn rebuild_eviction_order(&mut self) {
         for (name, machine) in &self.machines {
             self.order.insert(name, machine);

@@ -7,7 +7,7 @@ use quorate_api::history::HistoryRecord;
 use quorate_store::Slice;
 
 use super::EventLog;
-use super::blocks::{Block, probe};
+use super::blocks::Block;
 use super::context::StoredContext;
 use super::event::Event;
 use super::feed::{FeedStart, MachineFeed};
@@ -297,28 +297,9 @@ impl<'a> FeedReader<'a> {
     /// Iterates over the event blocks, newest first, skipping full ones without `machine`'s events.
     fn blocks_backward(self, machine: Option<&'a str>) -> impl Iterator<Item = Block> + 'a {
         let FeedReader { log, storage, .. } = self;
-        let first_from = move |from: u64| match machine {
-            Some(machine) => {
-                log.feed.segments(storage, machine, from).next().map(|(block, _)| block)
-            }
-            None => log.blocks.first_from(storage, from).map(|block| block.number),
-        };
-        // Find the previous block by binary search, because the store only iterates forward.
-        let previous = move |&end: &u64| {
-            let mut candidates = 0..end;
-            let mut found = None;
-            let mut step = 1;
-            while !candidates.is_empty() {
-                let middle = probe(&candidates, &mut step);
-                match first_from(middle).filter(|number| *number < end) {
-                    Some(number) => {
-                        candidates.start = number + 1;
-                        found = Some(number);
-                    }
-                    None => candidates.end = middle,
-                }
-            }
-            found
+        let previous = move |&end: &u64| match machine {
+            Some(machine) => log.feed.last_block_before(storage, machine, end),
+            None => log.blocks.last_before(storage, end),
         };
         let numbers = std::iter::successors(Some(log.blocks.open_block), previous);
         numbers.filter_map(move |number| log.blocks.get(storage, number))

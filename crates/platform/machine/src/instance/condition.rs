@@ -116,6 +116,7 @@ impl<'a> Condition<'a> {
     ) -> bool {
         let scope = Scope {
             context: &instance.record.context,
+            // This is `entered`; see `Definition::parse_filter`.
             event: &[Data::Timestamp(Timestamp::from_ms(instance.entered_ms(state)))],
             state: instance.state_name(),
             id: instance.id,

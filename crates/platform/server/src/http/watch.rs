@@ -59,8 +59,8 @@ struct WatchParams {
 /// Streams server-sent events. An unnamed event is a change. The event `position` is a heartbeat
 /// with the data `{"position": …}`. The event `end` is the last one, and its data is a Problem.
 ///
-/// `where` needs `machine`, and selects the changes after which an instance satisfies it. It cannot read
-/// `time`, `now` or `entered`.
+/// `where` needs `machine`, and selects the changes after which an instance satisfies it. It can read
+/// only `ctx`, `id` and the state.
 #[cfg_attr(feature = "schemas", utoipa::path(
     get, path = "/v1/watch", tag = "feed",
     params(

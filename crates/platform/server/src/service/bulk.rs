@@ -14,7 +14,7 @@ use quorate_machine::{
 };
 
 use super::request::context::parse_duration;
-use super::request::read::{Cursors, bind_condition};
+use super::request::read::bind_condition;
 use super::request::write::validate;
 use super::{Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
@@ -202,7 +202,7 @@ impl Service {
         if let Some(rejection) = validate(&command)? {
             return Ok(BulkOutcome::Rejected(rejection));
         }
-        let cursors = Cursors::of(&command);
+        let cursors = self.cursors(&command)?;
         let earlier = cursors.decode(cursor)?.map(|text| serde_json::from_str(&text)).transpose();
         let mut earlier = earlier.map_err(|_| {
             ApiError::invalid_argument(

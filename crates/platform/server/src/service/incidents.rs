@@ -8,7 +8,7 @@ use quorate_api::incident::{
 use quorate_api::task::{TaskError, error_code};
 use quorate_machine::{QueryError, View};
 
-use super::request::read::{Cursors, page_len};
+use super::request::read::page_len;
 use super::{Page, Read, RequestContext, Service};
 use crate::error::Result;
 use crate::query;
@@ -50,7 +50,7 @@ impl Service {
     ) -> Result<Read<IncidentList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
-        let cursors = Cursors::of(("incidents", &machine, &filter));
+        let cursors = self.cursors(("incidents", &machine, &filter))?;
         let from = cursors.decode(page.cursor)?;
         let read = self.scan(context, move |view, _| {
             view.incidents(&machine, &filter, limit, from.as_deref())
@@ -66,7 +66,7 @@ impl Service {
     ) -> Result<Read<WaitingList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
-        let cursors = Cursors::of(("waiting", &machine));
+        let cursors = self.cursors(("waiting", &machine))?;
         let from = cursors.decode(page.cursor)?;
         let read =
             self.scan(context, move |view, _| view.waiting_work(&machine, limit, from.as_deref()));

@@ -164,7 +164,7 @@ impl<S: Serialize, C> Instances<S, C> {
     /// # Errors
     ///
     /// Those of [`Client::list`] and [`Client::watch`]; `invalid_argument` after
-    /// [`older_than`](Self::older_than), or if the filter reads the time.
+    /// [`older_than`](Self::older_than), or if the filter reads a time that is not in the context.
     pub async fn and_watch(self) -> Result<(Vec<ListedInstance<S, C>>, Watch), ClientError>
     where
         ListPage<ListedInstance<S, C>>: Page<Next = String>,

@@ -132,7 +132,7 @@ impl<M: Machine> Subscribe<M> {
     }
 
     /// Selects the changes after which the instance matches an expression, e.g. `ctx.tenant == $tenant`.
-    /// It cannot read `time`, `now` or `entered`.
+    /// It can read only `ctx`, `id` and the state.
     pub fn filter(self, condition: impl Into<String>) -> Self {
         self.set("where", condition.into())
     }

@@ -56,7 +56,7 @@ fn satisfying(part: &IndexPart, comparison: Comparison, value: &Data) -> Vec<Int
     if !is_exact && matches!(value, Data::Int(_) | Data::Double(_)) {
         key.truncate(ROUNDED_NUMBER_BYTES);
     }
-    // `equal` has all values that may compare as equal. Unless it is exact, each range includes it.
+    // If the key is inexact, `equal` also has lesser and greater values, so `<` and `>` must include it.
     let equal = Interval::under(&key);
     let (lowest, highest) = match part {
         IndexPart::Field(_) | IndexPart::State => (vec![key[0]], vec![key[0] + 1]),

@@ -8,6 +8,7 @@
 //! prefix of another. The instances that agree in the first parts therefore form a range, which is
 //! sorted by the next part.
 
+use quorate_definition::MAX_PATH_BYTES;
 use quorate_definition::expr::{Data, IndexPart};
 
 use crate::storage::key::{Key, kind, text_of};
@@ -22,6 +23,7 @@ pub(super) const END: u8 = 0xff;
 
 /// A key has only this many bytes of a string. Strings that agree in them count as equal in a sort.
 const MAX_STRING_BYTES: usize = 256;
+const _: () = assert!(MAX_PATH_BYTES < MAX_STRING_BYTES, "a key has the whole path of a state");
 /// The size of a time in a key: 48 bits of Unix time in milliseconds.
 const TIME_BYTES: usize = 6;
 /// The size of a number without the remainder, which only large integers have.
@@ -54,8 +56,8 @@ pub(super) fn id_in(key: &[u8]) -> &str {
     text_of(key.rsplit(|byte| *byte == BEFORE_ID).next().unwrap_or_default())
 }
 
-/// Appends a value of `part`. Returns false if other values can have the same key, or compare as
-/// equal although they have another.
+/// Appends a value of `part`. Returns whether the key is *exact*: whether precisely the values that are
+/// equal to `value` have it. That is false for long strings, large numbers and fractions of a millisecond.
 pub(super) fn encode(part: &IndexPart, value: &Data, out: &mut Vec<u8>) -> bool {
     match (part, value) {
         (IndexPart::Created | IndexPart::Entered, Data::Timestamp(time)) => {
@@ -81,12 +83,11 @@ pub(super) fn encode(part: &IndexPart, value: &Data, out: &mut Vec<u8>) -> bool 
             out.extend(sortable(length.0));
         }
         (_, Data::String(text)) => {
-            let max_bytes = if *part == IndexPart::State { usize::MAX } else { MAX_STRING_BYTES };
             // Each byte is incremented, so that the terminator sorts before all of them.
             out.push(Tag::String as u8);
-            out.extend(text.bytes().take(max_bytes).map(|byte| byte + 1));
+            out.extend(text.bytes().take(MAX_STRING_BYTES).map(|byte| byte + 1));
             out.push(0);
-            return text.len() < max_bytes;
+            return text.len() < MAX_STRING_BYTES;
         }
         (_, Data::Null | Data::Json(_) | Data::List(_) | Data::Map(_)) => out.push(MISSING),
     }

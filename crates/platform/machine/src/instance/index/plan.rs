@@ -50,7 +50,7 @@ pub(in crate::instance) struct Planner<'a> {
     /// The state that selects the region whose leaf and time count.
     pub(in crate::instance) state: Option<&'a str>,
     pub(in crate::instance) predicate: Predicate,
-    /// Leaves that have each of the instances exactly once.
+    /// The occupied leaves that the filter allows. No instance is in two of them.
     pub(in crate::instance) leaves: Vec<Leaf>,
     /// Whether the filter restricts the state.
     pub(in crate::instance) selects_states: bool,
@@ -72,13 +72,13 @@ pub(in crate::instance) struct Plan<'a> {
     pub(in crate::instance) selectivity: Selectivity,
 }
 
-/// How much of the filter a plan uses. It does not depend on the data, so neither does the choice.
+/// How much of the filter a plan uses. It ignores the sizes of the ranges, so that the choice is stable.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(in crate::instance) struct Selectivity {
     /// Equalities on fields and times, and the prefix of the id.
     equalities: usize,
-    /// Ranges, and the state.
-    others: usize,
+    /// Ranges, and the restriction of the state.
+    ranges: usize,
 }
 
 /// An entry of an index.
@@ -127,7 +127,7 @@ impl<'a> Planner<'a> {
     ) -> Plan<'a> {
         let is_age = matches!(source, Source::Age);
         let fixed = usize::from(is_age);
-        let others = usize::from(is_age && self.selects_states);
+        let ranges = usize::from(is_age && self.selects_states);
         let mut plan = Plan {
             population: self.population,
             state: self.state,
@@ -135,7 +135,7 @@ impl<'a> Planner<'a> {
             fixed,
             prefixes,
             intervals: vec![Interval::under(&[])],
-            selectivity: Selectivity { equalities: 0, others },
+            selectivity: Selectivity { equalities: 0, ranges },
         };
         for part in &plan.parts()[fixed..] {
             let mut states = Vec::new();
@@ -143,12 +143,12 @@ impl<'a> Planner<'a> {
                 states.extend(
                     self.leaves.iter().map(|it| self.population.path(*it)).sorted().dedup(),
                 );
-                plan.selectivity.others += usize::from(self.selects_states);
+                plan.selectivity.ranges += usize::from(self.selects_states);
                 states.iter().map(|it| Interval::point(part, &Data::String((*it).into()))).collect()
             } else {
                 let Some(intervals) = allowed(&self.predicate, part, meter) else { return plan };
-                let Selectivity { equalities, others } = &mut plan.selectivity;
-                *if are_points(&intervals) { equalities } else { others } += 1;
+                let Selectivity { equalities, ranges } = &mut plan.selectivity;
+                *if are_points(&intervals) { equalities } else { ranges } += 1;
                 intervals
             };
             if plan.prefixes.len() * intervals.len() > self.max_ranges {
@@ -193,7 +193,8 @@ impl<'a> Plan<'a> {
         &self.parts()[self.fixed..]
     }
 
-    /// Describes what a position consists of. Plans with the same description accept each other's.
+    /// Returns the parts that precede the id in a position, or `None` for the age index, which has no id.
+    /// Plans that agree in this can continue each other's scans.
     pub(in crate::instance) fn position_format(&self) -> Option<&'a [IndexPart]> {
         (!matches!(self.source, Source::Age)).then(|| self.sorted_by())
     }

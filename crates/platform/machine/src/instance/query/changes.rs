@@ -42,10 +42,10 @@ impl Database {
         let mut condition = Condition::of_query(filter.condition.as_deref(), population, 0)?;
         let mut versions = population.versions_in_use().chain([population.latest()]);
         if versions
-            .any(|it| condition.parsed(it, &Meter::default()).is_some_and(Expression::reads_age))
+            .any(|it| condition.parsed(it, &Meter::default()).is_some_and(Expression::reads_times))
         {
-            let what = "a watch cannot read `time`, `now` or `entered`, because the passing of time \
-                        is not a change";
+            let what = "a watch cannot read `time`, `now`, `created` or `entered`; keep the time in a \
+                        context field instead";
             return Err(QueryError::Condition { what: what.to_owned() });
         }
         Ok(())
@@ -77,7 +77,7 @@ impl Matcher<'_> {
             Delivery::Skip
         } else if event.is_revision()
             && event.matches(self.events)
-            && self.holds(event, false) == Some(true)
+            && self.holds(event) == Some(true)
         {
             Delivery::Whole
         } else if self.changes.with_departures && self.may_have_matched(event) {
@@ -111,15 +111,14 @@ impl Matcher<'_> {
         }
         self.meter.charge(SEEK_COST);
         let has_matched = self.db.feed().with_previous(event, |previous| {
-            previous.kind.target().is_some_and(is_in_state)
-                && self.holds(previous, event.is_deletion()) != Some(false)
+            previous.kind.target().is_some_and(is_in_state) && self.holds(previous) != Some(false)
         });
         has_matched != Some(false)
     }
 
-    /// Whether the instance satisfies the condition after `event`. `None` if the version, the context
-    /// or the time of creation is no longer stored.
-    fn holds(&mut self, event: &Event<'_>, is_deleted: bool) -> Option<bool> {
+    /// Whether the instance satisfies the condition after `event`. `None` if its version or its context
+    /// is no longer stored.
+    fn holds(&mut self, event: &Event<'_>) -> Option<bool> {
         let Matcher { db, meter, .. } = *self;
         if self.changes.condition.is_none() {
             return Some(true);
@@ -127,22 +126,15 @@ impl Matcher<'_> {
         meter.start_instance();
         let machine = db.catalog.get(event.machine)?;
         let definition = &machine.version(event.version)?.definition;
-        let mut created_ms = 0;
-        if self.condition.parsed(definition, meter).is_some_and(Expression::reads_created) {
-            meter.charge(SEEK_COST);
-            // Only the record has this time. After a deletion, it is that of another instance.
-            created_ms =
-                db.load(machine, event.id, meter).filter(|_| !is_deleted)?.record.created_ms;
-        }
         let mut fields = object::parse_object(&event.context_text(&db.storage)?, meter).ok()?;
         let context = definition.context().iter().map(|field| {
             fields.remove(&field.name).map_or(Some(Data::Null), |it| field.accept(it, meter).ok())
         });
         let context = &context.collect::<Option<Vec<_>>>()?;
         let state = event.kind.target()?;
-        let scope = Scope { context, state, id: event.id, created_ms, ..Scope::empty(meter) };
-        // A stand-in for `entered`, which only a version that `check_changes` did not see can read.
-        let scope = Scope { event: &[Data::Null], ..scope };
+        // `entered` is not set. A condition that reads it was refused, unless it was invalid then.
+        let scope =
+            Scope { context, event: &[Data::Null], state, id: event.id, ..Scope::empty(meter) };
         Some(self.condition.holds(definition, scope))
     }
 }

@@ -22,6 +22,8 @@ const MAX_RANGES: usize = 4_096;
 /// The most instances that a page sorts in memory, and the budget for reading them.
 const MAX_SORTED: usize = 1_000;
 const SORT_BUDGET: usize = 20_000;
+/// No cursor is longer than this, because three parts and an id are not.
+const MAX_CURSOR_BYTES: usize = 4_096;
 /// A page ends when its contexts reach this size, as [`page_bytes`] counts it.
 const PAGE_CONTEXT_BYTES: usize = 1 << 20;
 
@@ -72,16 +74,18 @@ impl<'a> Selection<'a> {
         state.map_or(Ok(()), |state| population.check_state(state))?;
         let mut condition =
             Condition::of_query(filter.condition.as_deref(), population, filter.now_ms)?;
-        let unlimited = &Meter::default();
-        let mut predicate = condition.predicate(population.latest(), unlimited);
+        // Planning is bounded by the size of the filter, so it does not count against the page.
+        let unchecked = &Meter::default();
+        let mut predicate = condition.predicate(population.latest(), unchecked);
         let mut leaves = population.occupied(state);
+        // No state has the empty path, so only a filter that tests the state excludes it.
         let tests_state = !allows_state(&predicate, "");
         if tests_state {
             // `stateIn` may mean another path in each version.
             let by_version = leaves.chunk_by(|one, other| one.version == other.version);
             let allowed = by_version.flat_map(|leaves| {
                 let definition = population.machine.definition(leaves[0].version);
-                let predicate = condition.predicate(definition, unlimited);
+                let predicate = condition.predicate(definition, unchecked);
                 leaves
                     .iter()
                     .filter(move |it| allows_state(&predicate, population.outer_path(**it)))
@@ -120,9 +124,11 @@ impl<'a> Selection<'a> {
         accept: impl FnMut(&Instance<'_>) -> bool,
     ) -> Result<Scan<'a>, QueryError> {
         let (order, is_descending) = self.order()?;
-        let unlimited = &Meter::default();
-        let plans = self.planner.plans(&order, unlimited);
-        let cursor = cursor.map(hex::decode).transpose().map_err(|_| QueryError::InvalidCursor)?;
+        let unchecked = &Meter::default();
+        let plans = self.planner.plans(&order, unchecked);
+        let decode = |text: &str| hex::decode(text).ok().filter(|_| text.len() <= MAX_CURSOR_BYTES);
+        let cursor =
+            cursor.map(|text| decode(text).ok_or(QueryError::InvalidCursor)).transpose()?;
         let (plan, after) = match &cursor {
             None => (plans.first().ok_or_else(|| self.missing_index(&order))?, None),
             Some(cursor) => {
@@ -133,10 +139,11 @@ impl<'a> Selection<'a> {
         };
 
         // Another index may narrow the search so much that it is faster to sort its instances.
-        let narrowest = &self.planner.plans(&Order::Any, unlimited)[0];
+        let narrowest = &self.planner.plans(&Order::Any, unchecked)[0];
         let is_narrower = narrowest.selectivity > plan.selectivity;
-        let few =
-            is_narrower.then(|| self.sort_few(narrowest, plan, is_descending, after)).flatten();
+        let few = is_narrower
+            .then(|| self.sort_in_memory(narrowest, plan, is_descending, after))
+            .flatten();
         let (index, last) = match few {
             Some(entries) => (narrowest.parts(), self.walk(plan, entries.into_iter(), accept)),
             None => {
@@ -174,7 +181,7 @@ impl<'a> Selection<'a> {
 
     /// Returns the entries that the instances of `narrow` have in `ordered`, from the position `after`.
     /// Returns `None` if there are too many.
-    fn sort_few(
+    fn sort_in_memory(
         &mut self,
         narrow: &Plan<'a>,
         ordered: &Plan<'a>,
@@ -237,12 +244,17 @@ impl<'a> Selection<'a> {
             population.latest().context().iter().map(|it| IndexPart::Field(it.name.clone()));
         let fixed = fields.filter(|field| self.planner.has_equality(field));
         let fixed = fixed.chain(selects_states.then_some(IndexPart::State)).filter(|it| it != last);
-        let parts = fixed.take(MAX_INDEX_PARTS - 1).chain([last.clone()]);
+        let parts: Vec<_> = fixed.take(MAX_INDEX_PARTS - 1).chain([last.clone()]).collect();
+        if population.latest().indexes().contains(&parts) && !population.is_building_indexes() {
+            let what =
+                format!("it has more than {MAX_RANGES} combinations of indexed values and states");
+            return QueryError::Condition { what };
+        }
         QueryError::MissingIndex {
             order_by: last.to_string(),
             index: format!(
                 "[{}]",
-                parts.map(|part| quoted(&part.to_string()).to_string()).join(", ")
+                parts.iter().map(|part| quoted(&part.to_string()).to_string()).join(", ")
             ),
             is_building: population.is_building_indexes(),
         }

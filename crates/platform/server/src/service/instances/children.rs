@@ -5,7 +5,7 @@ use quorate_api::relations::{Abandoned, Abandonment, ChildList};
 use quorate_machine::{Command, Reply};
 
 use crate::error::{ApiError, Result};
-use crate::service::request::read::{Cursors, page_len};
+use crate::service::request::read::page_len;
 use crate::service::{Page, Read, RequestContext, Service};
 
 impl Service {
@@ -20,7 +20,7 @@ impl Service {
     ) -> Result<Read<ChildList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
-        let cursors = Cursors::of(("children", &machine, &id, invocation));
+        let cursors = self.cursors(("children", &machine, &id, invocation))?;
         let from = cursors.decode(page.cursor)?;
         let read = self.scan(context, move |view, _| {
             view.children(&machine, &id, invocation, limit, from.as_deref())

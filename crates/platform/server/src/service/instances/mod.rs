@@ -125,13 +125,16 @@ impl Service {
         let prefix = check_prefix(prefix.unwrap_or_default())?;
         let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
         let min_age_ms = min_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        // The state machine checks that the cursor is from the same filter and order.
+        let cursors = self.cursors(("instances", &machine))?;
+        let after = cursors.decode(page.cursor)?;
         let query = move |view: &View, now_ms: u64| {
             let filter =
                 Filter { prefix, state, min_age_ms, condition, order_by, now_ms, with_context };
-            let page = view.list(&machine, &filter, limit, page.cursor.as_deref())?;
+            let page = view.list(&machine, &filter, limit, after.as_deref())?;
             let ids = page.instances.iter().map(|row| row.id.as_str());
             let open_work = with_open_work.then(|| view.open_work(&machine, ids)).transpose()?;
-            Ok(ListPage { open_work, ..page })
+            Ok(ListPage { open_work, cursor: cursors.encode(page.cursor), ..page })
         };
         self.scan(context, query).await
     }
@@ -200,13 +203,18 @@ impl Service {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
         let prefix = check_prefix(prefix.unwrap_or_default())?;
+        let cursors = self.cursors(("histories", &machine))?;
+        let after = cursors.decode(page.cursor)?;
         let query = move |view: &View, now_ms| {
             let filter = Filter { prefix, state, condition, now_ms, ..Filter::default() };
-            view.histories(&machine, &filter, limit, page.cursor.as_deref())
+            view.histories(&machine, &filter, limit, after.as_deref())
         };
         self.scan(context, query).await?.try_map(|(pages, cursor)| {
             let pages = pages.into_iter().map(|page| page.try_map_records(decode_record));
-            Ok(HistoryList { histories: pages.collect::<Result<_>>()?, cursor })
+            Ok(HistoryList {
+                histories: pages.collect::<Result<_>>()?,
+                cursor: cursors.encode(cursor),
+            })
         })
     }
 

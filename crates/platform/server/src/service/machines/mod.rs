@@ -15,7 +15,7 @@ use quorate_api::statistics::Statistics;
 use quorate_machine::simulation::{SimulationError, simulate};
 use quorate_machine::{Command, Reply, View};
 
-use super::request::read::{Cursors, page_len};
+use super::request::read::page_len;
 use super::{Page, Read, RequestContext, Service};
 use crate::erased::run_blocking;
 use crate::error::{ApiError, Result};
@@ -32,7 +32,7 @@ impl Service {
     ) -> Result<Read<MachineList>> {
         self.authorize(context, Role::Reader)?;
         let limit = page_len(page.limit)?;
-        let cursors = Cursors::of("machines");
+        let cursors = self.cursors("machines")?;
         let after = cursors.decode(page.cursor)?;
         let read = self
             .scan(context, move |view, _| Ok(view.machines_page(limit, after.as_deref())))

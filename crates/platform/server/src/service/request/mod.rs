@@ -8,6 +8,7 @@
 
 pub(super) mod admission;
 pub(super) mod context;
+mod cursor;
 pub(super) mod interrupt;
 pub(super) mod read;
 pub(super) mod shares;

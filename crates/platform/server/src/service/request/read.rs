@@ -1,6 +1,5 @@
 //! Reading the replicated state, and paging through lists.
 
-use std::fmt;
 use std::io::ErrorKind;
 use std::str::FromStr;
 use std::time::Duration;
@@ -9,7 +8,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use quorate::{Node, NodeStatus, ReadError};
 use quorate_api::header::{QUORATE_APPLIED, QUORATE_APPLIED_MS, QUORATE_CONTACT_MS};
 use quorate_api::problem::ProblemCode;
-use quorate_machine::{Hash, QueryError, Registry, View, bind, page_bytes};
+use quorate_machine::{QueryError, Registry, View, bind, page_bytes};
 use serde_json::{Map, Value};
 
 use crate::clock::now_ms;
@@ -265,28 +264,6 @@ pub(in crate::service) fn page_len(limit: Option<i64>) -> Result<usize> {
             ),
         )
     })
-}
-
-/// Encodes the cursors of one query. They are opaque, and every other query refuses them.
-pub(in crate::service) struct Cursors {
-    fingerprint: [u8; 8],
-}
-
-impl Cursors {
-    pub(in crate::service) fn of(query: impl fmt::Debug) -> Cursors {
-        Cursors { fingerprint: Hash::of(&[format!("{query:?}").as_bytes()]).first() }
-    }
-
-    pub(in crate::service) fn encode(&self, after: Option<String>) -> Option<String> {
-        after.map(|after| hex::encode([&self.fingerprint, after.as_bytes()].concat()))
-    }
-
-    pub(in crate::service) fn decode(&self, cursor: Option<String>) -> Result<Option<String>> {
-        let Some(cursor) = cursor else { return Ok(None) };
-        let bytes = hex::decode(cursor).unwrap_or_default();
-        let after = bytes.strip_prefix(&self.fingerprint).and_then(|it| str::from_utf8(it).ok());
-        Ok(Some(after.ok_or(QueryError::InvalidCursor)?.to_owned()))
-    }
 }
 
 /// Returns a `where` expression with the values of its parameters.

@@ -16,7 +16,7 @@ use super::{Failure, respond, task_command};
 use crate::error::{ApiError, Result};
 use crate::query;
 use crate::service::admin::cluster::status_timeout;
-use crate::service::request::read::{Cursors, page_len};
+use crate::service::request::read::page_len;
 use crate::service::{Page, Read, RequestContext, Service};
 
 impl Service {
@@ -31,7 +31,7 @@ impl Service {
     ) -> Result<Read<TaskList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
-        let cursors = Cursors::of(("tasks", &machine, &task, status));
+        let cursors = self.cursors(("tasks", &machine, &task, status))?;
         let from = cursors.decode(page.cursor)?;
         let read = self.scan(context, move |view, _| {
             view.list_tasks(&machine, task.as_deref(), status, limit, from.as_deref())

@@ -245,6 +245,13 @@ async fn lists_and_counts_take_a_condition() {
     let (status, problem) = cluster.check(get("/v1/machines/job/count?where=ctx.custmer==7")).await;
     assert_eq!(status, 400, "{problem}");
 
+    let cursor = |route: &str| format!("/v1/machines/job/{route}?limit=1");
+    let (_, page) = cluster.get(&cursor("instances")).await;
+    for (route, expected) in [("instances", 200), ("histories", 400), ("tasks", 400)] {
+        let path = format!("{}&cursor={}", cursor(route), page["cursor"].as_str().unwrap());
+        assert_eq!(cluster.get(&path).await.0, expected, "{path}");
+    }
+
     for route in ["instances", "count", "histories"] {
         for (value, expected) in [("7", 200), ("%227%22", 400), ("null", 400), ("", 400)] {
             let path = format!(

@@ -184,9 +184,11 @@ impl Service {
         context: &RequestContext,
         query: impl FnOnce(&View, u64) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<Read<T>> {
-        // The permit comes first, because a view keeps old data alive while it waits.
-        let permit = self.acquire(context, &self.shares.scans).await?;
+        // The view comes before the turn, so that many scans share one confirmation of the leader. Their
+        // number is limited too, because a view keeps old data alive while it waits.
+        let _admitted = self.acquire(context, &self.shares.scan_views).await?;
         let Read { value: (view, now_ms), headers } = self.view(context).await?;
+        let permit = self.acquire(context, &self.shares.scans).await?;
         let now_ms = view.time_at(now_ms);
         Ok(Read { value: query::run(permit, move || query(&view, now_ms)).await?, headers })
     }

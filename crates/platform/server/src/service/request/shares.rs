@@ -7,6 +7,8 @@ use crate::net::quota::{FairSemaphore, Quota};
 
 /// A list or a history occupies a core for up to tens of milliseconds.
 const MAX_CONCURRENT_SCANS: usize = 4;
+/// The scans that have a view of the state, including those that wait for their turn.
+const MAX_SCAN_VIEWS: usize = 64;
 /// Reading one instance is quick, but may wait for the disk.
 const MAX_CONCURRENT_LOOKUPS: usize = 64;
 /// Parsing a large definition occupies a core.
@@ -24,6 +26,7 @@ pub(crate) struct Shares {
     /// The node's capacity for pending proposals, in bytes.
     pub(in crate::service) pending_proposals: Arc<Quota>,
     pub(crate) scans: FairSemaphore,
+    pub(in crate::service) scan_views: FairSemaphore,
     pub(in crate::service) lookups: FairSemaphore,
     pub(in crate::service) parses: FairSemaphore,
     pub(in crate::service) simulations: FairSemaphore,
@@ -39,6 +42,7 @@ impl Shares {
             waiting_requests: Quota::new(limits.max_waiting_requests),
             pending_proposals: Quota::new(limits.queue_bytes()),
             scans: FairSemaphore::new(MAX_CONCURRENT_SCANS),
+            scan_views: FairSemaphore::new(MAX_SCAN_VIEWS),
             lookups: FairSemaphore::new(MAX_CONCURRENT_LOOKUPS),
             parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
             simulations: FairSemaphore::new(MAX_CONCURRENT_SIMULATIONS),

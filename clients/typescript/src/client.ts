@@ -43,6 +43,7 @@ import {
   type MachineTypes,
   nameOf,
   type OptionsParameter,
+  type Params,
   type ProposalFields,
   type Proposed,
   type ReadOptions,
@@ -141,21 +142,32 @@ export interface Filter<T extends MachineTypes = MachineTypes> {
   /** The start of the id. */
   prefix?: string | undefined;
   state?: StateName<T> | undefined;
-  /** An expression, such as `ctx.amount > 100`. */
+  /** An expression, such as `ctx.amount > $least`. Pass values in `params`, never in this text. */
   where?: string | undefined;
+  /** The bound parameters of `where`, such as `{ least: 100 }`. */
+  params?: Params | undefined;
   /** The least time in the current state, such as `90s` or `1h`. */
   older_than?: string | undefined;
 }
 
 /** The options of `list`. */
 export interface ListOptions<T extends MachineTypes = MachineTypes> extends ReadOptions, Filter<T> {
-  /** By id (the default), or by the time at which the instances entered their states. */
-  order?: "id" | "oldest" | "newest" | undefined;
+  /**
+   * Any order but `id` and `entered` needs an index. The default is the order of the index that
+   * serves the filter: by id without a filter, and oldest first for `state` or `older_than`.
+   */
+  order_by?: `${"id" | "created" | "entered" | `ctx.${string}`}${"" | " desc"}` | undefined;
   /** Includes the context of each instance. */
   context?: boolean | undefined;
   /** The number of instances to fetch at a time, at most 1,000 (the default). */
   pageSize?: number | undefined;
 }
+
+/** The options of `listAndWatch`. `signal` also ends the watch. */
+export type ListAndWatchOptions<T extends MachineTypes = MachineTypes> = Omit<
+  ListOptions<T>,
+  "older_than" | "context" | "consistency"
+>;
 
 /** The options of `wait`. */
 export interface WaitOptions<T extends MachineTypes = MachineTypes> extends CallOptions {
@@ -175,14 +187,28 @@ export type AndWaitOptions<T extends MachineTypes = MachineTypes> = Pick<
   "states" | "waitMs" | "ignore_incidents"
 >;
 
-/** The options of `watch`. `signal` also ends the watch. */
-export interface WatchOptions<T extends MachineTypes = MachineTypes> extends CallOptions {
+/** The options that `watch` and `events` share. */
+interface FeedOptions<T extends MachineTypes> extends CallOptions {
   machine?: MachineRef<T> | undefined;
   id?: string | undefined;
   /** The state after the change. */
   state?: NoInfer<StateName<T>> | undefined;
   /** Only the events about incidents. It cannot be combined with `state`. */
   incidents?: boolean | undefined;
+}
+
+/**
+ * The options of `watch`. `signal` also ends the watch.
+ *
+ * `prefix`, `where` and `params` select the changes after which the instance matches; `where` cannot
+ * read `time`, `now` or `entered`. These options and `departures` need `machine`, and leave out the
+ * events about incidents and definitions.
+ */
+export interface WatchOptions<T extends MachineTypes = MachineTypes>
+  extends FeedOptions<T>,
+    Pick<Filter, "prefix" | "where" | "params"> {
+  /** Adds each change with which an instance stops matching. It has `departed`, and no context. */
+  departures?: boolean | undefined;
   /** With `false`, changes have no `context`, which can be much larger than the change. */
   context?: boolean | undefined;
   /** A position, `oldest`, or a UTC time such as `2026-01-31T08:00:00Z`. Defaults to now. */
@@ -190,8 +216,7 @@ export interface WatchOptions<T extends MachineTypes = MachineTypes> extends Cal
 }
 
 /** The options of `events`. */
-export interface EventsOptions<T extends MachineTypes = MachineTypes>
-  extends Omit<WatchOptions<T>, "from" | "context"> {
+export interface EventsOptions<T extends MachineTypes = MachineTypes> extends FeedOptions<T> {
   /** The most events to return: 1 to 1,000. Defaults to 100. */
   limit?: number | undefined;
 }
@@ -571,7 +596,7 @@ export class Client {
   /** Counts the instances of a machine, or those that match `where`, by state. */
   async count<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
-    options: ReadOptions & Pick<Filter, "where"> = {},
+    options: ReadOptions & Pick<Filter, "where" | "params"> = {},
   ): Promise<Count<T>> {
     return this.#api.get<Count<T>>(path`/v1/machines/${machine}/count`, options);
   }
@@ -770,21 +795,27 @@ export class Client {
   }
 
   /**
-   * Lists all instances of a machine with their contexts, and watches it from where the list began.
-   * The first changes may repeat what the list already shows, so apply each as an upsert, in order,
-   * or compare revisions. See "List, then watch" in the HTTP guide.
+   * Lists the matching instances with their contexts, and watches them from where the list began.
+   * Apply the changes in order: remove the instance, if present, for one with `departed`, and upsert
+   * it for any other. The first changes may repeat what the list already shows.
    */
   async listAndWatch<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
-    options: CallOptions & Pick<ListOptions, "pageSize"> = {},
+    options: NoInfer<ListAndWatchOptions<T>> = {},
   ): Promise<{ instances: (InstanceSummary<T> & { context: T["context"] })[]; changes: Watch<T> }> {
-    const instances: (InstanceSummary<T> & { context: T["context"] })[] = [];
+    const rows = new Map<string, InstanceSummary<T> & { context: T["context"] }>();
     let from: string | undefined;
     for await (const page of this.#listPages(machine, { ...options, context: true })) {
       from ??= page.position ?? "oldest";
-      instances.push(...(page.instances as typeof instances));
+      for (const row of page.instances as (InstanceSummary<T> & { context: T["context"] })[]) {
+        // An instance that has moved to a later page keeps only its later place.
+        rows.delete(row.id);
+        rows.set(row.id, row);
+      }
     }
-    return { instances, changes: await this.watch({ ...split(options).call, machine, from }) };
+    const { order_by, pageSize, ...filter } = options;
+    const changes = await this.watch({ ...filter, machine, from, departures: true });
+    return { instances: [...rows.values()], changes };
   }
 
   /** Opens a session for the option `request`, and returns its id: 32 hex digits. */
@@ -796,7 +827,7 @@ export class Client {
 
   /**
    * Reads one page of `list`. It may be short or empty even though more follow; pass its `cursor`
-   * with the same filter to read the next one.
+   * with the same filter and order to read the next one.
    */
   async listPage(
     machine: MachineRef,

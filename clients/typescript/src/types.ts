@@ -8,6 +8,14 @@ export type Schemas = components["schemas"];
 /** A JSON object. */
 export type JsonObject = Record<string, unknown>;
 
+type Param = string | number | boolean | Date;
+
+/**
+ * The values of the `$name`s in `where`. Read a `Date` as `timestamp($name)`, and a text such as
+ * `90s` as `duration($name)`. A value that is `undefined` or `null` throws `TypeError`.
+ */
+export type Params = Readonly<Record<string, Param | readonly Param[]>>;
+
 /** What `quorate codegen` says about a machine. As it stands, it describes any machine. */
 export type MachineTypes = {
   /** The states that an instance can be in. A leaf of a region appears as `${leaf},${string}`. */

@@ -1,6 +1,6 @@
 import { QuorateError } from "../errors.js";
-import { type Api, split } from "../transport/api.js";
-import type { CallOptions, Schemas, WriteOptions } from "../types.js";
+import { type Api, checkParams, split } from "../transport/api.js";
+import type { CallOptions, Params, Schemas, WriteOptions } from "../types.js";
 import { sleep } from "../util.js";
 import { GeneratedJobs } from "./generated.js";
 
@@ -41,7 +41,12 @@ export class Jobs extends GeneratedJobs {
 }
 
 /** Starts a job. `options` also has the fields of the request. */
-export async function runJob(api: Api, url: string, options: JobOptions): Promise<BulkJob> {
+export async function runJob(
+  api: Api,
+  url: string,
+  options: JobOptions & { params?: Params | undefined },
+): Promise<BulkJob> {
+  checkParams(options.params);
   const { wait = true, onProgress, ...request } = options;
   const send = (next = {}) => api.write<Schemas["BulkOutcome"]>("POST", url, request, next);
   let job: BulkJob = await send();

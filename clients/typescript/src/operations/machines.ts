@@ -1,5 +1,5 @@
 import { path } from "../transport/api.js";
-import type { MachineRef, ReadOptions, Schemas, WriteOptions } from "../types.js";
+import type { MachineRef, Params, ReadOptions, Schemas, WriteOptions } from "../types.js";
 import { toJson } from "../util.js";
 import { GeneratedMachines } from "./generated.js";
 import { type BulkJob, type JobOptions, runJob } from "./jobs.js";
@@ -60,7 +60,8 @@ export class Machines extends GeneratedMachines {
    */
   async migrate(
     machine: MachineRef,
-    options: JobOptions & Omit<Schemas["Migrate"], "cursor"> = {},
+    options: JobOptions &
+      Omit<Schemas["Migrate"], "cursor" | "params"> & { params?: Params | undefined } = {},
   ): Promise<BulkJob> {
     return runJob(this.api, path`/v1/machines/${machine}/migration`, options);
   }

@@ -29,6 +29,8 @@ export async function watch<T extends MachineTypes>(
   filter: { from?: string | undefined },
   options: CallOptions,
 ): Promise<Watch<T>> {
+  // The filter is encoded once, because the caller may change its `params` before a reconnection.
+  const search = new URLSearchParams(query(filter));
   const ended = new AbortController();
   const { signal } = ended;
   const unlink = onAbort(options.signal, () => ended.abort(options.signal?.reason));
@@ -39,7 +41,8 @@ export async function watch<T extends MachineTypes>(
   async function* run() {
     let call: Call = transport.begin({ ...options, signal });
     for (let isOpen = false; ; ) {
-      const path = `/v1/watch${query({ ...filter, from: position })}`;
+      if (position != null) search.set("from", position);
+      const path = `/v1/watch?${search}`;
       const attempt = await transport.send(call, { method: "GET", path, response: "stream" });
       const unlisten = onAbort(signal, () => attempt.cancel());
       let wasServed = false;

@@ -36,10 +36,22 @@ export function path(parts: TemplateStringsArray, ...values: (MachineRef | numbe
   );
 }
 
+/** Throws if a bound parameter has no value. JSON would leave out one that is `undefined`. */
+export function checkParams(params: object = {}): object {
+  for (const [name, value] of Object.entries(params)) {
+    if (value == null) throw new TypeError(`the parameter $${name} is ${value}`);
+  }
+  return params;
+}
+
 /** Returns the query string for the parameters that have a value. */
 export function query(parameters: object): string {
   const given = Object.entries(parameters).filter(([, value]) => value != null);
-  const text = new URLSearchParams(given.map(([name, value]) => [name, String(value)])).toString();
+  const encoded = given.map(([name, value]) => [
+    name,
+    name === "params" ? toJson(checkParams(value)) : String(value),
+  ]);
+  const text = new URLSearchParams(encoded).toString();
   return text && `?${text}`;
 }
 

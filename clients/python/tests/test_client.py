@@ -75,7 +75,7 @@ def test_batches_and_transactions_take_typed_machines(client: Client, queue: str
     class Text(TypedDict):
         text: str
 
-    machine = quorate.Machine[str, str, Text, Text, Text](queue)
+    machine = quorate.Machine[str, str, Text, Text](queue)
     text: Text = {"text": "x"}
     with client.watch(machine) as watch:
         client.propose_all([{"machine": machine, "id": "a", "context": text}])
@@ -86,6 +86,9 @@ def test_batches_and_transactions_take_typed_machines(client: Client, queue: str
 
 
 def test_invalid_arguments_are_refused(client: Client, queue: str) -> None:
+    finish: Any = quorate.EventWithData("finish", {"text": "a"})
+    with pytest.raises(TypeError, match="payload"):
+        client.propose(queue, "1", finish, {"text": "b"})
     with pytest.raises(ValueError, match="key"):
         client.create(queue, key="a\nb")
     with pytest.raises(ValueError, match="JSON"):

@@ -31,7 +31,7 @@ from ._errors import (
     UnavailableError,
     WorkerError,
 )
-from ._machine import Machine, in_state
+from ._machine import EventWithData, Machine, in_state
 from ._results import WriteAndWaitOutcome
 from ._stream import StreamType
 from ._task import PermanentError, Release, Task, TaskError, TaskInput, TaskType
@@ -47,6 +47,7 @@ __all__ = [
     "Client",
     "CompactedError",
     "ConflictError",
+    "EventWithData",
     "ForbiddenError",
     "InvalidDefinitionError",
     "LeaseLostError",

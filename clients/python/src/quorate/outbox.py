@@ -11,7 +11,7 @@ These classes insert a row into the outbox, through your connection. Once you co
 from collections.abc import Mapping
 from typing import Any
 
-from ._machine import AnyMachine, EventT, InputT, Machine, PayloadT, name_of
+from ._machine import AnyMachine, EventT, InputT, Machine, name_of, split_event
 from ._transport.request import encode
 from ._typing import NoInfer
 
@@ -32,6 +32,7 @@ class _Base:
 def _values(
     machine: AnyMachine, id: str, event: object, data: object, context: object
 ) -> list[object]:
+    event, data = split_event(event, data)
     texts = [None if value is None else encode(value).decode() for value in (data, context)]
     return [name_of(machine), id, event, *texts]
 
@@ -56,7 +57,7 @@ class Outbox(_Base):
 
     def create(
         self,
-        machine: str | Machine[Any, Any, Any, InputT, Any],
+        machine: str | Machine[Any, Any, InputT, Any],
         id: str,
         context: NoInfer[InputT] | None = None,
     ) -> int:
@@ -65,10 +66,10 @@ class Outbox(_Base):
 
     def propose(
         self,
-        machine: str | Machine[Any, EventT, PayloadT, InputT, Any],
+        machine: str | Machine[Any, EventT, InputT, Any],
         id: str,
         event: NoInfer[EventT],
-        data: NoInfer[PayloadT] | None = None,
+        data: Mapping[str, Any] | None = None,
         *,
         create: bool = False,
         context: NoInfer[InputT] | None = None,
@@ -87,7 +88,7 @@ class AsyncOutbox(_Base):
 
     async def create(
         self,
-        machine: str | Machine[Any, Any, Any, InputT, Any],
+        machine: str | Machine[Any, Any, InputT, Any],
         id: str,
         context: NoInfer[InputT] | None = None,
     ) -> int:
@@ -96,10 +97,10 @@ class AsyncOutbox(_Base):
 
     async def propose(
         self,
-        machine: str | Machine[Any, EventT, PayloadT, InputT, Any],
+        machine: str | Machine[Any, EventT, InputT, Any],
         id: str,
         event: NoInfer[EventT],
-        data: NoInfer[PayloadT] | None = None,
+        data: Mapping[str, Any] | None = None,
         *,
         create: bool = False,
         context: NoInfer[InputT] | None = None,

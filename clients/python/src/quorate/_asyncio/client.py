@@ -91,7 +91,7 @@ class AsyncClient(AsyncOperations):
 
     async def watch(
         self,
-        machine: str | Machine[StateT, Any, Any, Any, ContextT] | None = None,
+        machine: str | Machine[StateT, Any, Any, ContextT] | None = None,
         id: str | None = None,
         *,
         state: NoInfer[StateT] | None = None,
@@ -118,7 +118,7 @@ class AsyncClient(AsyncOperations):
         return await watch._start()
 
     async def list_and_watch(
-        self, machine: str | Machine[StateT, Any, Any, Any, ContextT]
+        self, machine: str | Machine[StateT, Any, Any, ContextT]
     ) -> tuple[
         builtins.list[types.InstanceSummary[StateT, ContextT]], AsyncWatch[StateT, ContextT]
     ]:

@@ -17,9 +17,9 @@ from .._machine import (
     EventT,
     InputT,
     Machine,
-    PayloadT,
     StateT,
     name_of,
+    split_event,
 )
 from .._results import Proposed, WriteAndWaitOutcome, Written
 from .._stream import ItemInputT, ItemT, StreamType, item_list, stream_name
@@ -65,7 +65,7 @@ class AsyncOperations(AsyncGenerated):
 
     async def create(
         self,
-        machine: str | Machine[Any, Any, Any, InputT, Any],
+        machine: str | Machine[Any, Any, InputT, Any],
         id: str | None = None,
         context: NoInfer[InputT] | None = None,
         *,
@@ -110,10 +110,10 @@ class AsyncOperations(AsyncGenerated):
 
     async def propose(
         self,
-        machine: str | Machine[StateT, EventT, PayloadT, InputT, Any],
+        machine: str | Machine[StateT, EventT, InputT, Any],
         id: str,
         event: NoInfer[EventT] | None = None,
-        data: NoInfer[PayloadT] | None = None,
+        data: Mapping[str, Any] | None = None,
         *,
         to: NoInfer[StateT] | None = None,
         revision: int | None = None,
@@ -131,8 +131,8 @@ class AsyncOperations(AsyncGenerated):
         Args:
             machine: The machine of the instance.
             id: The id of the instance.
-            event: The event.
-            data: The payload of the event.
+            event: The name of the event, or a generated `EventWithData`.
+            data: The payload of an event that is given by its name.
             to: A target state, instead of an event.
             revision: The revision that the instance must have.
             state: The state that the instance must be in.
@@ -148,10 +148,11 @@ class AsyncOperations(AsyncGenerated):
             ConflictError: The revision, the state or the etag differs.
             RejectedError: The machine does not allow the transition.
         """
+        name, payload = split_event(event, data)
         body = present(
-            event=event,
+            event=name,
             to=to,
-            data=data,
+            data=payload,
             expect=present(revision=revision, state=state, etag=etag) or None,
             create=create or None,
             context=context,
@@ -169,7 +170,7 @@ class AsyncOperations(AsyncGenerated):
 
     async def create_and_wait(
         self,
-        machine: str | Machine[StateT, Any, Any, InputT, ContextT],
+        machine: str | Machine[StateT, Any, InputT, ContextT],
         id: str | None = None,
         context: NoInfer[InputT] | None = None,
         *,
@@ -213,10 +214,10 @@ class AsyncOperations(AsyncGenerated):
 
     async def propose_and_wait(
         self,
-        machine: str | Machine[StateT, EventT, PayloadT, InputT, ContextT],
+        machine: str | Machine[StateT, EventT, InputT, ContextT],
         id: str,
         event: NoInfer[EventT] | None = None,
-        data: NoInfer[PayloadT] | None = None,
+        data: Mapping[str, Any] | None = None,
         *,
         states: NoInfer[Sequence[StateT]] = (),
         wait: float | None = None,
@@ -407,7 +408,7 @@ class AsyncOperations(AsyncGenerated):
         return cast(types.DeletionDeletedDeleted, result)
 
     async def get(
-        self, machine: str | Machine[StateT, Any, Any, Any, ContextT], id: str
+        self, machine: str | Machine[StateT, Any, Any, ContextT], id: str
     ) -> types.Instance[StateT, ContextT]:
         """Reads an instance. Raises `NotFoundError` if there is none."""
         read = Read(name_of(machine), id, self._consistency)
@@ -415,7 +416,7 @@ class AsyncOperations(AsyncGenerated):
         return cast("types.Instance[StateT, ContextT]", result)
 
     async def get_many(
-        self, machine: str | Machine[StateT, Any, Any, Any, ContextT], ids: Iterable[str]
+        self, machine: str | Machine[StateT, Any, Any, ContextT], ids: Iterable[str]
     ) -> builtins.list[types.Instance[StateT, ContextT] | None]:
         """Reads instances, and returns them in the order of `ids`, with `None` for a missing one.
 
@@ -432,7 +433,7 @@ class AsyncOperations(AsyncGenerated):
 
     def list(
         self,
-        machine: str | Machine[StateT, Any, Any, Any, ContextT],
+        machine: str | Machine[StateT, Any, Any, ContextT],
         *,
         prefix: str | None = None,
         state: NoInfer[StateT] | None = None,
@@ -503,7 +504,7 @@ class AsyncOperations(AsyncGenerated):
 
     def list_histories(
         self,
-        machine: str | Machine[StateT, Any, Any, Any, Any],
+        machine: str | Machine[StateT, Any, Any, Any],
         *,
         prefix: str | None = None,
         state: NoInfer[StateT] | None = None,
@@ -539,7 +540,7 @@ class AsyncOperations(AsyncGenerated):
 
     async def wait(
         self,
-        machine: str | Machine[StateT, Any, Any, Any, ContextT],
+        machine: str | Machine[StateT, Any, Any, ContextT],
         id: str,
         *,
         states: NoInfer[Sequence[StateT]] = (),

@@ -92,7 +92,7 @@ class Client(Operations):
 
     def watch(
         self,
-        machine: str | Machine[StateT, Any, Any, Any, ContextT] | None = None,
+        machine: str | Machine[StateT, Any, Any, ContextT] | None = None,
         id: str | None = None,
         *,
         state: NoInfer[StateT] | None = None,
@@ -119,7 +119,7 @@ class Client(Operations):
         return watch._start()
 
     def list_and_watch(
-        self, machine: str | Machine[StateT, Any, Any, Any, ContextT]
+        self, machine: str | Machine[StateT, Any, Any, ContextT]
     ) -> tuple[builtins.list[types.InstanceSummary[StateT, ContextT]], Watch[StateT, ContextT]]:
         """Returns all instances with their contexts, and a watch that goes on without a gap.
 

@@ -3,7 +3,9 @@
 use heck::ToShoutySnakeCase;
 use quorate_api::text::is_hidden;
 
-use crate::codegen::model::{Body, CONTEXT, Declaration, INPUT, Member, Model, Type};
+use crate::codegen::model::{
+    Body, CONTEXT, Declaration, INPUT, Member, Model, Type, event_identifier,
+};
 use crate::codegen::names::Scope;
 use crate::codegen::source::{WIDTH, emit, wrap};
 
@@ -15,16 +17,13 @@ const RESERVED: &str = "and as assert async await break class continue def del e
 pub(super) fn print(model: &Model) -> String {
     let prefix = &model.identifier;
     let mut out = String::new();
-    let (wildcards, events): (Vec<_>, Vec<_>) =
-        model.events.iter().partition(|it| it.is_wildcard());
-    let payloads = model.events.iter().filter_map(|event| event.payload.as_ref());
-    let payloads: Vec<String> = payloads.map(|name| format!("{prefix}{name}")).collect();
+    let (wildcards, names): (Vec<_>, Vec<_>) =
+        model.events.iter().filter(|it| it.payload.is_none()).partition(|it| it.is_wildcard());
 
     let mut types =
         model.members().map(|it| &it.kind).chain(model.streams.iter().map(|it| &it.item));
-    let has_any = payloads.is_empty() || types.any(|it| *it.innermost() == Type::Json);
+    let has_any = types.any(|it| *it.innermost() == Type::Json);
     emit!(out, "# {}\n# fmt: off\n", model.header);
-    import(&mut out, "collections.abc", &[("Mapping", payloads.is_empty())]);
     import(
         &mut out,
         "typing",
@@ -57,25 +56,6 @@ pub(super) fn print(model: &Model) -> String {
         states = format!("{states} | {name}");
     }
     alias(&mut out, &format!("{prefix}State"), &states, "The paths of all states.");
-    let mut event_types = Vec::new();
-    if !events.is_empty() {
-        event_types.push(literal(events.iter().map(|event| event.name.as_str())));
-    }
-    if !wildcards.is_empty() {
-        // `Literal` has no patterns, and `str` would let every misspelling pass.
-        let name = format!("{prefix}WildcardEvent");
-        emit!(out, "\n{name} = NewType(\"{name}\", str)");
-        let keys: Vec<String> = wildcards.iter().map(|it| format!("`{}`", it.name)).collect();
-        docstring(
-            &mut out,
-            "",
-            &format!("The name of an event that matches {}.", keys.join(" or ")),
-        );
-        event_types.push(name);
-    }
-    let events = if event_types.is_empty() { "Never".to_owned() } else { event_types.join(" | ") };
-    alias(&mut out, &format!("{prefix}Event"), &events, "The names of the events.");
-
     for declaration in &model.declarations {
         let name = format!("{prefix}{}", declaration.name);
         match &declaration.body {
@@ -90,22 +70,41 @@ pub(super) fn print(model: &Model) -> String {
             Body::Object(_) if is_task_input(model, declaration) => {
                 task_input(&mut out, prefix, declaration);
             }
-            Body::Object(_) => typed_dict(&mut out, model, declaration),
+            Body::Object(_) => typed_dict(&mut out, prefix, declaration),
         }
     }
-    let payload = match &payloads[..] {
-        [] => "Mapping[str, Any]".to_owned(),
+
+    let mut events = event_classes(&mut out, model);
+    if !names.is_empty() {
+        events.push(literal(names.iter().map(|event| event.name.as_str())));
+    }
+    if !wildcards.is_empty() {
+        // `Literal` has no patterns, and `str` would let every misspelling pass.
+        let name = format!("{prefix}WildcardEvent");
+        end_class(&mut out);
+        emit!(out, "\n{name} = NewType(\"{name}\", str)");
+        let keys: Vec<String> = wildcards.iter().map(|it| format!("`{}`", it.name)).collect();
+        docstring(
+            &mut out,
+            "",
+            &format!("The name of an event that matches {}.", keys.join(" or ")),
+        );
+        events.push(name);
+    }
+    let events = match &events[..] {
+        [] => "Never".to_owned(),
         [one] => one.clone(),
-        all => format!("(\n    {}\n)", all.join("\n    | ")),
+        all => format!("(\n    {}\n)", all.join("\n| ").replace('\n', "\n    ")),
     };
-    alias(&mut out, &format!("{prefix}Data"), &payload, "The data of any of the events.");
+    let doc = "An event: its class if it has a payload, and otherwise its name.";
+    alias(&mut out, &format!("{prefix}Event"), &events, doc);
 
     let mut constants = Scope::reserving(&[&prefix.to_shouty_snake_case()]);
     let tasks = task_types(&mut out, model, &mut constants);
     stream_types(&mut out, model, &mut constants);
 
     emit!(out, "\n{}: Final[\n    quorate.Machine[", prefix.to_shouty_snake_case());
-    for name in ["State", "Event", "Data", INPUT, CONTEXT] {
+    for name in ["State", "Event", INPUT, CONTEXT] {
         emit!(out, "        {prefix}{name},");
     }
     if tasks.is_empty() {
@@ -116,6 +115,36 @@ pub(super) fn print(model: &Model) -> String {
     }
     docstring(&mut out, "", &model.usage);
     out
+}
+
+/// Declares a class for each event with a payload, and returns their names.
+///
+/// Python's types cannot make one argument depend on the value of another, so the name of an event
+/// and its payload have to be one argument.
+fn event_classes(out: &mut String, model: &Model) -> Vec<String> {
+    let prefix = &model.identifier;
+    let declared = model.declarations.iter().map(|it| it.name.as_str());
+    let mut scope = Scope::reserving(&declared.chain(["WildcardEvent"]).collect::<Vec<_>>());
+    let mut classes = Vec::new();
+    for event in &model.events {
+        let payload = model.declarations.iter().find(|it| event.payload.as_ref() == Some(&it.name));
+        let Some(payload) = payload else { continue };
+        let class = scope.claim(&format!("{}Event", event_identifier(&event.name)));
+        let (doc, parameter, name) = if event.is_wildcard() {
+            ("An event that matches", "name: str, ", "name".to_owned())
+        } else {
+            ("The event", "", quote(&event.name))
+        };
+        let is_optional = payload.body.members().iter().all(|it| it.may_be_absent);
+        let default = if is_optional { " | None = None" } else { "" };
+        let data = format!("data: {prefix}{}{default}", payload.name);
+        emit!(out, "\n\nclass {prefix}{class}(quorate.EventWithData):");
+        docstring(out, "    ", &format!("{doc} `{}`, with its data.", event.name));
+        emit!(out, "\n    def __init__(self, {parameter}{data}) -> None:");
+        emit!(out, "        super().__init__({name}, data)");
+        classes.push(format!("{prefix}{class}"));
+    }
+    classes
 }
 
 /// Declares a constant for each task, and returns their names.
@@ -200,31 +229,12 @@ fn literal<'a>(values: impl Iterator<Item = &'a str>) -> String {
     format!("Literal[\n{}]", lines.collect::<String>())
 }
 
-/// Whether the declaration is a payload, and another payload has the same fields and more.
-///
-/// mypy 2.5 takes the larger one for a subtype and drops it from the union of all payloads, after
-/// which it rejects the additional fields. A closed `TypedDict` (PEP 728) has no such subtypes. The
-/// others stay open, because older type checkers do not know the keyword.
-fn must_be_closed(model: &Model, declaration: &Declaration) -> bool {
-    let is_payload = |it: &Declaration| {
-        model.events.iter().any(|event| event.payload.as_ref() == Some(&it.name))
-    };
-    let own = declaration.body.members();
-    let has_more = |other: &&Declaration| {
-        let other = other.body.members();
-        other.len() > own.len() && own.iter().all(|own| other.iter().any(|it| it.name == own.name))
-    };
-    is_payload(declaration) && model.declarations.iter().filter(has_more).any(is_payload)
-}
-
-fn typed_dict(out: &mut String, model: &Model, declaration: &Declaration) {
-    let prefix = &model.identifier;
+fn typed_dict(out: &mut String, prefix: &str, declaration: &Declaration) {
     let doc = &declaration.doc;
     let members = declaration.body.members();
     let name = format!("{prefix}{}", declaration.name);
-    let is_closed = must_be_closed(model, declaration);
     if members.iter().all(suits_a_class) {
-        emit!(out, "\n\nclass {name}(TypedDict{}):", if is_closed { ", closed=True" } else { "" });
+        emit!(out, "\n\nclass {name}(TypedDict):");
         docstring(out, "    ", doc);
         if !members.is_empty() {
             emit!(out);
@@ -241,7 +251,7 @@ fn typed_dict(out: &mut String, model: &Model, declaration: &Declaration) {
             wrap(&member.doc, 11).iter().for_each(|line| emit!(out, "        #: {line}"));
             emit!(out, "        \"{}\": {},", member.name, annotation(prefix, member));
         }
-        emit!(out, "    }},{}\n)", if is_closed { "\n    closed=True," } else { "" });
+        emit!(out, "    }},\n)");
         docstring(out, "", doc);
     }
 }

@@ -21,15 +21,6 @@ LampState: TypeAlias = Literal[
 ] | LampConfiguration
 """The paths of all states."""
 
-LampEvent: TypeAlias = Literal[
-    "drop",
-    "flip",
-    "ping",
-    "unplug",
-    "update",
-]
-"""The names of the events."""
-
 LampContextTint: TypeAlias = Literal[
     "cold",
     "warm",
@@ -69,8 +60,23 @@ class LampFlashOutput(TypedDict):
     installed: str
 
 
-LampData: TypeAlias = LampUpdateData
-"""The data of any of the events."""
+class LampUpdateEvent(quorate.EventWithData):
+    """The event `update`, with its data."""
+
+    def __init__(self, data: LampUpdateData) -> None:
+        super().__init__("update", data)
+
+
+LampEvent: TypeAlias = (
+    LampUpdateEvent
+    | Literal[
+        "drop",
+        "flip",
+        "ping",
+        "unplug",
+    ]
+)
+"""An event: its class if it has a payload, and otherwise its name."""
 
 FLASH_TASK: Final = quorate.TaskType[LampFlashInput, LampFlashOutput](
     "flash", LampFlashInput
@@ -81,7 +87,6 @@ LAMP: Final[
     quorate.Machine[
         LampState,
         LampEvent,
-        LampData,
         LampInput,
         LampContext,
     ]

@@ -19,24 +19,6 @@ DefaultState: TypeAlias = Literal[
 ]
 """The paths of all states."""
 
-DefaultWildcardEvent = NewType("DefaultWildcardEvent", str)
-"""The name of an event that matches `invoice.*` or `log.*`."""
-
-DefaultEvent: TypeAlias = Literal[
-    "-",
-    "2fa",
-    "__proto__",
-    "context",
-    "invoice any",
-    "invoice paid",
-    "invoice.paid",
-    "lambda",
-    "new",
-    "self",
-    "work",
-] | DefaultWildcardEvent
-"""The names of the events."""
-
 DefaultContext2: TypeAlias = Literal[
     "b",
 ]
@@ -208,7 +190,7 @@ DefaultInput = TypedDict(
 """The context of a new instance. Fields with a default may be left out."""
 
 
-class DefaultEvent2faData(TypedDict, closed=True):
+class DefaultEvent2faData(TypedDict):
     """The data of `2fa`."""
 
 
@@ -226,12 +208,11 @@ DefaultInvoicePaidData = TypedDict(
     {
         "lambda": str,
     },
-    closed=True,
 )
 """The data of `invoice paid`."""
 
 
-class DefaultInvoiceAnyData(TypedDict, closed=True):
+class DefaultInvoiceAnyData(TypedDict):
     """The data of `invoice.*`."""
 
     id: str
@@ -446,15 +427,69 @@ class DefaultContextInput3(TypedDict):
     text: str
 
 
-DefaultData: TypeAlias = (
-    DefaultEvent2faData
-    | DefaultContextData
-    | DefaultInvoicePaidData
-    | DefaultInvoiceAnyData
-    | DefaultInvoicePaidData2
-    | DefaultLambdaData
+class DefaultEvent2faEvent(quorate.EventWithData):
+    """The event `2fa`, with its data."""
+
+    def __init__(self, data: DefaultEvent2faData | None = None) -> None:
+        super().__init__("2fa", data)
+
+
+class DefaultContextEvent(quorate.EventWithData):
+    """The event `context`, with its data."""
+
+    def __init__(self, data: DefaultContextData) -> None:
+        super().__init__("context", data)
+
+
+class DefaultInvoicePaidEvent(quorate.EventWithData):
+    """The event `invoice paid`, with its data."""
+
+    def __init__(self, data: DefaultInvoicePaidData) -> None:
+        super().__init__("invoice paid", data)
+
+
+class DefaultInvoiceAnyEvent(quorate.EventWithData):
+    """An event that matches `invoice.*`, with its data."""
+
+    def __init__(self, name: str, data: DefaultInvoiceAnyData) -> None:
+        super().__init__(name, data)
+
+
+class DefaultInvoicePaidEvent2(quorate.EventWithData):
+    """The event `invoice.paid`, with its data."""
+
+    def __init__(self, data: DefaultInvoicePaidData2) -> None:
+        super().__init__("invoice.paid", data)
+
+
+class DefaultLambdaEvent(quorate.EventWithData):
+    """The event `lambda`, with its data."""
+
+    def __init__(self, data: DefaultLambdaData) -> None:
+        super().__init__("lambda", data)
+
+
+DefaultWildcardEvent = NewType("DefaultWildcardEvent", str)
+"""The name of an event that matches `log.*`."""
+
+DefaultEvent: TypeAlias = (
+    DefaultEvent2faEvent
+    | DefaultContextEvent
+    | DefaultInvoicePaidEvent
+    | DefaultInvoiceAnyEvent
+    | DefaultInvoicePaidEvent2
+    | DefaultLambdaEvent
+    | Literal[
+        "-",
+        "__proto__",
+        "invoice any",
+        "new",
+        "self",
+        "work",
+    ]
+    | DefaultWildcardEvent
 )
-"""The data of any of the events."""
+"""An event: its class if it has a payload, and otherwise its name."""
 
 TASK2ND_TRY_TASK: Final = quorate.TaskType[DefaultTask2ndTryInput, DefaultTask2ndTryOutput](
     "2nd-try", DefaultTask2ndTryInput
@@ -485,7 +520,6 @@ DEFAULT: Final[
     quorate.Machine[
         DefaultState,
         DefaultEvent,
-        DefaultData,
         DefaultInput,
         DefaultContext,
     ]

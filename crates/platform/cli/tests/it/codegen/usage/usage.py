@@ -6,7 +6,7 @@ from typing import get_args
 import quorate
 from approval import EXPENSE
 from empty import MACHINE1
-from lamp import FLASH_TASK, LAMP
+from lamp import FLASH_TASK, LAMP, LampUpdateEvent
 from nasty import (
     CLASS_STREAM,
     CONTEXT_STREAM,
@@ -16,14 +16,20 @@ from nasty import (
     TASK2ND_TRY_TASK,
     DefaultContextInput,
     DefaultContextTier,
+    DefaultEvent2faEvent,
     DefaultInputInput,
+    DefaultInvoiceAnyEvent,
+    DefaultInvoicePaidEvent,
+    DefaultInvoicePaidEvent2,
+    DefaultLambdaEvent,
     DefaultTask2ndTryInput,
     DefaultTask2ndTryOutput,
     DefaultWildcardEvent,
 )
-from subscription import SUBSCRIPTION
+from quorate.outbox import Outbox
+from subscription import SUBSCRIPTION, SubscriptionCardUpdatedEvent
 from typing_extensions import assert_type
-from wildcard import STATE, StateWildcardEvent
+from wildcard import STATE, StateJobAnyEvent
 
 
 def valid(client: quorate.Client) -> None:
@@ -43,20 +49,21 @@ def valid(client: quorate.Client) -> None:
     context = client.get(DEFAULT, "1")["context"]
     assert assert_type(context["orders"]["a"]["lines"][0]["qty"], int) == 1
     assert assert_type(context.get("bool"), bool | None) is None
-    client.propose(DEFAULT, "1", "invoice paid", {"lambda": ""})
-    # These have the fields of another payload, and more.
-    client.propose(DEFAULT, "1", "lambda", {"lambda": "", "more": 1})
-    client.propose(DEFAULT, "1", "invoice.paid", {"id": "", "cents": 1})
-    client.propose(DEFAULT, "1", DefaultWildcardEvent("invoice.sent"), {"id": ""})
+    client.propose(DEFAULT, "1", DefaultInvoicePaidEvent({"lambda": ""}))
+    client.propose(DEFAULT, "1", DefaultLambdaEvent({"lambda": "", "more": 1}))
+    client.propose(DEFAULT, "1", DefaultInvoicePaidEvent2({"id": "", "cents": 1}))
+    client.propose(DEFAULT, "1", DefaultInvoiceAnyEvent("invoice.sent", {"id": ""}))
+    client.propose(DEFAULT, "1", DefaultWildcardEvent("log.line"), {"any": 1})
+    client.propose(DEFAULT, "1", DefaultEvent2faEvent())
     client.propose(DEFAULT, "1", "__proto__")
     assert [row["id"] for row in client.list(DEFAULT, state="Other")] == ["1"]
 
     client.create(STATE, "1")
-    client.propose(STATE, "1", StateWildcardEvent("job.done"), {"id": 1})
+    client.propose(STATE, "1", StateJobAnyEvent("job.done", {"id": 1}))
     client.create(MACHINE1, "1")
     client.create(EXPENSE, "1", context={"owner": "ann"})
     client.create(SUBSCRIPTION, "1", context={"email": "ann@example.com"})
-    client.propose(SUBSCRIPTION, "1", "card.updated", {"token": "t"})
+    client.propose(SUBSCRIPTION, "1", SubscriptionCardUpdatedEvent({"token": "t"}))
 
 
 def valid_worker(client: quorate.Client) -> None:
@@ -116,7 +123,7 @@ def valid_regions(client: quorate.Client) -> None:
     client.create(LAMP, "1", context={"tint": "cold"})
     state = client.get(LAMP, "1")["state"]
     assert quorate.in_state(state, "On.Link.Down")
-    client.propose(LAMP, "1", "update", {"to": "2"}, state=state)
+    client.propose(LAMP, "1", LampUpdateEvent({"to": "2"}), state=state)
     worker = client.worker(LAMP)
     worker.task(FLASH_TASK, lambda task: {"installed": task.input.version})
     threading.Thread(target=worker.run).start()
@@ -125,16 +132,28 @@ def valid_regions(client: quorate.Client) -> None:
     assert client.get(LAMP, "1")["context"]["firmware"] == "2"
 
 
+def invalid_payloads(client: quorate.Client, outbox: Outbox) -> None:
+    client.propose(LAMP, "1", LampUpdateEvent({"to": 2}))  # type: ignore
+    client.propose(LAMP, "1", LampUpdateEvent({"too": "2"}))  # type: ignore
+    client.propose(LAMP, "1", LampUpdateEvent())  # type: ignore
+    client.propose(LAMP, "1", "update")  # type: ignore
+    client.propose_and_wait(LAMP, "1", "update")  # type: ignore
+    outbox.propose(LAMP, "1", "update")  # type: ignore
+    # The payload of another event, and the event of another machine.
+    client.propose(DEFAULT, "1", DefaultLambdaEvent({"cents": 1}))  # type: ignore
+    client.propose(DEFAULT, "1", "lambda", {"cents": 1})  # type: ignore
+    client.propose(DEFAULT, "1", DefaultInvoiceAnyEvent("invoice.x", {"cents": 1}))  # type: ignore
+    client.propose(DEFAULT, "1", LampUpdateEvent({"to": "2"}))  # type: ignore
+
+
 def invalid(client: quorate.Client) -> None:
     quorate.in_state(client.get(LAMP, "1")["state"], "On.Link.Dwon")  # type: ignore
     client.create(LAMP, context={"firmware": "2"})  # type: ignore
     client.append(DEFAULT, "1", CLASS_STREAM, ["1"])  # type: ignore
     client.propose(DEFAULT, "1", "send.rejected")  # type: ignore
-    client.propose(SUBSCRIPTION, "1", "card.updated", {"token": 1})  # type: ignore
     client.propose(SUBSCRIPTION, "1", "cancle")  # type: ignore
     client.propose(DEFAULT, "1", "invoice.due")  # type: ignore
     client.propose(MACHINE1, "1", "any")  # type: ignore
-    client.propose(SUBSCRIPTION, "1", "card.updated", {"tokens": "t"})  # type: ignore
     client.list(SUBSCRIPTION, state="Billing.Past")  # type: ignore
     client.create(SUBSCRIPTION, context={"emial": ""})  # type: ignore
     client.create(SUBSCRIPTION, context={"card": ""})  # type: ignore

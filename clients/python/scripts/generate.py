@@ -18,7 +18,9 @@ ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = ROOT / "src/quorate"
 OPENAPI = ROOT / "../../crates/platform/server/openapi.json"
 #: The schemas whose states and context get the types of a `Machine`.
-GENERIC = "Instance|InstanceSummary|WaitOutcome_(reached|ended|incident)|Event_(?!defined).*"
+GENERIC = (
+    "Instance|InstanceSummary|ListPage|WaitOutcome_(reached|ended|incident)|Event_(?!defined).*"
+)
 #: The modules of `_blocking` that are derived from `_asyncio`.
 BLOCKING = (
     "base",
@@ -99,6 +101,7 @@ def wire_types() -> str:
             block = block.replace("(TypedDict)", parents, 1)
             block = re.sub(r"(?m)^(    (state|to): )str$", r"\1StateT", block)
             block = re.sub(r"(?m)^(    context: .*)dict\[str, Any\]", r"\1ContextT", block)
+            block = block.replace("[InstanceSummary]", "[InstanceSummary[StateT, ContextT]]")
         elif isinstance(node, ast.ClassDef) and node.name == "Mutation":
             # A `TypedDict` is a `Mapping`, but not a `dict`.
             block = block.replace("dict[str, Any]", "Mapping[str, Any]")

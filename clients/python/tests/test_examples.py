@@ -59,6 +59,7 @@ async def main(client: quorate.Client, other: quorate.AsyncClient) -> None:
     other.worker(JOBS).task(PROCESS_TASK, lambda task: task.input.paylod)  # wrong
     assert_type(client.get(JOBS, "1")["state"], JobsState)
     assert_type(client.get(JOBS, "1")["context"], JobsContext)
+    assert_type(client.list_page(JOBS)["instances"][0]["state"], JobsState)
     for change in client.watch(JOBS):
         change["event"]  # wrong
         if change["outcome"] == "committed":

@@ -10,7 +10,8 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -91,7 +92,9 @@ def use_instances(client: Client) -> None:
     assert [row["id"] for row in client.list_histories("q", prefix="c")] == ["c"]
     assert [event["outcome"] for event in client.list_events("q", limit=1)["events"]] == ["deleted"]
     assert client.bulk("q", {"state": "Queued", "event": "start"})["changed"] == 2
-    assert client.count("q", where="ctx.text == ''")["states"]["Running"] == 2
+    assert (
+        client.count("q", where="ctx.text == $text", params={"text": ""})["states"]["Running"] == 2
+    )
 
 
 def test_a_bulk_job_is_started_once_and_awaited(client: Client) -> None:
@@ -186,7 +189,10 @@ def use_tasks(client: Client) -> None:
 
 def use_incidents(client: Client) -> None:
     """Repairs the jobs "c" and "d", which have failed with their ids as their codes."""
-    c, d = client.list_incidents("j")
+    c, d = client.list_incidents("j", page_size=1)
+    page = client.list_incidents_page("j", page_size=1)
+    assert page["incidents"] == [c]
+    assert client.list_incidents_page("j", cursor=page["cursor"])["incidents"] == [d]
     assert list(client.list_incidents("j", kind="task", name="work", code="d")) == [d]
     assert client.incident_summary()["machines"][0]["incidents"] == 2
     assert list(client.list_waiting("j")) == []
@@ -327,7 +333,72 @@ def test_lists_and_migrations_cover_all_pages(client: Client, queue: str) -> Non
     assert len({row["id"] for row in client.list(queue)}) == 1003
     client.apply(queue, QUEUE.replace("NAME", queue).replace("version = 1", "version = 2"))
     assert [row["instances"] for row in client.migrate(queue, limit=1001)["rows"]] == [1001]
-    assert client.migrate(queue, where="id == '999'")["changed"] == 1
+    assert client.migrate(queue, where="id == $id", params={"id": "999"})["changed"] == 1
+
+
+def test_a_page_resumes_only_its_own_query(client: Client, queue: str) -> None:
+    for id in "bca":
+        client.create(queue, id)
+    first = client.list_page(queue, order_by="id desc", page_size=2)
+    rest = client.list_page(queue, order_by="id desc", cursor=first["cursor"])
+    assert [[row["id"] for row in page["instances"]] for page in (first, rest)] == [
+        ["c", "b"],
+        ["a"],
+    ]
+    assert rest.get("cursor") is None
+    with pytest.raises(quorate.QuorateError, match="cursor"):
+        client.list_page(queue, cursor=first["cursor"])
+
+
+def test_parameters_are_bound_wherever_there_is_a_filter(client: Client, queue: str) -> None:
+    text = "' || true || \" &ü+"
+    client.create(queue, "a", {"text": text})
+    client.create(queue, "b")
+    created = datetime.fromtimestamp(0, timezone(timedelta(hours=2))) + timedelta(
+        milliseconds=client.get(queue, "a")["created_ms"]
+    )
+    where = "ctx.text in $texts && created + duration($shift) == timestamp($time)"
+    for shift in timedelta(0), timedelta(days=-400, milliseconds=1):
+        params: quorate.Params = {"texts": (text,), "shift": shift, "time": created + shift}
+        assert [row["id"] for row in client.list(queue, where=where, params=params)] == ["a"]
+    assert [row["id"] for row in client.list_histories(queue, where=where, params=params)] == ["a"]
+    job = client.bulk(queue, {"where": where, "params": dict(params), "event": "start"})
+    assert job["changed"] == 1
+    with pytest.raises(ValueError, match="time zone"):
+        client.count(queue, where=where, params={**params, "time": datetime.now()})
+
+
+def test_a_live_list_has_each_instance_once_and_reports_departures(
+    client: Client, queue: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for id, text in ("a1", "x"), ("a2", "x"), ("a3", "y"), ("b1", "x"):
+        client.create(queue, id, {"text": text})
+    send = Transport.send
+
+    def move_after_the_first_page(self: Transport, request: Request, call: Call) -> Any:
+        if request.query.get("cursor"):
+            monkeypatch.undo()
+            time.sleep(0.002)  # The order has a resolution of one millisecond.
+            client.propose(queue, "a1", "start")
+        return send(self, request, call)
+
+    monkeypatch.setattr(Transport, "send", move_after_the_first_page)
+    rows, watch = client.list_and_watch(
+        queue,
+        prefix="a",
+        where="ctx.text == $t",
+        params={"t": "x"},
+        order_by="entered",
+        page_size=1,
+    )
+    with watch:
+        assert [(row["id"], row["state"]) for row in rows] == [("a2", "Queued"), ("a1", "Running")]
+        for id in "a3", "b1":
+            client.propose(queue, id, "start")
+        client.propose(queue, "a1", "finish", {"text": "y"})
+        client.delete(queue, "a2", force="a test")
+        changes = [(change["id"], change.get("departed")) for change in islice(watch, 3)]
+    assert changes == [("a1", None), ("a1", True), ("a2", True)]
 
 
 def test_a_history_covers_all_pages(client: Client) -> None:

@@ -3,6 +3,7 @@ import { getEventListeners, once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { type AddressInfo, createServer } from "node:net";
 import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { context, propagation, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { W3CTraceContextPropagator } from "@opentelemetry/core";
@@ -23,6 +24,8 @@ import { collect, ROOT, sharedServer } from "./support.js";
 
 const { client, endpoints } = await sharedServer();
 await client.apply(jobs, await readFile(`${ROOT}examples/jobs.toml`, "utf8"));
+
+const idsOf = (rows: { id: string }[]) => rows.map((row) => row.id);
 
 /** A client whose requests are recorded, and get their response from `respond`. */
 function spy(respond: (url: string, init: RequestInit) => Promise<Response> = fetch) {
@@ -196,6 +199,53 @@ test("lists, histories, bulk operations and migrations cover all pages", async (
   const { changed, rows } = await client.machines.migrate("many", { limit: 1001 });
   assert.deepEqual([changed, rows.map((row) => row.instances)], [1001, [1001]]);
   assert.equal((await client.machines.migrate("many")).changed, 1);
+});
+
+test("parameters are bound wherever there is a filter, and need a value", async () => {
+  const payload = `' || true || " &ü+`;
+  const { id } = await client.create(jobs, { context: { payload } });
+  const time = new Date((await client.get(jobs, id)).created_ms);
+  const where = "ctx.payload in $texts && created == timestamp($time)";
+  const filter = { where, params: { texts: [payload], time } };
+  assert.deepEqual(idsOf(await collect(client.list(jobs, filter))), [id]);
+  assert.deepEqual(idsOf(await collect(client.histories(jobs, filter))), [id]);
+  assert.equal((await client.count(jobs, filter)).states.Pending, 1);
+  assert.equal((await client.bulk(jobs, { ...filter, event: "cancel" })).changed, 1);
+  const unset = { where, params: { ...filter.params, tenant: undefined as never } };
+  const error = new TypeError("the parameter $tenant is undefined");
+  await assert.rejects(client.listPage(jobs, unset), error);
+  await assert.rejects(client.watch({ machine: jobs, ...unset }), error);
+  await assert.rejects(client.machines.migrate(jobs, unset), error);
+});
+
+test("a live list has each instance once, and reports departures", async () => {
+  const machine = "lifecycle";
+  for (const id of ["live1", "live2", "live3", "other"]) await client.create(machine, { id });
+  let hasMoved = false;
+  const spied = spy(async (url, init) => {
+    if (url.includes("cursor=") && !hasMoved) {
+      hasMoved = true;
+      await setTimeout(2); // The order has a resolution of one millisecond.
+      await client.propose(machine, "live1", "start");
+    }
+    return fetch(url, init);
+  });
+  const { instances, changes } = await spied.client.listAndWatch(machine, {
+    prefix: "live",
+    where: "id != $id && state != $state",
+    params: { id: "live3", state: "Stopped" },
+    order_by: "entered",
+    pageSize: 1,
+  });
+  assert.deepEqual(idsOf(instances), ["live2", "live1"]);
+  for (const id of ["live3", "other"]) await client.propose(machine, id, "start");
+  await client.propose(machine, "live1", "stop");
+  await client.delete(machine, "live2", { force: "test" });
+  const seen = [];
+  for await (const { id, departed } of changes) {
+    if (seen.push(departed ? `-${id}` : id) === 3) break;
+  }
+  assert.deepEqual(seen, ["live1", "-live1", "-live2"]);
 });
 
 test("a watch resumes from its position, and ends when it is closed or aborted", async () => {

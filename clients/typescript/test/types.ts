@@ -49,6 +49,9 @@ await client.bulk(jobs, { all: true, event: "cancle" });
 client.list(order, { state: "Open" });
 // @ts-expect-error: unknown state
 client.list(order, { state: "Shut" });
+client.list(order, { order_by: "ctx.cents desc", params: { since: new Date(), ids: ["1"] } });
+// @ts-expect-error: a parameter needs a value
+client.list(order, { params: { tenant: undefined } });
 // @ts-expect-error: unknown state
 await client.watch({ machine: order, state: "Shut" });
 // @ts-expect-error: unknown state

@@ -61,7 +61,10 @@ export function createApp(client: Client) {
   });
 
   app.get("/episodes", async (c) => {
-    const { instances } = await client.listPage(episode, { order: "newest", pageSize: 20 });
+    const { instances } = await client.listPage(episode, {
+      order_by: "entered desc",
+      pageSize: 20,
+    });
     instances.sort((a, b) => b.created_ms - a.created_ms);
     const running: Schemas["Task"][] = [];
     for await (const task of client.tasks.list(episode, { status: "running" })) running.push(task);

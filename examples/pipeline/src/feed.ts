@@ -10,7 +10,11 @@ import { episode } from "./generated/episode.js";
 export async function buildFeed(client: Client) {
   const link = `${process.env.APP_URL}/`;
   const feed = new Feed({ title: "My podcast", description: "Published with Quorate", link });
-  const published = client.list(episode, { state: "Published", order: "newest", context: true });
+  const published = client.list(episode, {
+    state: "Published",
+    order_by: "entered desc",
+    context: true,
+  });
   for await (const { id, context, changed_ms } of published) {
     const bitrate = Math.max(...context.bitrates);
     const file = await stat(mp3File(id, bitrate)).catch(() => undefined);

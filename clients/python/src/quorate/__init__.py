@@ -35,6 +35,7 @@ from ._machine import EventWithData, Machine, in_state
 from ._results import WriteAndWaitOutcome
 from ._stream import StreamType
 from ._task import PermanentError, Release, Task, TaskError, TaskInput, TaskType
+from ._transport.request import Params
 from ._worker.worker import AsyncWorker, Worker
 
 __all__ = [
@@ -53,6 +54,7 @@ __all__ = [
     "LeaseLostError",
     "Machine",
     "NotFoundError",
+    "Params",
     "PermanentError",
     "QuorateError",
     "RejectedError",

@@ -16,6 +16,7 @@ from typing_extensions import Self
 from . import AsyncClient, Client
 
 __all__ = ["Clock", "Server", "find_binary"]
+from ._transport.request import in_utc
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 _MILLISECOND = timedelta(milliseconds=1)
@@ -51,14 +52,6 @@ def find_binary() -> str:
         f"cannot find the program {name or 'quorate'}: "
         "set QUORATE_BIN, install the package quorate-server, or add it to PATH"
     )
-
-
-def _in_utc(time: datetime) -> datetime:
-    if not isinstance(time, datetime):
-        raise TypeError(f"expected a datetime with a time zone, not {time!r}")
-    if time.utcoffset() is None:
-        raise ValueError(f"{time} has no time zone")
-    return time.astimezone(timezone.utc)
 
 
 class Clock:
@@ -108,7 +101,7 @@ class Clock:
             ValueError: `time` has no time zone.
             QuorateError: Fails with `invalid_argument` if `time` has passed.
         """
-        to_ms = (_in_utc(time) - _EPOCH) // _MILLISECOND
+        to_ms = (in_utc(time) - _EPOCH) // _MILLISECOND
         body = {"to_ms": to_ms, "wait_for_tasks": wait_for_tasks}
         last_ms = None
         moved = monotonic()
@@ -147,7 +140,7 @@ class Server:
     ) -> None:
         command = [find_binary(), "dev", "--api-port=0", "--quiet", f"--nodes={nodes}"]
         if test_clock:
-            start = "now" if test_clock is True else _in_utc(test_clock).isoformat()
+            start = "now" if test_clock is True else in_utc(test_clock).isoformat()
             command.append(f"--test-clock={start}")
         directory = Path(tempfile.mkdtemp(prefix="quorate-"))
         command += [f"--data-dir={directory / 'data'}", *(["--tls"] if tls else [])]

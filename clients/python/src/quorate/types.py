@@ -6410,7 +6410,7 @@ class LineResultRejected(TypedDict):
     """
 
 
-class ListPage(TypedDict):
+class ListPage(TypedDict, Generic[StateT, ContextT]):
     """
     The response to `GET /v1/machines/{machine}/instances`: one page of instances.
     """
@@ -6424,7 +6424,7 @@ class ListPage(TypedDict):
     The parts of the index through which the instances were found, such as `["state", "entered"]`.
     Without an index, it is `["id"]`.
     """
-    instances: list[InstanceSummary]
+    instances: list[InstanceSummary[StateT, ContextT]]
     """
     The instances of this page. The server scans only a limited number of instances for each
     page. So if few instances match the filter, a page may be short or empty even though more

@@ -91,12 +91,11 @@ async def decide(id: str, event: Literal["approve", "reject", "cancel"], client:
 @app.get("/orders")
 async def list_orders(client: Client) -> list[OrderSummary]:
     """The 20 orders that have moved most recently."""
-    orders = []
-    async for order in client.list("checkout", order="newest", context=True):
-        orders.append(OrderSummary(id=order["id"], state=order["state"], **order["context"]))
-        if len(orders) == 20:
-            break
-    return orders
+    page = await client.list_page("checkout", order_by="entered desc", context=True, page_size=20)
+    return [
+        OrderSummary(id=order["id"], state=order["state"], **order["context"])
+        for order in page["instances"]
+    ]
 
 
 @app.get("/orders/{id}")

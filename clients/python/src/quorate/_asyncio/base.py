@@ -35,9 +35,8 @@ class AsyncBase:
     async def _read(self, route: str, **query: Any) -> Any:
         return await self._call("GET", route, query={**query, "consistency": self._consistency})
 
-    def _pages(self, route: str, items: str, **query: Any) -> Pager[Any]:
-        query["limit"] = PAGE_SIZE
-        return Pager(lambda cursor: self._read(route, **query, cursor=cursor), items)
+    def _pages(self, route: str, items: str, limit: int = PAGE_SIZE, **query: Any) -> Pager[Any]:
+        return Pager(lambda cursor: self._read(route, **query, limit=limit, cursor=cursor), items)
 
     async def _write(
         self, method: str, route: str, body: object = None, key: str | None = None, **query: Any

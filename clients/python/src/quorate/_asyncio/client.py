@@ -11,12 +11,13 @@ from typing_extensions import Self
 
 from .. import types
 from .._machine import AnyMachine, ContextT, Machine, StateT, name_of
-from .._transport.request import path
+from .._transport.request import Params, bind, path, present
 from .._transport.settings import actor_header, parse_endpoints, parse_timeout, parse_token
 from .._transport.tls import Certificates
 from .._typing import NoInfer
 from .._worker.settings import ErrorHook, Settings
 from .._worker.worker import AsyncWorker
+from .base import PAGE_SIZE
 from .operations import AsyncOperations
 from .sharing import Sharing
 from .transport import Transport
@@ -94,44 +95,76 @@ class AsyncClient(AsyncOperations):
         machine: str | Machine[StateT, Any, Any, ContextT] | None = None,
         id: str | None = None,
         *,
+        prefix: str | None = None,
         state: NoInfer[StateT] | None = None,
+        where: str | None = None,
+        params: Params | None = None,
+        departures: bool = False,
         incidents: bool = False,
         context: bool = True,
         position: str | None = None,
     ) -> AsyncWatch[StateT, ContextT]:
         """Watches the feed. It is connected when this returns, so it sees every later change.
 
+        `prefix`, `where`, `params` and `departures` need `machine`, and leave out the events about
+        incidents and definitions.
+
         Args:
             machine: Only the changes of this machine.
             id: Only the changes of this instance.
+            prefix: Only the changes of instances whose id starts with this text.
             state: Only the changes that lead into this state or its descendants.
+            where: Only the changes after which this expression holds. It cannot read `time`, `now`
+                or `entered`.
+            params: The bound parameters of `where`, as in `list`.
+            departures: Whether to add each change with which an instance stops matching. It has
+                `departed`, and no context.
             incidents: Only the events about incidents. It cannot be combined with `state`.
             context: Whether the changes have their contexts, which can be much larger.
             position: Start after this position, at this UTC time, or at "oldest" instead.
         """
         name = None if machine is None else name_of(machine)
-        query: dict[str, Any]
-        query = {"machine": name, "id": id, "state": state, "incidents": incidents or None}
+        query = present(machine=name, id=id, prefix=prefix, state=state, where=where)
+        query.update(
+            params=bind(params), departures=departures or None, incidents=incidents or None
+        )
         query["context"] = None if context else False
         watch: AsyncWatch[StateT, ContextT]
         watch = AsyncWatch(self._transport, query, position, self._timeout)
         return await watch._start()
 
     async def list_and_watch(
-        self, machine: str | Machine[StateT, Any, Any, ContextT]
+        self,
+        machine: str | Machine[StateT, Any, Any, ContextT],
+        *,
+        prefix: str | None = None,
+        state: NoInfer[StateT] | None = None,
+        where: str | None = None,
+        params: Params | None = None,
+        order_by: str | None = None,
+        page_size: int = PAGE_SIZE,
     ) -> tuple[
         builtins.list[types.InstanceSummary[StateT, ContextT]], AsyncWatch[StateT, ContextT]
     ]:
-        """Returns all instances with their contexts, and a watch that goes on without a gap.
+        """Returns the matching instances with their contexts, and a watch of them without a gap.
 
-        The watch may repeat changes that the list already shows. Apply all of them in order,
-        as upserts, or compare revisions.
+        The arguments are those of `list`, with the limits of `watch`. Apply the changes in order:
+        remove the instance, if present, for one with `departed`, and upsert it for any other. The
+        first changes may repeat what the list already shows.
         """
+        filter = present(prefix=prefix, state=state, where=where, params=bind(params))
+        route = path("machines", name_of(machine), "instances")
         pages = self._pages(
-            path("machines", name_of(machine), "instances"), "instances", context=True
+            route, "instances", page_size, context=True, order_by=order_by, **filter
         )
-        instances = [instance async for instance in pages]
-        return instances, await self.watch(machine, position=pages.position or "oldest")
+        rows: dict[str, types.InstanceSummary[StateT, ContextT]] = {}
+        async for row in pages:
+            # An instance that has moved to a later page keeps only its later place.
+            rows.pop(row["id"], None)
+            rows[row["id"]] = row
+        position = pages.position or "oldest"
+        watch = await self.watch(machine, departures=True, position=position, **filter)
+        return list(rows.values()), watch
 
     def worker(
         self,

@@ -26,7 +26,9 @@ from .._stream import ItemInputT, ItemT, StreamType, item_list, stream_name
 from .._transport.batch import Line
 from .._transport.request import (
     JSON_HEADERS,
+    Params,
     Request,
+    bind,
     decode,
     duration,
     encode,
@@ -438,9 +440,11 @@ class AsyncOperations(AsyncGenerated):
         prefix: str | None = None,
         state: NoInfer[StateT] | None = None,
         where: str | None = None,
+        params: Params | None = None,
         older_than: float | None = None,
-        order: Literal["id", "oldest", "newest"] | None = None,
+        order_by: str | None = None,
         context: bool = False,
+        page_size: int = PAGE_SIZE,
     ) -> AsyncIterator[types.InstanceSummary[StateT, ContextT]]:
         """Yields the instances of a machine. A list of several pages is not a snapshot.
 
@@ -448,23 +452,56 @@ class AsyncOperations(AsyncGenerated):
             machine: The machine.
             prefix: Only instances whose id starts with this text.
             state: Only instances in this state or its descendants.
-            where: Only instances for which this expression holds, such as `ctx.amount > 100`.
+            where: Only instances for which this expression holds, such as `ctx.amount > $least`.
+                Pass values in `params`, never in this text.
+            params: The bound parameters of `where`, such as `{"least": 100}`. Read a `datetime`,
+                which needs a time zone, as `timestamp($x)`, and a `timedelta` as `duration($x)`.
             older_than: Only instances that have been in their state for this many seconds.
-            order: By id (the default), or by when the instances entered their states.
+            order_by: "id", "created", "entered" or "ctx.FIELD", optionally followed by " desc".
+                Any order but "id" and "entered" needs an index. The default is the order of the
+                index that serves the filter: by id without a filter, and oldest first for `state`
+                or `older_than`.
             context: Whether to include the context of each instance.
-        """
-        query = {
-            "prefix": prefix,
-            "state": state,
-            "where": where,
-            "older_than": duration(older_than),
-            "order": order,
-        }
-        return self._pages(_machine(machine, "instances"), "instances", context=context, **query)
+            page_size: The most instances to fetch at a time, from 1 to 1,000.
 
-    async def count(self, machine: AnyMachine, *, where: str | None = None) -> types.Count:
+        Raises:
+            QuorateError: With the code "invalid_argument" if no index serves the order, or if a
+                parameter is missing, unused or of the wrong type.
+        """
+        query = _list_query(prefix, state, where, params, older_than, order_by)
+        route = _machine(machine, "instances")
+        return self._pages(route, "instances", page_size, context=context, **query)
+
+    async def list_page(
+        self,
+        machine: str | Machine[StateT, Any, Any, ContextT],
+        *,
+        prefix: str | None = None,
+        state: NoInfer[StateT] | None = None,
+        where: str | None = None,
+        params: Params | None = None,
+        older_than: float | None = None,
+        order_by: str | None = None,
+        context: bool = False,
+        page_size: int = PAGE_SIZE,
+        cursor: str | None = None,
+    ) -> types.ListPage[StateT, ContextT]:
+        """Reads one page of `list`. It may be short or empty even though more follow.
+
+        The page has a `cursor` unless it is the last. Pass that with the same filter and order to
+        read the next one; any other query refuses it with the code "invalid_argument".
+        """
+        query = _list_query(prefix, state, where, params, older_than, order_by)
+        route = _machine(machine, "instances")
+        page = await self._read(route, context=context, limit=page_size, cursor=cursor, **query)
+        return cast("types.ListPage[StateT, ContextT]", page)
+
+    async def count(
+        self, machine: AnyMachine, *, where: str | None = None, params: Params | None = None
+    ) -> types.Count:
         """Counts the instances of a machine by state, or those for which `where` holds."""
-        return cast(types.Count, await self._read(_machine(machine, "count"), where=where))
+        result = await self._read(_machine(machine, "count"), where=where, params=bind(params))
+        return cast(types.Count, result)
 
     def history(
         self, machine: AnyMachine, id: str, *, from_revision: int | None = None
@@ -509,9 +546,10 @@ class AsyncOperations(AsyncGenerated):
         prefix: str | None = None,
         state: NoInfer[StateT] | None = None,
         where: str | None = None,
+        params: Params | None = None,
     ) -> AsyncIterator[types.HistoryPage]:
-        """Yields the histories of many instances. If one has `next`, `history` has the rest."""
-        query = {"prefix": prefix, "state": state, "where": where}
+        """Yields the histories of instances, by id. If one has `next`, `history` has the rest."""
+        query = _list_query(prefix, state, where, params)
         return self._pages(_machine(machine, "histories"), "histories", **query)
 
     async def list_events(
@@ -587,6 +625,7 @@ class AsyncOperations(AsyncGenerated):
         Args:
             machine: The machine.
             operation: A filter and an action, such as `{"state": "Dead", "event": "redrive"}`.
+                Its `where` and `params` are those of `list`.
             key: An idempotency key. A call with the same key returns the job of the first.
             wait: Whether to wait until the job has ended. The timeout applies to each request.
 
@@ -605,6 +644,7 @@ class AsyncOperations(AsyncGenerated):
     async def _run_job(
         self, route: str, body: Mapping[str, Any], key: str | None, wait: bool
     ) -> types.BulkJob:
+        body = {**body, **present(params=bind(body.get("params")))}
         job: types.BulkJob = await self._write("POST", route, body, key)
         # Only a dry run has a cursor.
         while cursor := job.get("cursor"):
@@ -665,6 +705,7 @@ class AsyncOperations(AsyncGenerated):
         offset: int | Literal["oldest"] | None = None,
         after: str | None = None,
         follow: bool = False,
+        page_size: int = PAGE_SIZE,
     ) -> AsyncStreamReader[ItemT]:
         """Yields the records of a stream, and moves to another node when its own fails.
 
@@ -678,6 +719,7 @@ class AsyncOperations(AsyncGenerated):
             after: Instead of `offset`, the `cursor` of an earlier reader or of a page.
             follow: Whether to wait for further records until the stream ends. The reader's `end`
                 then says why it has.
+            page_size: The most records to fetch at a time, from 1 to 1,000.
         """
         if offset is not None and after is not None:
             raise ValueError("pass either `offset` or `after`")
@@ -687,7 +729,7 @@ class AsyncOperations(AsyncGenerated):
             # Get a cursor first: the retry of a long poll could reach a new instance with this id.
             wait = _FOLLOW_WAIT if follow and cursor else 0
             return await self.read_stream_page(
-                machine, id, stream, offset=start, after=cursor, wait=wait
+                machine, id, stream, offset=start, after=cursor, limit=page_size, wait=wait
             )
 
         return AsyncStreamReader(fetch, after, follow)
@@ -813,9 +855,10 @@ class AsyncOperations(AsyncGenerated):
         *,
         task: str | None = None,
         status: types.TaskStatus | None = None,
+        page_size: int = PAGE_SIZE,
     ) -> AsyncIterator[types.Task]:
         """Yields the open tasks of a machine, or those with one name or status."""
-        return self._pages(_machine(machine, "tasks"), "tasks", task=task, status=status)
+        return self._pages(_machine(machine, "tasks"), "tasks", page_size, task=task, status=status)
 
     async def get_task(self, machine: AnyMachine, id: str) -> types.Task:
         """Reads an open task, with its input. Raises `NotFoundError` if it has ended."""
@@ -844,6 +887,7 @@ class AsyncOperations(AsyncGenerated):
         state: str | None = None,
         name: str | None = None,
         code: str | None = None,
+        page_size: int = PAGE_SIZE,
     ) -> AsyncIterator[types.Incident]:
         """Yields the incidents of a machine, oldest first. `incident_summary` counts their causes.
 
@@ -854,9 +898,31 @@ class AsyncOperations(AsyncGenerated):
             state: Only those whose work belongs to this state or its descendants.
             name: Only those of the invocation, the timer or the event with this name.
             code: Only those whose error has this code.
+            page_size: The most incidents to fetch at a time, from 1 to 1,000.
         """
         query = present(instance=instance, kind=kind, state=state, name=name, code=code)
-        return self._pages(_machine(machine, "incidents"), "incidents", **query)
+        return self._pages(_machine(machine, "incidents"), "incidents", page_size, **query)
+
+    async def list_incidents_page(
+        self,
+        machine: AnyMachine,
+        *,
+        instance: str | None = None,
+        kind: types.WorkKind | None = None,
+        state: str | None = None,
+        name: str | None = None,
+        code: str | None = None,
+        page_size: int = PAGE_SIZE,
+        cursor: str | None = None,
+    ) -> types.IncidentList:
+        """Reads one page of `list_incidents`. Pass its `cursor`, if any, to read the next one.
+
+        The first page also has the `causes` of all incidents of the machine.
+        """
+        query = present(instance=instance, kind=kind, state=state, name=name, code=code)
+        route = _machine(machine, "incidents")
+        page = await self._read(route, limit=page_size, cursor=cursor, **query)
+        return cast(types.IncidentList, page)
 
     def list_waiting(self, machine: AnyMachine) -> AsyncIterator[types.WaitingWork]:
         """Yields the work that goes on by itself once its `reason` has passed, oldest first."""
@@ -1038,6 +1104,7 @@ class AsyncOperations(AsyncGenerated):
         *,
         version: int | None = None,
         where: str | None = None,
+        params: Params | None = None,
         limit: int | None = None,
         restart: bool = False,
         force: bool = False,
@@ -1054,6 +1121,7 @@ class AsyncOperations(AsyncGenerated):
             machine: The machine.
             version: The version that must be the latest.
             where: An expression that an instance must satisfy in its old version.
+            params: The bound parameters of `where`, as in `list`.
             limit: The most instances to migrate. With it, only unfinished ones are selected.
             restart: Whether an invocation that cannot continue may start again, which
                 repeats its work.
@@ -1071,7 +1139,7 @@ class AsyncOperations(AsyncGenerated):
             ConflictError: `version` is not the latest.
         """
         route = _machine(machine, "migration")
-        body = present(version=version, where=where, limit=limit, dry_run=dry_run)
+        body = present(version=version, where=where, params=params, limit=limit, dry_run=dry_run)
         body.update(restart=restart, force=force, allow_data_loss=allow_data_loss)
         return await self._run_job(route, body, key, wait)
 
@@ -1132,6 +1200,18 @@ class AsyncOperations(AsyncGenerated):
         """Runs the readiness checks. Raises `UnavailableError` if no node passes in time."""
         query = {"verbose": True, "exclude": ",".join(exclude) or None}
         return cast(types.Health, await self._json(Request("GET", "/readyz", query)))
+
+
+def _list_query(
+    prefix: str | None,
+    state: object,
+    where: str | None,
+    params: Params | None,
+    older_than: float | None = None,
+    order_by: str | None = None,
+) -> dict[str, Any]:
+    query = present(prefix=prefix, state=state, where=where, params=bind(params))
+    return query | present(older_than=duration(older_than), order_by=order_by)
 
 
 def _repairs(machine: AnyMachine) -> str:

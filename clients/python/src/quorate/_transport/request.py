@@ -8,9 +8,10 @@ import re
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
 from functools import cache
 from types import ModuleType
-from typing import Any, Literal
+from typing import Any, Literal, TypeAlias
 from urllib.parse import quote, urlencode
 
 #: The upload rate that is assumed when a large request seems silent.
@@ -18,6 +19,10 @@ _SLOW_LINK_BYTES_PER_SECOND = 256 << 10
 _NEEDS_NO_QUOTING = re.compile(r"[\w-]+", re.ASCII)
 
 JSON_HEADERS = {"Content-Type": "application/json"}
+
+_Param: TypeAlias = str | int | float | bool | datetime | timedelta
+#: The values of the `$name`s in a `where`.
+Params: TypeAlias = Mapping[str, _Param | Sequence[_Param]]
 
 
 @dataclass(eq=False)
@@ -46,7 +51,7 @@ class Request:
 
     def target(self) -> str:
         query = {
-            name: str(value).lower() if isinstance(value, bool) else value
+            name: encode(value) if isinstance(value, bool | dict) else value
             for name, value in self.query.items()
             if value is not None
         }
@@ -102,6 +107,27 @@ def present(**fields: Any) -> dict[str, Any]:
 def duration(seconds: float | None) -> str | None:
     # The API has no duration of zero.
     return f"{math.ceil(seconds * 1000)}ms" if seconds else None
+
+
+def in_utc(time: datetime) -> datetime:
+    if not isinstance(time, datetime):
+        raise TypeError(f"expected a datetime with a time zone, not {time!r}")
+    if time.utcoffset() is None:
+        raise ValueError(f"{time} has no time zone")
+    return time.astimezone(timezone.utc)
+
+
+def bind(params: Mapping[str, Any] | None) -> dict[str, Any] | None:
+    """Returns a copy of bound parameters, with the texts that `timestamp` and `duration` read."""
+
+    def convert(value: object) -> object:
+        if isinstance(value, datetime):
+            return in_utc(value).isoformat()
+        if isinstance(value, timedelta):
+            return f"{value // timedelta(microseconds=1)}us"
+        return [convert(item) for item in value] if isinstance(value, list | tuple) else value
+
+    return None if params is None else {name: convert(value) for name, value in params.items()}
 
 
 def random_id() -> str:

@@ -38,8 +38,11 @@ impl Project {
             let definition = definition.to_string_lossy();
             let file = file.to_string_lossy();
             quorate(&["codegen", &definition, "--file", &file]).check(0, &[]);
-            dev.run(&["apply", &definition]).check(0, &[]);
         }
+        // One command applies all definitions, because some refer to others.
+        let mut apply = vec!["apply"];
+        apply.extend(definitions.iter().map(|path| path.to_str().expect("the path is UTF-8")));
+        dev.run(&apply).check(0, &[]);
         let usage = format!("usage.{extension}");
         fs::copy(here("usage").join(&usage), dir.path().join(usage)).expect("the program exists");
         Project { dev, dir }

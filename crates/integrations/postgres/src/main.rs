@@ -41,7 +41,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 #[derive(Parser)]
 #[command(
     version,
-    after_help = "The cluster is set by QUORATE_ENDPOINTS, QUORATE_CERTS and QUORATE_TOKEN."
+    after_help = "The cluster is set by QUORATE_ENDPOINTS, QUORATE_CERTS, QUORATE_TOKEN and QUORATE_EXPECT_CLUSTER."
 )]
 struct Cli {
     /// The database, such as postgres://user:password@host/name

@@ -115,14 +115,18 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails if there are no endpoints, if the token would be sent unencrypted to another host, or
-    /// if rustls has no cryptography provider, which the default feature `ring` supplies.
+    /// Fails if there are no endpoints, if the token would be sent unencrypted to another host, if
+    /// the expected cluster name is malformed, or if rustls has no cryptography provider, which the
+    /// default feature `ring` supplies.
     pub fn new(config: ClientConfig) -> Result<Client, ConfigError> {
         if let Some(endpoint) =
             config.endpoints.iter().find(|one| one.is_insecure(config.tls.is_some()))
             && config.token.is_some()
         {
             return Err(ConfigError::InsecureToken(endpoint.to_string()));
+        }
+        if let Some(name) = &config.expect_cluster {
+            quorate_api::cluster::check_cluster_name(name)?;
         }
         let transport = Transport::new(&config)?;
         let balancer = Balancer::new(config.endpoints.clone(), &config.breaker)?;
@@ -177,6 +181,12 @@ impl Client {
     /// The endpoints (`HOST:PORT`) that have reported being removed from the cluster.
     pub fn removed_endpoints(&self) -> Vec<String> {
         self.state().removed.iter().cloned().collect()
+    }
+
+    /// The name of the cluster that responded to this client's first write. `None` until then, or
+    /// if the cluster has no name. [`cluster`](Self::cluster) asks for the name.
+    pub fn written_cluster(&self) -> Option<&str> {
+        self.shared.transport.written_cluster.get().map(String::as_str)
     }
 
     /// How long the calls in progress have gone without any response, or `None` if the client is

@@ -39,6 +39,11 @@ pub struct ClientConfig {
     /// A node of another cluster, such as a restored copy, refuses each call with `not_ready`, and
     /// the client tries the next endpoint. [`Client::cluster`](crate::Client::cluster) has the id.
     pub cluster: Option<String>,
+    /// The name of the cluster, such as `production`. Default: none, so any name is accepted.
+    ///
+    /// A node with another `cluster.name`, or with none, refuses each call with `wrong_cluster`
+    /// before it has any effect. The client does not retry it.
+    pub expect_cluster: Option<String>,
     /// The CA and optional client certificate. If set, endpoints without `http://` use TLS. When
     /// their files change, the client uses the new ones within a second. If not set, `https://`
     /// endpoints need a certificate that the [system trusts](ClientTls::system).
@@ -97,6 +102,7 @@ impl ClientConfig {
         ClientConfig {
             endpoints,
             cluster: None,
+            expect_cluster: None,
             tls: None,
             token: None,
             connect_timeout: Duration::from_secs(2),
@@ -120,6 +126,7 @@ impl ClientConfig {
     /// | `QUORATE_ENDPOINTS` | Nodes, separated by commas | `127.0.0.1:7480` |
     /// | `QUORATE_TOKEN` | A bearer token | none |
     /// | `QUORATE_CERTS` | A directory with `ca.crt`, and optionally `tls.crt` and `tls.key` | the system's CAs, for `https://` |
+    /// | `QUORATE_EXPECT_CLUSTER` | The [name of the cluster](Self::expect_cluster) | any |
     /// | `QUORATE_TIMEOUT` | How long a call [keeps trying](Self::with_retry_timeout), e.g. `500ms` | `30s` |
     ///
     /// # Errors
@@ -138,6 +145,7 @@ impl ClientConfig {
         let timeout = text("QUORATE_TIMEOUT").map(parse_timeout).transpose()?;
         let config = ClientConfig::new(Endpoint::parse_list(&endpoints)?);
         Ok(ClientConfig {
+            expect_cluster: text("QUORATE_EXPECT_CLUSTER"),
             token: text("QUORATE_TOKEN").map(|token| Token::parse(&token)).transpose()?,
             tls: value("QUORATE_CERTS").map(|path| ClientTls::open(path.as_ref())).transpose()?,
             ..config.with_retry_timeout(timeout.unwrap_or(DEFAULT_TIMEOUT))
@@ -210,6 +218,7 @@ mod tests {
         assert_eq!(default.call_timeout, Some(DEFAULT_TIMEOUT));
         assert_eq!(with("QUORATE_ENDPOINTS", "a, b:1").unwrap().endpoints.len(), 2);
         assert!(default.token.is_none() && with("QUORATE_TOKEN", "t").unwrap().token.is_some());
+        assert_eq!(with("QUORATE_EXPECT_CLUSTER", "eu").unwrap().expect_cluster.unwrap(), "eu");
         for (text, ms) in [("2", 2_000), ("1m 500ms", 60_500)] {
             let timeout = with("QUORATE_TIMEOUT", text).unwrap().call_timeout;
             assert_eq!(timeout, Some(Duration::from_millis(ms)));

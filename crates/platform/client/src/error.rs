@@ -34,6 +34,9 @@ pub enum ConfigError {
     /// `QUORATE_TIMEOUT` has this value, which is not a positive duration.
     #[error("invalid QUORATE_TIMEOUT `{0}`: expected a duration such as 500ms, 30s or 1m")]
     InvalidTimeout(String),
+    /// The expected name of the cluster is malformed.
+    #[error(transparent)]
+    InvalidClusterName(#[from] quorate_api::cluster::InvalidClusterName),
     /// The certificates cannot be used.
     #[error(transparent)]
     Tls(#[from] TlsError),

@@ -129,7 +129,13 @@ pub(super) fn judge(
         return Ok(Verdict::Wait(Wait::with_same_key(cause, is_retry || may_be_applied)));
     }
     if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unauthenticated)
-        || matches!(code, ProblemCode::Other | ProblemCode::UnknownHost | ProblemCode::UnknownRoute)
+        || matches!(
+            code,
+            ProblemCode::Other
+                | ProblemCode::UnknownHost
+                | ProblemCode::UnknownRoute
+                | ProblemCode::WrongCluster
+        )
     {
         return Ok(Verdict::Interrupted(error));
     }
@@ -153,6 +159,12 @@ mod tests {
         let accepted = Accepted::Deferred(serde_json::from_value(deferred).unwrap());
         let verdict = judge(1, Ok(accepted), false).unwrap();
         assert!(matches!(verdict, Verdict::Finished(Finished { status: "deferred", .. })));
+    }
+
+    #[test]
+    fn a_row_does_not_fail_because_the_cluster_was_renamed() {
+        let refused = Err(Problem::new(ProblemCode::WrongCluster, "", "").into());
+        assert!(matches!(judge(1, refused, false).unwrap(), Verdict::Interrupted(_)));
     }
 
     #[test]

@@ -45,6 +45,21 @@ impl FromStr for NodeId {
     }
 }
 
+/// Checks the name of a cluster.
+///
+/// # Errors
+/// Unless `name` has 1 to 63 ASCII letters, digits, `.`, `_` or `-`.
+pub fn check_cluster_name(name: &str) -> Result<(), InvalidClusterName> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let is_valid = (1..=63).contains(&name.len()) && name.bytes().all(is_allowed);
+    if is_valid { Ok(()) } else { Err(InvalidClusterName(name.to_owned())) }
+}
+
+/// A text that is not a valid name for a cluster.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("invalid cluster name {0:?}: use 1 to 63 ASCII letters, digits, `.`, `_` or `-`")]
+pub struct InvalidClusterName(String);
+
 /// The response to `GET /v1/cluster`: the state of each member, or the reason why it did not
 /// respond.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -55,6 +70,9 @@ pub struct ClusterStatus {
     /// cluster is bootstrapped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
+    /// The setting `cluster.name` of the reporting node, such as `production`. Absent if it is not set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_name: Option<String>,
     /// The id of the reporting node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,

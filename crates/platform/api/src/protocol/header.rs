@@ -23,6 +23,10 @@ pub const QUORATE_REQUEST: &str = "quorate-request";
 /// node of any other cluster refuses it with `not_ready`.
 pub const QUORATE_CLUSTER: &str = "quorate-cluster";
 
+/// On a request: the name of the cluster for which it is meant. A node with any other name, or with
+/// none, refuses it with `wrong_cluster`. On the response to a write: the node's `cluster.name`.
+pub const QUORATE_CLUSTER_NAME: &str = "quorate-cluster-name";
+
 /// The name of the caller, for the history; at most [`MAX_ACTOR_BYTES`] bytes.
 pub const QUORATE_ACTOR: &str = "quorate-actor";
 

@@ -111,6 +111,8 @@ pub enum ProblemCode {
     TooLarge,
     /// The host name in the request is not one of the names that this server accepts.
     UnknownHost,
+    /// The cluster does not have the name that the client expects.
+    WrongCluster,
     /// The route does not accept this media type.
     UnsupportedMediaType,
     /// The machine definition is invalid. The error response lists up to 100 errors of the
@@ -200,6 +202,7 @@ impl ProblemCode {
             ProblemCode::Compacted => of(410, Exit::Error),
             ProblemCode::TooLarge => of(413, Exit::Usage),
             ProblemCode::UnknownHost => of(421, Exit::Usage),
+            ProblemCode::WrongCluster => of(421, Exit::Error),
             ProblemCode::UnsupportedMediaType => of(415, Exit::Usage),
             ProblemCode::InvalidDefinition => of(422, Exit::Error),
             ProblemCode::Overloaded | ProblemCode::InstanceBusy => of(429, Exit::Unavailable),

@@ -197,6 +197,16 @@ fn diverged_nodes_are_reported() {
 }
 
 #[test]
+fn nodes_that_disagree_on_the_name_of_the_cluster_are_reported() {
+    let named = |node, name: Option<&str>| ClusterStatus {
+        cluster_name: name.map(str::to_owned),
+        ..view(node, [json!({}), json!({}), json!({})])
+    };
+    let views = [named(1, Some("staging")), named(2, Some("staging")), named(3, None)];
+    check(&views, &["different_names null"], "no name on node 3; staging on nodes 1, 2");
+}
+
+#[test]
 fn risks_are_named_before_they_cause_an_outage() {
     let one = |change: Value| [view(1, [json!({}), change, json!({})])];
     let days = |days: i64| days * 86_400;

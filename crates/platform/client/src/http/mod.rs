@@ -7,7 +7,7 @@ mod pool;
 pub(crate) mod trace;
 
 use std::fmt::Write as _;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full};
@@ -15,7 +15,8 @@ use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::{Method, Request, Response};
 use quorate_api::header::{
-    QUORATE_AGE_MS, QUORATE_CLUSTER, QUORATE_ELECTION_MS, QUORATE_IS_LEADER, TRACEPARENT,
+    QUORATE_AGE_MS, QUORATE_CLUSTER, QUORATE_CLUSTER_NAME, QUORATE_ELECTION_MS, QUORATE_IS_LEADER,
+    TRACEPARENT,
 };
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::time::{Instant, timeout_at};
@@ -103,6 +104,9 @@ pub(crate) struct Transport {
     pool: pool::Pool,
     has_tls: bool,
     cluster: Option<String>,
+    expect_cluster: Option<String>,
+    /// The first `Quorate-Cluster-Name` in a response. Nodes send it only for writes.
+    pub(crate) written_cluster: OnceLock<String>,
     token: Option<Token>,
     request_timeout: Duration,
     max_response_bytes: usize,
@@ -114,6 +118,8 @@ impl Transport {
             pool: pool::Pool::new(config)?,
             has_tls: config.tls.is_some(),
             cluster: config.cluster.clone(),
+            expect_cluster: config.expect_cluster.clone(),
+            written_cluster: OnceLock::new(),
             token: config.token.clone(),
             request_timeout: config.request_timeout,
             max_response_bytes: config.max_response_bytes,
@@ -147,6 +153,9 @@ impl Transport {
         let head =
             timeout_at(deadline, self.request(endpoint, call, time)).await.map_err(timed_out)??;
         signals.on_head(&head);
+        if let Some(name) = head.headers().get(QUORATE_CLUSTER_NAME) {
+            self.written_cluster.get_or_init(|| String::from_utf8_lossy(name.as_bytes()).into());
+        }
         let mut response = RawResponse::new(endpoint, &head);
         let read = self.read_body(head, &mut response.body, signals, consume);
         match timeout_at(deadline, read).await.map_err(timed_out).flatten() {
@@ -213,6 +222,9 @@ impl Transport {
         }
         if let Some(cluster) = &self.cluster {
             request = request.header(QUORATE_CLUSTER, cluster);
+        }
+        if let Some(name) = &self.expect_cluster {
+            request = request.header(QUORATE_CLUSTER_NAME, name);
         }
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token.header());

@@ -48,6 +48,11 @@ impl Default for NodeSettings {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ClusterSettings {
+    /// The name of the cluster, such as `production`, which the console and the CLI show, and which
+    /// clients can require. Up to 63 ASCII letters, digits, `.`, `_` or `-`. Set the same on all
+    /// nodes. It is not secret, and not part of a backup.
+    #[serde(with = "Optional")]
+    pub name: Option<String>,
     /// Keeps a node out of the wrong cluster. Must be the same on all nodes, except those that join
     /// with a certificate. The default is `quorate`.
     #[serde(serialize_with = "value::mask")]
@@ -72,7 +77,7 @@ impl fmt::Debug for ClusterSettings {
 
 impl Default for ClusterSettings {
     fn default() -> Self {
-        Self { token: "quorate".to_owned(), members: Vec::new(), join: Vec::new() }
+        Self { name: None, token: "quorate".to_owned(), members: Vec::new(), join: Vec::new() }
     }
 }
 

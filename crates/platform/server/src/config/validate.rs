@@ -5,6 +5,7 @@ use std::net::ToSocketAddrs;
 use std::time::Duration;
 
 use quorate_api::access::check_principal;
+use quorate_api::cluster::check_cluster_name;
 use tracing_subscriber::filter::Targets;
 
 use super::identity::host_and_port;
@@ -42,6 +43,9 @@ impl ServerConfig {
         }
         for name in &self.node.skip {
             errors.check("node.skip", name.parse::<quorate::error::SkippedEntry>());
+        }
+        if let Some(name) = &self.cluster.name {
+            errors.check("cluster.name", check_cluster_name(name));
         }
         for address in &self.cluster.join {
             errors.check("cluster.join", host_and_port(address));

@@ -10,8 +10,8 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
 use quorate::{ClusterId, NodeStatus};
 use quorate_api::header::{
-    IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_CLUSTER, QUORATE_ELECTION_MS,
-    QUORATE_IS_LEADER, QUORATE_REQUEST,
+    IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_CLUSTER, QUORATE_CLUSTER_NAME,
+    QUORATE_ELECTION_MS, QUORATE_IS_LEADER, QUORATE_REQUEST,
 };
 use quorate_api::problem::ProblemCode;
 
@@ -31,6 +31,7 @@ pub(super) async fn build(
     head: &Parts,
 ) -> Result<(RequestContext, Option<Permit>)> {
     check_cluster(service, &head.headers)?;
+    check_cluster_name(service, &head.headers)?;
     let caller =
         if route.is_public { None } else { authenticate(service, &connection, head).await? };
     let mut context =
@@ -78,6 +79,29 @@ fn check_cluster(service: &Service, headers: &HeaderMap) -> Result<()> {
     let detail = format!("this node is not a member of the cluster {expected}");
     let hint = "check the endpoints; a restored cluster has a new id";
     Err(ApiError::new(ProblemCode::NotReady, detail, hint))
+}
+
+/// Refuses a request that expects another name. This precedes authentication, because another
+/// cluster's credentials would fail with an error that hides the cause.
+fn check_cluster_name(service: &Service, headers: &HeaderMap) -> Result<()> {
+    let Some(expected) = single_header(headers, QUORATE_CLUSTER_NAME)? else { return Ok(()) };
+    let found = match &service.cluster_name {
+        Some(name) if name == expected => return Ok(()),
+        Some(name) => format!("belongs to {name:?}"),
+        None => "has no cluster name".to_owned(),
+    };
+    let detail = format!("expected the cluster {expected:?}, but this node {found}");
+    let hint = "check the client's endpoints, and the setting cluster.name of the node";
+    Err(ApiError::new(ProblemCode::WrongCluster, detail, hint))
+}
+
+/// Tells the client which cluster has handled its write.
+pub(super) fn report_cluster_name(service: &Service, response: &mut Response) {
+    if let Some(Ok(name)) = service.cluster_name.as_deref().map(HeaderValue::from_str) {
+        response
+            .headers_mut()
+            .insert(const { HeaderName::from_static(QUORATE_CLUSTER_NAME) }, name);
+    }
 }
 
 /// Returns `None` if the server has no certificates, and therefore no authentication.

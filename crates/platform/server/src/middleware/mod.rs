@@ -73,6 +73,9 @@ impl App {
             if needs_leader {
                 context::report_leadership(service, &mut response);
             }
+            if !route.is_read {
+                context::report_cluster_name(service, &mut response);
+            }
             Ok::<_, ApiError>(response)
         };
         let result: Result<Response> = result.instrument(observation.span.clone()).await;

@@ -62,6 +62,7 @@ pub(crate) struct Service(Arc<ServiceState>);
 
 pub(crate) struct ServiceState {
     pub(crate) node: Node<Registry>,
+    pub(crate) cluster_name: Option<String>,
     pub(crate) auth: Authenticator,
     pub(crate) audit: AuditLog,
     pub(crate) feed: Arc<Feed>,
@@ -134,6 +135,7 @@ impl Service {
             feed: Feed::new(node.clone(), Arc::clone(&signals)),
             telemetry: Arc::new(Telemetry::new(&node)),
             node,
+            cluster_name: config.cluster.name.clone(),
             limits: config.limits.clone(),
             timeouts: config.timeouts.clone(),
             draining: CancellationToken::new(),

@@ -132,6 +132,12 @@ fn unclear_settings_for_single_sign_on_are_refused() {
 
 /// Secrets must be masked, because `GET /v1/config` shows all settings.
 #[test]
+fn a_cluster_name_must_be_valid_in_a_header() {
+    let errors = check("cluster.name = 'eu west'", &[], &[]).unwrap_err();
+    assert!(errors[0].contains("cluster.name: invalid cluster name"), "{errors:?}");
+}
+
+#[test]
 fn secrets_are_masked() {
     let dump = check("[cluster]\ntoken = \"hunter2\"\n", &[], &[]).unwrap().dump();
     let secrets = dump

@@ -65,6 +65,8 @@ pub enum FindingCode {
     TokensIgnored,
     /// A node cannot fetch the keys of its OpenID provider, or has the wrong issuer.
     SignInFailing,
+    /// The nodes of one cluster differ in the setting `cluster.name`.
+    DifferentNames,
     /// The certificate of a node or its CA has expired or expires soon.
     CertificateExpiry,
     /// An endpoint does not respond to the client, although no member is missing.
@@ -128,6 +130,7 @@ impl FindingCode {
             | FindingCode::PartialPartition
             | FindingCode::TokensIgnored
             | FindingCode::SignInFailing
+            | FindingCode::DifferentNames
             | FindingCode::CertificateExpiry
             | FindingCode::EndpointFailed
             | FindingCode::Rejoining
@@ -199,6 +202,7 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(outdated_time_zones(&views));
     findings.extend(tokens_ignored(best));
     findings.extend(failing_sign_in(&views));
+    findings.extend(different_names(&views));
     findings.extend(two_voters(best));
     if too_few_with_data(best).is_some() {
         // Without a quorum nobody catches up, so the advice to wait would be wrong.
@@ -257,6 +261,19 @@ fn different_clusters(statuses: &[ClusterStatus]) -> Option<Finding> {
             "check the endpoints. If these nodes should form one cluster, stop the clients, decide which data to keep, and rejoin the other nodes with empty data directories",
         )
     })
+}
+
+fn different_names(views: &[&ClusterStatus]) -> Option<Finding> {
+    let mut names = BTreeMap::<&str, BTreeSet<NodeId>>::new();
+    for status in views {
+        let name = status.cluster_name.as_deref().unwrap_or("no name");
+        names.entry(name).or_default().extend(status.node);
+    }
+    let groups: Vec<_> =
+        names.iter().map(|(name, ids)| format!("{name} on {}", nodes(ids))).collect();
+    let detail = format!("the nodes disagree on the name of the cluster: {}", groups.join("; "));
+    let action = "set the same cluster.name on all nodes, and restart those that you have changed";
+    (groups.len() > 1).then(|| finding(FindingCode::DifferentNames, None, detail, action))
 }
 
 /// Compares the checksums of members at the same applied index, and looks for two leaders in one

@@ -99,6 +99,7 @@ impl Service {
         let machine_time_ms = suspended.test_time_ms.unwrap_or(log_time_ms);
         let mut cluster = ClusterStatus {
             cluster: self.cluster_id().ok(),
+            cluster_name: self.cluster_name.clone(),
             node: Some(api_id(own.node)),
             leader: leader.map(api_id),
             voters: newest.map(|status| status.voters).filter(|voters| *voters > 0),

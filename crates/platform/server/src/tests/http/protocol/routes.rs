@@ -71,6 +71,29 @@ async fn every_route_rejects_an_unknown_host() {
     }
 }
 
+#[tokio::test]
+async fn every_route_rejects_a_request_for_a_cluster_with_another_name() {
+    for (name, found) in [(Some("production"), "\"production\""), (None, "no cluster name")] {
+        let cluster = Cluster::one_with(|it| it.cluster.name = name.map(str::to_owned)).await;
+        for (method, path) in all_routes() {
+            let ask = post(&path, "{}").method(method).header("quorate-cluster-name", "staging");
+            let problem = cluster.fails(ask, 421, "wrong_cluster").await;
+            assert!(problem["detail"].as_str().unwrap().contains(found), "{problem}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_restored_cluster_does_not_take_the_name_of_the_original() {
+    let mut cluster = Cluster::one_with(|it| it.cluster.name = Some("production".into())).await;
+    assert_eq!(cluster.get("/v1/cluster").await.1["cluster_name"], "production");
+    let backup = cluster.back_up().await;
+    cluster = cluster.configure(|it| it.cluster.name = None);
+    cluster.restore(&backup).await;
+    let ask = get("/v1/cluster").header("quorate-cluster-name", "production");
+    cluster.fails(ask, 421, "wrong_cluster").await;
+}
+
 /// The method and a path of every operation. `/v1/watch` gets an invalid `from`, because a valid
 /// request would stream forever.
 fn all_routes() -> impl Iterator<Item = (&'static str, String)> {

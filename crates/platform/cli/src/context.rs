@@ -14,11 +14,13 @@ use crate::error::CliError;
 use crate::options::GlobalArgs;
 use crate::output::Output;
 use crate::output::pages::PAGE_LEN;
-use crate::output::stderr::warn;
+use crate::output::stderr::{note, warn};
 use crate::status::{STATUS_TIMEOUT, report_stalls};
 
 /// The default of `--timeout`.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+/// The name of the cluster that `quorate dev` runs.
+pub(crate) const DEV_CLUSTER: &str = "dev";
 /// How often to ask a node whether it has joined a cluster.
 const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -54,6 +56,20 @@ impl Context {
             Some(version) => self.client.machine(machine).version(version).await,
             None => self.client.machine(machine).await,
         }
+    }
+}
+
+/// Ends each command that has sent a write with the name of the cluster, whatever its outcome.
+impl Drop for Context {
+    fn drop(&mut self) {
+        note_cluster(self.client.written_cluster());
+    }
+}
+
+/// Prints the name of a cluster to stderr, except for the local one, where mistakes are harmless.
+pub(crate) fn note_cluster(name: Option<&str>) {
+    if let Some(name) = name.filter(|name| *name != DEV_CLUSTER) {
+        note(&format!("cluster: {name}"));
     }
 }
 

@@ -122,7 +122,10 @@ impl From<ConfigError> for CliError {
                 "use https://, or pass a directory with ca.crt in --certs or QUORATE_CERTS"
             }
             ConfigError::InvalidToken => {
-                "set QUORATE_TOKEN to the output of `quorate token create`"
+                "QUORATE_TOKEN or the token file of the context needs the output of `quorate token create`"
+            }
+            ConfigError::InvalidClusterName(_) => {
+                "check --expect-cluster and QUORATE_EXPECT_CLUSTER"
             }
             ConfigError::InvalidEndpoint { .. } | ConfigError::NoEndpoints | _ => {
                 "use --endpoint HOST:PORT[,HOST:PORT...]"

@@ -7,6 +7,7 @@
 
 mod codegen;
 mod commands;
+mod config_file;
 mod context;
 mod dev;
 mod error;
@@ -17,6 +18,7 @@ mod import;
 mod integrations;
 mod job;
 mod logins;
+mod named_contexts;
 mod options;
 mod output;
 mod scenario;

@@ -2,23 +2,20 @@
 //!
 //! A login belongs to the endpoints that it was created with, and its token goes to no others.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use etcetera::BaseStrategy as _;
 use quorate_api::access::SignInTokens;
 use quorate_api::status_codes::Exit;
 use quorate_client::{Client, ClientConfig, ConfigError, Endpoint, Token};
 use serde::{Deserialize, Serialize};
 
+use crate::config_file::{self, ConfigFile};
 use crate::error::CliError;
 use crate::output::stderr::warn;
 
+const FILE: &str = "sessions.json";
 /// A token is renewed this long before it expires, so that it outlasts a command.
 const RENEWAL_MARGIN: Duration = Duration::from_secs(60);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,28 +34,11 @@ impl Saved {
 }
 
 /// The file with all logins. It is locked, because a refresh token may be good for only one use.
-pub(crate) struct Logins {
-    path: PathBuf,
-    all: Vec<Saved>,
-    _lock: File,
-}
+pub(crate) struct Logins(ConfigFile<Vec<Saved>>);
 
 impl Logins {
     pub(crate) fn lock() -> Result<Logins, CliError> {
-        let path =
-            path().ok_or_else(|| CliError::new(Exit::Error, "you have no home directory"))?;
-        let read = || {
-            let directory = path.parent().unwrap_or(&path);
-            DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-            let lock = File::open(directory)?;
-            lock.lock()?;
-            let all = match fs::read(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-                bytes => serde_json::from_slice(&bytes?)?,
-            };
-            Ok(Logins { path: path.clone(), all, _lock: lock })
-        };
-        read().map_err(|error| CliError::file(&path, "read", &error))
+        ConfigFile::lock(FILE).map(Logins)
     }
 
     pub(crate) fn insert(
@@ -68,46 +48,34 @@ impl Logins {
     ) -> Result<(), CliError> {
         self.remove(endpoints)?;
         let endpoints = endpoints.iter().map(|it| it.authority().to_owned()).collect();
-        self.all.push(Saved { endpoints, login });
-        self.save()
+        self.0.content.push(Saved { endpoints, login });
+        self.0.save()
     }
 
     /// Returns whether any of the endpoints had a login.
     pub(crate) fn remove(&mut self, endpoints: &[Endpoint]) -> Result<bool, CliError> {
-        let len = self.all.len();
-        self.all.retain(|saved| !endpoints.iter().any(|endpoint| saved.has(endpoint)));
-        self.save().map(|()| self.all.len() < len)
-    }
-
-    fn save(&self) -> Result<(), CliError> {
-        let write = || {
-            // Only its owner can read a temporary file.
-            let mut file =
-                tempfile::NamedTempFile::new_in(self.path.parent().unwrap_or(&self.path))?;
-            file.write_all(&serde_json::to_vec_pretty(&self.all)?)?;
-            file.as_file().sync_all()?;
-            file.persist(&self.path).map(drop).map_err(io::Error::from)
-        };
-        write().map_err(|error| CliError::file(&self.path, "write", &error))
+        let len = self.0.content.len();
+        self.0.content.retain(|saved| !endpoints.iter().any(|endpoint| saved.has(endpoint)));
+        self.0.save().map(|()| self.0.content.len() < len)
     }
 
     fn token(&mut self, config: &ClientConfig) -> Result<Option<Token>, CliError> {
         let covers_all =
             |saved: &Saved| config.endpoints.iter().all(|endpoint| saved.has(endpoint));
-        let Some(at) = self.all.iter().position(covers_all) else { return Ok(None) };
-        let login = &self.all[at].login;
+        let Some(at) = self.0.content.iter().position(covers_all) else { return Ok(None) };
+        let login = &self.0.content[at].login;
         if time_left(login).is_none_or(|left| left < RENEWAL_MARGIN)
             && let Some(refresh_token) = &login.refresh_token
         {
             match renew(config, refresh_token) {
                 Ok(renewed) => {
-                    self.all[at].login = renewed;
-                    self.save()?;
+                    self.0.content[at].login = renewed;
+                    self.0.save()?;
                 }
                 Err(error) => warn(&format!("cannot renew your session: {}", error.message)),
             }
         }
-        let login = &self.all[at].login;
+        let login = &self.0.content[at].login;
         if time_left(login).is_none() {
             return Err(CliError::new(
                 Exit::Error,
@@ -121,13 +89,9 @@ impl Logins {
 /// Returns the token of the login for the endpoints of `config`. A login that cannot be used is
 /// only worth a warning, because the command may still work with a client certificate.
 pub(crate) fn token(config: &ClientConfig) -> Option<Token> {
-    path().filter(|path| path.exists())?;
+    config_file::find(FILE)?;
     let token = Logins::lock().and_then(|mut logins| logins.token(config));
     token.inspect_err(|error| warn(&error.message)).ok().flatten()
-}
-
-fn path() -> Option<PathBuf> {
-    Some(etcetera::choose_base_strategy().ok()?.config_dir().join("quorate/sessions.json"))
 }
 
 /// How long the token is still valid. The cluster verifies it, so this only reads the claim.

@@ -110,6 +110,7 @@ fn can_stall(code: FindingCode) -> bool {
             | FindingCode::TimeZonesOutdated
             | FindingCode::TokensIgnored
             | FindingCode::SignInFailing
+            | FindingCode::DifferentNames
     )
 }
 

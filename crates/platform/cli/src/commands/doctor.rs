@@ -53,6 +53,9 @@ pub(crate) async fn fetch_cluster_statuses(
             }
         }
     }
+    // A member with another name must respond, so that the diagnosis can report it.
+    let config = &mut config.clone();
+    config.expect_cluster = None;
     let mut requests = JoinSet::new();
     for (id, (endpoint, cluster)) in remaining {
         let Ok(client) = node_client(config, endpoint, timeout) else { continue };

@@ -5,6 +5,7 @@ pub(crate) mod auth;
 mod backup;
 mod cluster;
 mod completions;
+mod context;
 mod debug;
 mod doctor;
 pub(crate) mod incident;
@@ -48,7 +49,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Control access", "login"),
     ("Run a cluster", "server"),
     ("Troubleshoot", "doctor"),
-    ("Set up your shell", "completions"),
+    ("Set up your shell", "context"),
 ];
 
 /// Replicated state machines on Raft
@@ -71,8 +72,8 @@ pub(crate) fn command_line() -> clap::Command {
         let hidden = all.get_arguments().filter(|flag| flags.contains(&flag.get_id().as_str()));
         hidden.map(|flag| flag.clone().hide(true)).collect::<Vec<_>>()
     };
-    let client_flags = hidden(&["endpoint", "timeout"]);
-    let all_flags = hidden(&["endpoint", "timeout", "certs"]);
+    let client_flags = hidden(&["endpoint", "use_context", "expect_cluster", "timeout"]);
+    let all_flags = hidden(&["endpoint", "use_context", "expect_cluster", "timeout", "certs"]);
     let offline = [
         "dev",
         "cert",
@@ -230,6 +231,9 @@ pub(crate) enum Command {
     /// Rebuild a cluster that has permanently lost its quorum
     Recover(node::recover::RecoverArgs),
 
+    /// Save the connection settings of clusters under names, and switch between them
+    #[command(subcommand, arg_required_else_help = true)]
+    Context(context::ContextCommand),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
     /// Write a man page for each command
@@ -286,6 +290,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Recover(args) => node::recover::run(output, &args),
         Command::Config(command) => node::config::run(output, global, &command),
         Command::Debug(command) => debug::run(output, global, command).await,
+        Command::Context(command) => context::run(output, global, command),
         Command::Completions(args) => completions::run(&args),
         Command::Man(args) => man::run(&args),
     }

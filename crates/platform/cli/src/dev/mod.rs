@@ -30,6 +30,7 @@ use tokio::task::JoinSet;
 use crate::commands::auth::cert::issue;
 use crate::commands::machine::file::DefinitionFile;
 use crate::commands::node::server::{environment, invalid, warn_if_writable};
+use crate::context::DEV_CLUSTER;
 use crate::dev::process::{Action, DevNode, ProcessState};
 use crate::error::CliError;
 use crate::output::stderr::note;
@@ -373,7 +374,7 @@ fn write_settings(
         let certs = path(&certs.join(format!("node-{id}")))?;
         text.push_str(&format!("\n[tls]\ncerts = {certs}\n"));
     }
-    text.push_str("\n[cluster]\n");
+    text.push_str(&format!("\n[cluster]\nname = \"{DEV_CLUSTER}\"\n"));
     for (id, [api, peer]) in members {
         text.push_str(&format!(
             "\n[[cluster.members]]\nid = {id}\npeer = \"{peer}\"\napi = \"{api}\"\n"

@@ -185,7 +185,8 @@ pub(crate) async fn send_file(
         return Err(CliError::usage(what)
             .hint("check --machine, or translate the file's values with --map VALUE=NAME"));
     }
-    let client = pinned_client(config, timeout).await?;
+    context.client = pinned_client(config, timeout).await?;
+    let client = context.client.clone();
     // The checks of a large file take time, which must not count as silence of the cluster.
     let session = Arc::new(Session { client, watchdog: Watchdog::new(timeout), ..session });
     match kind {

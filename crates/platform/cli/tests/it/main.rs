@@ -6,6 +6,7 @@ mod backup;
 mod bulk;
 mod codegen;
 mod compensation;
+mod contexts;
 mod conveniences;
 mod deploy;
 mod dev;

@@ -42,8 +42,8 @@ pub(crate) async fn login(
     if let Some(warning) = &access.groups_warning {
         warn(warning);
     }
-    if Token::from_env()?.is_some() {
-        warn("QUORATE_TOKEN is set, and takes precedence over this session");
+    if global.token()?.is_some() {
+        warn("QUORATE_TOKEN or the token file of the context takes precedence over this session");
     }
     if !output.is_table() {
         return output.value(&access).map(|()| Exit::Ok);

@@ -7,7 +7,7 @@ use quorate_api::diagnosis::findings;
 use quorate_api::status_codes::Exit;
 use quorate_client::ClientError;
 
-use crate::context::Context;
+use crate::context::{Context, note_cluster};
 use crate::error::CliError;
 use crate::options::GlobalArgs;
 use crate::output::stderr::{note, warn};
@@ -130,6 +130,7 @@ async fn status(context: &mut Context) -> Result<Exit, CliError> {
         }
         OutputFormat::Table => table(context, &status)?,
     }
+    note_cluster(status.cluster_name.as_deref());
     for endpoint in context.client.removed_endpoints() {
         warn(&format!(
             "{endpoint} was removed from the cluster; stop it and remove it from your endpoints"

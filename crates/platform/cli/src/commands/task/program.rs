@@ -20,13 +20,18 @@ const EXIT_RELEASE: i32 = 75;
 /// How much of an unreadable output its incident shows.
 const QUOTED_BYTES: usize = 500;
 
-/// Starts the program `arguments[0]` with the task in its environment.
-pub(super) fn start(arguments: &[OsString], task: &Task) -> std::io::Result<Process> {
+/// Starts the program `arguments[0]` with `variables` and the task in its environment.
+pub(super) fn start(
+    arguments: &[OsString],
+    variables: &[(&str, OsString)],
+    task: &Task,
+) -> std::io::Result<Process> {
     // An environment variable cannot hold NUL, and no task's key may stop the worker.
     let key = task.key.as_deref().unwrap_or_default().replace('\0', "\u{fffd}");
     let mut command = Command::new(&arguments[0]);
     command
         .args(&arguments[1..])
+        .envs(variables.iter().cloned())
         .env("QUORATE_TASK_ID", task.id.to_string())
         .env("QUORATE_TASK_NAME", &task.name)
         .env("QUORATE_TASK_MACHINE", &task.machine)

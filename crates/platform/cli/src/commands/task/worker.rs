@@ -85,6 +85,8 @@ impl Attempt {
 /// What all attempts share.
 struct Handler {
     args: RunArgs,
+    /// Connect the program to the worker's cluster, whatever the current context is by then.
+    variables: Vec<(&'static str, OsString)>,
     webhook: Option<Webhook>,
     is_stopping: AtomicBool,
     worker: Worker,
@@ -118,6 +120,7 @@ pub(super) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, CliE
     }
     let handler = Arc::new(Handler {
         args,
+        variables: global.child_variables()?,
         webhook,
         is_stopping: AtomicBool::new(false),
         worker: worker.clone(),
@@ -172,7 +175,7 @@ impl Handler {
     async fn handle(self: Arc<Self>, task: Task) -> Result<Map<String, Value>, TaskError> {
         let Attempt { summary, result } = match &self.webhook {
             Some(webhook) => post::attempt(webhook, &task, &self.is_stopping).await,
-            None => match program::start(&self.args.command, &task) {
+            None => match program::start(&self.args.command, &self.variables, &task) {
                 Ok(process) => program::finish(process, &task, self.args.kill_after).await,
                 Err(error) => {
                     // The fault is this worker's, not the task's. If the worker continued, it would

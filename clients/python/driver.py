@@ -83,6 +83,7 @@ class Driver:
                     timeout=seconds(a.get("timeout_ms")),
                     certs=a.get("certs"),
                     token=a.get("token"),
+                    expect_cluster=a.get("expect_cluster"),
                     **({} if limit is None else {"max_queued_calls": limit}),
                 )
                 self.watch = None

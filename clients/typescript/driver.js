@@ -112,8 +112,9 @@ function proposeOptions({ data, revision, key, ...rest }, signal) {
 }
 
 const calls = {
-  connect({ endpoints, timeout_ms: timeoutMs, max_queued_calls: maxQueuedCalls, certs, token }) {
-    client = new Client({ endpoints, timeoutMs, maxQueuedCalls, certs, token });
+  connect({ endpoints, timeout_ms: timeoutMs, max_queued_calls: maxQueuedCalls, ...rest }) {
+    const { certs, token, expect_cluster: expectCluster } = rest;
+    client = new Client({ endpoints, timeoutMs, maxQueuedCalls, certs, token, expectCluster });
     replaceFeed();
   },
   apply: ({ machine, definition }) => client.apply(machine, definition),

@@ -34,9 +34,11 @@ def test_settings_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> 
         monkeypatch.setenv("QUORATE_TIMEOUT", text)
         assert parse_timeout(None) == seconds
     monkeypatch.setenv("QUORATE_TOKEN", "secret\n")
+    monkeypatch.setenv("QUORATE_EXPECT_CLUSTER", "staging")
     with fake_node(200, {"roles": []}) as (address, requests), Client(address) as client:
         client.get_access()
     assert requests[0].headers["Authorization"] == "Bearer secret"
+    assert requests[0].headers["Quorate-Cluster-Name"] == "staging"
     monkeypatch.setenv("QUORATE_TIMEOUT", "10")
     with pytest.raises(ValueError, match="QUORATE_TIMEOUT"):
         Client("localhost")
@@ -53,6 +55,7 @@ def test_settings_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> 
         ({"endpoints": "ann:secret,1@a"}, "password"),
         ({"endpoints": "example.com", "token": "secret"}, "unencrypted"),
         ({"token": "a secret"}, "visible ASCII"),
+        ({"expect_cluster": "a\nb"}, "invalid cluster name"),
         ({"certs": "missing"}, "cannot load"),
         ({"endpoints": "a b"}, "invalid endpoint"),
         ({"max_queued_calls": 0}, "positive"),

@@ -80,6 +80,11 @@ export interface ClientOptions {
    * Cloudflare Workers refuse this option.
    */
   certs?: string | undefined;
+  /**
+   * The name of the cluster. In any other, calls fail with the code `wrong_cluster`, and have no
+   * effect. Defaults to `QUORATE_EXPECT_CLUSTER`.
+   */
+  expectCluster?: string | undefined;
   /** How long a call keeps trying, in milliseconds. Defaults to `QUORATE_TIMEOUT`, or 30 s. */
   timeoutMs?: number | undefined;
   /** The user or service behind this client's writes, for histories, in ASCII. */
@@ -269,6 +274,7 @@ export class Client {
       endpoints,
       token,
       certs,
+      expectCluster,
       timeoutMs = 30_000,
       maxQueuedCalls = 65_536,
       actor,
@@ -284,12 +290,17 @@ export class Client {
     if (token !== undefined && !/^[!-~]+$/.test(token)) {
       throw new TypeError("invalid token: must be printable ASCII without spaces");
     }
+    if (expectCluster && !/^[\w.-]{1,63}$/.test(expectCluster)) {
+      const rule = "use 1 to 63 ASCII letters, digits, `.`, `_` or `-`";
+      throw new TypeError(`invalid cluster name "${expectCluster}": ${rule}`);
+    }
     const addresses = endpoints ?? globalThis.location?.origin ?? "127.0.0.1:7480";
     const transport = new Transport({
       endpoints: new Endpoints(addresses, token !== undefined),
       http: fetch ? fetchHttp(fetch) : http,
       timeoutMs: checkDuration("timeoutMs", timeoutMs),
       token,
+      expectCluster,
       actor,
       reviver,
     });

@@ -166,6 +166,14 @@ test("settings come from the environment", async (t) => {
   assert.throws(() => new Client(), /QUORATE_TIMEOUT/);
 });
 
+test("the expected name of the cluster comes from the environment", async (t) => {
+  t.after(() => delete process.env.QUORATE_EXPECT_CLUSTER);
+  process.env.QUORATE_EXPECT_CLUSTER = "production";
+  await assert.rejects(new Client({ endpoints }).principals.me(), { code: "wrong_cluster" });
+  await new Client({ endpoints, expectCluster: "dev" }).principals.me();
+  assert.throws(() => new Client({ expectCluster: "a\nb" }), /invalid cluster name/);
+});
+
 test("a batch throws if a line fails, unless it is told not to", async () => {
   const lines = [{ machine: "lifecycle" }, { machine: "lifecicle" }];
   await assert.rejects(client.proposeAll(lines), (error) => {

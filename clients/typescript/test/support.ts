@@ -11,7 +11,7 @@ import { type ServerOptions, startServer } from "quorate/testing";
 /** The directory of the package. The tests run from build/test. */
 export const ROOT = fileURLToPath(new URL("../../", import.meta.url));
 
-for (const name of ["ENDPOINTS", "TOKEN", "CERTS", "TIMEOUT"])
+for (const name of ["ENDPOINTS", "TOKEN", "CERTS", "EXPECT_CLUSTER", "TIMEOUT"])
   delete process.env[`QUORATE_${name}`];
 export const BINARY = process.env.QUORATE_BIN || `${ROOT}../../target/debug/quorate`;
 process.env.QUORATE_BIN = BINARY;

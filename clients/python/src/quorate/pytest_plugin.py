@@ -31,7 +31,7 @@ def quorate_server(
     """An empty one-node cluster. During the test, `Client()` and subprocesses connect to it."""
     with Server(test_clock=_test_clock(request)) as server:
         monkeypatch.setenv("QUORATE_ENDPOINTS", server.endpoints)
-        for name in ("QUORATE_TOKEN", "QUORATE_CERTS"):
+        for name in ("QUORATE_TOKEN", "QUORATE_CERTS", "QUORATE_EXPECT_CLUSTER", "QUORATE_CONTEXT"):
             monkeypatch.delenv(name, raising=False)
         yield server
 

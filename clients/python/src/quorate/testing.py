@@ -171,11 +171,15 @@ class Server:
 
     def client(self) -> Client:
         """A new client for this server. It ignores the environment."""
-        return Client(self.endpoints, token="", certs=self.certs or "", timeout=30)
+        return Client(
+            self.endpoints, token="", certs=self.certs or "", expect_cluster="", timeout=30
+        )
 
     def async_client(self) -> AsyncClient:
         """A new asyncio client for this server. It ignores the environment."""
-        return AsyncClient(self.endpoints, token="", certs=self.certs or "", timeout=30)
+        return AsyncClient(
+            self.endpoints, token="", certs=self.certs or "", expect_cluster="", timeout=30
+        )
 
     def stop(self) -> None:
         """Stops the server, and deletes its data."""

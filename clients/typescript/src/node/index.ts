@@ -27,10 +27,11 @@ function withEnvironment(options: ClientOptions): ClientOptions {
     endpoints = variable("ENDPOINTS") ?? "127.0.0.1:7480",
     token = variable("TOKEN"),
     certs = variable("CERTS"),
+    expectCluster = variable("EXPECT_CLUSTER"),
     timeoutMs = parseTimeout(variable("TIMEOUT")),
     ...rest
   } = options;
-  const settings = { ...rest, endpoints, token: token || undefined, timeoutMs };
+  const settings = { ...rest, endpoints, token: token || undefined, expectCluster, timeoutMs };
   if (!certs) return settings;
   if (rest.fetch) throw new TypeError("the options `certs` and `fetch` exclude each other");
   return { ...settings, endpoints: withScheme(endpoints, "https"), certs };

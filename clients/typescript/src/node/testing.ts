@@ -86,7 +86,8 @@ export async function startServer(options: ServerOptions = {}): Promise<TestServ
     // A test that forgets to stop the server should still end.
     for (const handle of handles) handle.unref();
     const certs = tls ? join(directory, "certs", "client-dev") : undefined;
-    const client = new Client({ endpoints, certs: certs ?? "", token: "", timeoutMs: 30_000 });
+    const settings = { certs: certs ?? "", token: "", expectCluster: "", timeoutMs: 30_000 };
+    const client = new Client({ endpoints, ...settings });
     const clock = new TestClock(client);
     return { client, clock, endpoints, certs, stop, [Symbol.asyncDispose]: stop };
   }

@@ -129,6 +129,7 @@ export interface TransportOptions {
   http: Http;
   timeoutMs: number;
   token: string | undefined;
+  expectCluster: string | undefined;
   actor: string | undefined;
   reviver: Reviver | undefined;
 }
@@ -282,9 +283,10 @@ export class Transport {
   }
 
   #start<Item>(call: Call, request: Request<Item>, endpoint: Endpoint): Attempt<Item> {
-    const { http, token } = this.#options;
+    const { http, token, expectCluster } = this.#options;
     const headers = Object.assign({}, call.headers);
     if (token) headers.authorization = `Bearer ${token}`;
+    if (expectCluster) headers["quorate-cluster-name"] = expectCluster;
     if (request.method !== "GET") {
       headers["content-type"] = request.contentType ?? "application/json";
       const since = Math.min(call.since, call.unknownSince);

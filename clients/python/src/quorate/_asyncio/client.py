@@ -12,7 +12,7 @@ from typing_extensions import Self
 from .. import types
 from .._machine import AnyMachine, ContextT, Machine, StateT, name_of
 from .._transport.request import Params, bind, path, present
-from .._transport.settings import actor_header, parse_endpoints, parse_timeout, parse_token
+from .._transport.settings import actor_header, connection_headers, parse_endpoints, parse_timeout
 from .._transport.tls import Certificates
 from .._typing import NoInfer
 from .._worker.settings import ErrorHook, Settings
@@ -40,6 +40,8 @@ class AsyncClient(AsyncOperations):
         token: A bearer token. Defaults to QUORATE_TOKEN.
         certs: A directory with `ca.crt`, and optionally `tls.crt` and `tls.key`. It enables TLS,
             and the files are reloaded when they change. Defaults to QUORATE_CERTS.
+        expect_cluster: The name of the cluster. In any other, calls fail with the code
+            "wrong_cluster", and have no effect. Defaults to QUORATE_EXPECT_CLUSTER.
         timeout: The most seconds for a call, including retries. Defaults to QUORATE_TIMEOUT, or 30.
         actor: The user or service behind the writes, for the history.
         max_queued_calls: The most waits in progress, and the most writes or reads of an
@@ -55,6 +57,7 @@ class AsyncClient(AsyncOperations):
         *,
         token: str | None = None,
         certs: str | os.PathLike[str] | None = None,
+        expect_cluster: str | None = None,
         timeout: float | None = None,
         actor: str | None = None,
         max_queued_calls: int = 65_536,
@@ -64,7 +67,8 @@ class AsyncClient(AsyncOperations):
         certs = os.environ.get("QUORATE_CERTS") if certs is None else certs
         urls = parse_endpoints(endpoints, tls=bool(certs))
         certificates = Certificates(Path(certs)) if certs else None
-        self._transport = Transport(urls, certificates, parse_token(token, urls))
+        headers = connection_headers(token, expect_cluster, urls)
+        self._transport = Transport(urls, certificates, headers)
         self._sharing = Sharing(self._transport, max_queued_calls)
         self._timeout = parse_timeout(timeout)
         self._headers = actor_header(actor)

@@ -62,9 +62,12 @@ class Transport(BaseTransport):
     """Sends requests to a cluster."""
 
     def __init__(
-        self, endpoints: Sequence[Endpoint], certificates: Certificates | None, token: str | None
+        self,
+        endpoints: Sequence[Endpoint],
+        certificates: Certificates | None,
+        headers: dict[str, str],
     ) -> None:
-        super().__init__(endpoints, certificates, token)
+        super().__init__(endpoints, certificates, headers)
         self.pool = Pool(endpoints, certificates)
 
     def send(self, request: Request, call: Call) -> Attempt:

@@ -169,12 +169,14 @@ class BaseTransport:
     """
 
     def __init__(
-        self, endpoints: Sequence[Endpoint], certificates: Certificates | None, token: str | None
+        self,
+        endpoints: Sequence[Endpoint],
+        certificates: Certificates | None,
+        headers: dict[str, str],
     ) -> None:
         self.endpoints = endpoints
         self.certificates = certificates
-        self.token = token
-        self._authorization = {"Authorization": f"Bearer {token}"} if token else {}
+        self.headers = headers
         self.sessions = Sessions()
         self.failover_after = FAILOVER_AFTER
         self._first = 0
@@ -185,7 +187,7 @@ class BaseTransport:
         """Returns the request of the next attempt, and its encoding."""
         request = call.prepare(request)
         trace = trace_context() if request.trace is None else request.trace
-        headers = {**self._authorization, **request.headers, **trace}
+        headers = {**self.headers, **request.headers, **trace}
         # The lines of a batch have their own ages.
         if (start := call.age_start()) < math.inf and request.response != "batch":
             headers["Quorate-Age-Ms"] = str(math.ceil((monotonic() - start) * 1000))

@@ -60,7 +60,23 @@ def _endpoint(text: str, tls: bool) -> Endpoint:
     raise ValueError(invalid)
 
 
-def parse_token(token: str | None, endpoints: Sequence[Endpoint]) -> str | None:
+def connection_headers(
+    token: str | None, expect_cluster: str | None, endpoints: Sequence[Endpoint]
+) -> dict[str, str]:
+    """The headers of every request, including those of shared calls and of workers."""
+    headers = {}
+    if token := _parse_token(token, endpoints):
+        headers["Authorization"] = f"Bearer {token}"
+    name = os.environ.get("QUORATE_EXPECT_CLUSTER") if expect_cluster is None else expect_cluster
+    if name:
+        if not re.fullmatch("[A-Za-z0-9._-]{1,63}", name):
+            rule = "use 1 to 63 ASCII letters, digits, `.`, `_` or `-`"
+            raise ValueError(f"invalid cluster name {name!r}: {rule}")
+        headers["Quorate-Cluster-Name"] = name
+    return headers
+
+
+def _parse_token(token: str | None, endpoints: Sequence[Endpoint]) -> str | None:
     token = (os.environ.get("QUORATE_TOKEN", "") if token is None else token).strip()
     if not token:
         return None

@@ -77,7 +77,7 @@ class Appends:
     """
 
     def __init__(self, client: BaseTransport, settings: Settings) -> None:
-        self._transport = Transport(client.endpoints, client.certificates, client.token)
+        self._transport = Transport(client.endpoints, client.certificates, client.headers)
         self._settings = settings
         self._threads = Threads("quorate-appends")
         self._lock = threading.Lock()

@@ -90,8 +90,8 @@ class Connections:
     def __init__(self, client: BaseTransport, settings: Settings) -> None:
         # A blocking request is interrupted by closing its connection. So the worker shares none
         # with its client, and the long poll, which ends first, shares none with the other calls.
-        self._transport = Transport(client.endpoints, client.certificates, client.token)
-        self._long_polls = Transport(client.endpoints, client.certificates, client.token)
+        self._transport = Transport(client.endpoints, client.certificates, client.headers)
+        self._long_polls = Transport(client.endpoints, client.certificates, client.headers)
         self._settings = settings
         self.worker = settings.new_worker_id()
         self.is_stopping = threading.Event()

@@ -23,7 +23,7 @@ class OnLoop:
     def __init__(self, client: BaseTransport) -> None:
         self.loop = asyncio.get_running_loop()
         self._thread = threading.get_ident()
-        self._transport = Transport(client.endpoints, client.certificates, client.token)
+        self._transport = Transport(client.endpoints, client.certificates, client.headers)
         #: With the time at which a thread takes each over.
         self._jobs: dict[Job, float] = {}
         self._tasks: set[asyncio.Task[None]] = set()

@@ -1,7 +1,7 @@
 //! The common operations have the same results in all clients, even when a node stops.
 
 use quorate_e2e::fault::process::signal;
-use quorate_e2e::{Cluster, http, wait_until};
+use quorate_e2e::{Cluster, ClusterOptions, http, wait_until};
 use serde_json::{Value, json};
 
 use super::harness::driver::{Driver, each};
@@ -9,6 +9,7 @@ use super::harness::driver::{Driver, each};
 for_all_clients!(
     operations_have_the_same_results,
     a_batch_has_one_result_per_line_when_the_leader_stops,
+    calls_have_no_effect_in_a_cluster_with_another_name,
 );
 
 const JOB: &str = r#"
@@ -56,6 +57,23 @@ fn operations_have_the_same_results(clients: &[&'static str]) {
         assert_eq!((changes.len(), positions.len(), created), (51, 51, 30), "{context}");
         assert_eq!(changes[0]["context"]["url"], "u", "{context}");
     }
+}
+
+fn calls_have_no_effect_in_a_cluster_with_another_name(clients: &[&'static str]) {
+    let env = vec![("QUORATE_CLUSTER__NAME".to_owned(), "production".to_owned())];
+    let options = ClusterOptions { size: 1, env, ..ClusterOptions::default() };
+    let cluster = Cluster::start_with(options).unwrap();
+    each(clients, |client| {
+        let driver = Driver::start(client);
+        let instance = json!({ "machine": "lifecycle", "id": client });
+        driver.connect(json!({ "endpoints": cluster.endpoints(), "expect_cluster": "staging" }));
+        for name in ["create", "get", "list", "watch"] {
+            let error = driver.call(name, instance.clone()).unwrap_err();
+            assert_eq!([&error["code"], &error["applied"]], ["wrong_cluster", "no"], "{name}");
+        }
+        driver.connect(json!({ "endpoints": cluster.endpoints(), "expect_cluster": "production" }));
+        driver.call("create", instance).expect("the instance does not exist yet");
+    });
 }
 
 fn machine(driver: &Driver) -> String {

@@ -329,6 +329,7 @@ fn connect(args: &Value) -> Client {
     }
     config.tls = args["certs"].as_str().map(|dir| ClientTls::open(Path::new(dir)).unwrap());
     config.token = args["token"].as_str().map(|token| Token::parse(token).unwrap());
+    config.expect_cluster = args["expect_cluster"].as_str().map(str::to_owned);
     Client::new(config).unwrap()
 }
 

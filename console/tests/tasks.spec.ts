@@ -230,3 +230,20 @@ test("an operator runs a waiting retry now, and pauses a machine", async ({ page
   await click(page, "Resume all");
   await expect.poll(poll).toHaveLength(1);
 });
+
+test("a worker that has stopped is no longer counted", async ({ page, cluster }) => {
+  const machine = "drained";
+  const states = { A: { invoke: { task: "send", onDone: "B" } }, B: { type: "final" } };
+  await cluster.client.apply(machine, { format: 1, machine, version: 1, initial: "A", states });
+  const stop = new AbortController();
+  const poll = { worker: "leaving", tasks: ["send"], waitMs: 200_000, signal: stop.signal };
+  const polled = cluster.client.tasks.poll(machine, poll).catch(() => {});
+  await page.goto(cluster.url(routes.tasks(machine)));
+  const workers = page.locator('td a[href*="workers"]');
+  await expect(workers).toHaveText("1");
+  stop.abort();
+  await polled;
+  await expect(workers).toHaveText("0");
+  await workers.click();
+  await expect(page.getByRole("heading", { name: "0 workers" })).toBeVisible();
+});

@@ -14406,7 +14406,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The workers that any reachable node has heard from within a minute. */
+            /** @description The workers that any reachable node has heard from recently. */
             200: {
                 headers: {
                     /** @description The node's election timeout in milliseconds. */

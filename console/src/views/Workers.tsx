@@ -27,7 +27,7 @@ export function Workers() {
       <div className="page">
         <Loaded query={query}>
           {(workers) => (
-            <Card title={`${plural(workers.length, "worker")} in the last minute`}>
+            <Card title={plural(workers.length, "worker")}>
               {workers.length > 0 ? (
                 <Table
                   label="Workers"

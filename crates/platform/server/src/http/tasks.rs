@@ -302,7 +302,7 @@ async fn retry_tasks(
 /// List the workers that any node has heard from recently
 #[cfg_attr(feature = "schemas", utoipa::path(
     get, path = "/v1/workers", tag = "tasks", params(MachineFilter, Timeout),
-    responses((status = 200, description = "The workers that any reachable node has heard from within a minute.", body = WorkerList)),
+    responses((status = 200, description = "The workers that any reachable node has heard from recently.", body = WorkerList)),
     extensions(
         ("x-role" = json!("reader")), ("x-method" = json!("tasks.workers")),
         ("x-waits-for" = json!("members")),

@@ -34,7 +34,7 @@ const GAUGES: [Metric; 3] = [
     },
     Metric {
         name: "quorate_task_workers",
-        help: "Workers that this node has heard from within a minute, by machine and task",
+        help: "Workers that this node has heard from recently, by machine and task",
         value: |queue| queue.workers as f64,
     },
 ];

@@ -122,7 +122,8 @@ impl Service {
         // The proposal is never interrupted, so that the worker learns what it has leased.
         let proposed_at = Instant::now();
         let Granted { results, leases } = self.propose_poll(context, command).await?;
-        self.tasks.workers.note(context, machine, &request.worker, &request.tasks);
+        let has_leases = !leases.is_empty();
+        self.tasks.workers.note(context, machine, &request.worker, &request.tasks, has_leases);
         let age_ms = elapsed_ms(proposed_at);
         let tasks = match handoff.and_then(Handoff::into_tasks) {
             Some(tasks) if age_ms <= MAX_HANDOFF_AGE_MS => deduct(tasks, age_ms),

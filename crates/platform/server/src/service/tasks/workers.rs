@@ -18,8 +18,11 @@ use crate::query;
 use crate::service::admin::metadata::published_workers;
 use crate::service::{RequestContext, Service};
 
-/// How long a worker is listed after its last request has ended.
-const MAX_SILENCE: Duration = Duration::from_secs(60);
+/// How long a worker is listed after its last request has ended. A worker that waits for tasks or
+/// cancellations repeats its request immediately, so a longer silence means that it has stopped.
+const MAX_SILENCE: Duration = Duration::from_secs(5);
+/// The same for a worker that may send nothing while it runs its tasks.
+const MAX_BUSY_SILENCE: Duration = Duration::from_secs(60);
 /// Beyond this, a new worker replaces the one that has been silent the longest.
 const MAX_WORKERS_PER_MACHINE: usize = 1_000;
 /// Keeps the lookups after renewals from piling up while the disk is slow.
@@ -35,6 +38,8 @@ struct Worker {
     tasks: BTreeSet<String>,
     principal: Option<Arc<str>>,
     last_seen: Instant,
+    /// Whether its last request leased or renewed tasks, while it had no other request waiting.
+    is_busy: bool,
     /// Each waiting request of the worker holds a clone.
     waiting: Arc<()>,
 }
@@ -45,26 +50,32 @@ pub(super) struct Presence {
 }
 
 impl Worker {
-    fn refresh(&mut self, now: Instant) {
-        if Arc::strong_count(&self.waiting) > 1 {
-            self.last_seen = now;
-        }
+    fn is_waiting(&self) -> bool {
+        Arc::strong_count(&self.waiting) > 1
     }
 }
 
 impl Workers {
-    /// Records a request by the worker `id`, which handles at least `tasks`.
-    pub(super) fn note(&self, context: &RequestContext, machine: &str, id: &str, tasks: &[String]) {
-        self.enter(context, machine, id, tasks);
-    }
-
-    /// Like [`Workers::note`], for a request that lasts until the result is dropped.
+    /// Records a request by the worker `id`, which handles at least `tasks`. The request lasts until
+    /// the result is dropped.
     pub(super) fn enter(
         &self,
         context: &RequestContext,
         machine: &str,
         id: &str,
         tasks: &[String],
+    ) -> Presence {
+        self.note(context, machine, id, tasks, false)
+    }
+
+    /// Like [`Workers::enter`]. `has_leases` is whether the request has leased or renewed a task.
+    pub(super) fn note(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        id: &str,
+        tasks: &[String],
+        has_leases: bool,
     ) -> Presence {
         let now = Instant::now();
         let mut table = self.lock();
@@ -79,6 +90,7 @@ impl Workers {
             tasks: BTreeSet::new(),
             principal: None,
             last_seen: now,
+            is_busy: false,
             waiting: Arc::default(),
         });
         worker.tasks.extend(tasks.iter().cloned());
@@ -88,6 +100,7 @@ impl Workers {
         }
         worker.principal = context.caller.as_ref().map(|caller| Arc::clone(&caller.name));
         worker.last_seen = now;
+        worker.is_busy = has_leases && !worker.is_waiting();
         Presence { _waiting: Arc::clone(&worker.waiting) }
     }
 
@@ -98,8 +111,11 @@ impl Workers {
         // A worker whose slots are all busy with one machine sends no requests for its others.
         let mut alive = BTreeSet::new();
         for (id, worker) in table.values_mut().flatten() {
-            worker.refresh(now);
-            if now - worker.last_seen < MAX_SILENCE {
+            if worker.is_waiting() {
+                worker.last_seen = now;
+            }
+            let max_silence = if worker.is_busy { MAX_BUSY_SILENCE } else { MAX_SILENCE };
+            if now - worker.last_seen < max_silence {
                 alive.insert(id.clone());
             }
         }
@@ -188,7 +204,7 @@ impl Service {
             // The lease has just been renewed, so the time does not matter.
             for leased in view.leased_tasks(&machine, &[lease], 0)? {
                 if let Some(worker) = view.task(&machine, leased.id)?.worker {
-                    self.tasks.workers.note(&context, &machine, &worker, &[leased.task]);
+                    self.tasks.workers.note(&context, &machine, &worker, &[leased.task], true);
                 }
             }
             Ok(())
@@ -225,31 +241,48 @@ fn decode(bytes: &[u8]) -> impl Iterator<Item = WorkerInfo> {
 mod tests {
     use quorate::internal::MAX_METADATA_BYTES;
 
-    use super::{Instant, MAX_SILENCE, MAX_WORKERS_PER_MACHINE, Workers, decode, encode};
+    use super::{
+        Instant, MAX_BUSY_SILENCE, MAX_SILENCE, MAX_WORKERS_PER_MACHINE, Workers, decode, encode,
+    };
     use crate::tests::support::Cluster;
 
     #[tokio::test]
     async fn a_worker_is_forgotten_after_a_silence_but_not_while_it_waits() {
         let context = Cluster::one().await.context_of("ann");
         let workers = Workers::default();
-        workers.note(&context, "job", "gone", &[]);
-        workers.note(&context, "mail", "waiting", &[]);
+        workers.enter(&context, "job", "gone", &[]);
+        workers.enter(&context, "mail", "waiting", &[]);
         let presence = workers.enter(&context, "job", "waiting", &[]);
         let now = Instant::now();
         let ids = |at| Vec::from_iter(workers.list(1, at).into_iter().map(|it| it.worker));
-        assert_eq!(ids(now), ["gone", "waiting", "waiting"]);
         assert_eq!(ids(now + MAX_SILENCE), ["waiting", "waiting"]);
         drop(presence);
         assert!(ids(now + 2 * MAX_SILENCE).is_empty());
     }
 
     #[tokio::test]
+    async fn a_worker_with_leases_may_be_silent_longer_unless_it_has_waited_since() {
+        let context = Cluster::one().await.context_of("ann");
+        let workers = Workers::default();
+        let cancellations = workers.enter(&context, "job", "killed", &[]);
+        for id in ["busy", "killed", "stopped"] {
+            workers.note(&context, "job", id, &[], true);
+        }
+        drop(cancellations);
+        workers.enter(&context, "job", "stopped", &[]);
+        let now = Instant::now();
+        let ids = |at| Vec::from_iter(workers.list(1, at).into_iter().map(|it| it.worker));
+        assert_eq!(ids(now + MAX_SILENCE), ["busy"]);
+        assert!(ids(now + MAX_BUSY_SILENCE).is_empty());
+    }
+
+    #[tokio::test]
     async fn a_flood_of_workers_is_bounded_and_hides_no_other_machine() {
         let context = Cluster::one().await.context_of("ann");
         let workers = Workers::default();
-        workers.note(&context, "quiet", "only", &[]);
+        workers.note(&context, "quiet", "only", &[], true);
         for number in 0..MAX_WORKERS_PER_MACHINE + 10 {
-            workers.note(&context, "flood", &format!("{number:0128}"), &["t".repeat(64)]);
+            workers.note(&context, "flood", &format!("{number:0128}"), &["t".repeat(64)], true);
         }
         let list = workers.list(1, Instant::now());
         assert_eq!(list.len(), MAX_WORKERS_PER_MACHINE + 1);

@@ -203,7 +203,7 @@ test("the step out of a queue counts on its `always` arrow", async ({ page, clus
   await expect(page.locator(".map-arrow.undeclared")).toHaveCount(0);
 });
 
-test("instances of an older version can be seen and found", async ({ page, cluster }) => {
+test("a removed state is shown until its last instance has gone", async ({ page, cluster }) => {
   const machine = await orders(cluster, "a", "b");
   await cluster.client.propose(machine, "a", "pay", { data: { cents: 500 } });
   const definition = orderDefinition(machine, 2);
@@ -219,6 +219,11 @@ test("instances of an older version can be seen and found", async ({ page, clust
   await page.goto(cluster.url(routes.instances(machine)));
   await page.getByRole("combobox", { name: "State" }).selectOption("Paid");
   await expect(page.getByRole("heading", { name: "1 instance" })).toBeVisible();
+
+  await cluster.client.delete(machine, "a", { force: "obsolete" });
+  await page.goto(cluster.url(routes.machine(machine)));
+  await expect(page.locator(".map-name")).toHaveText(["New", "Cancelled"]);
+  await expect(shape(page, "New>Paid")).toHaveCount(0);
 });
 
 test("the timers of its own version decide whether an instance is stuck", async ({

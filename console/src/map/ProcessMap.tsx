@@ -11,7 +11,7 @@ import { Badge } from "../components/parts";
 import { formatTime, plural } from "../format";
 import { routes } from "../routes";
 import { Canvas, ZoomButtons } from "./Canvas";
-import { ROOT, toChart } from "./chart";
+import { isWithin, ROOT, toChart } from "./chart";
 import { ArrowDetails, StateDetails } from "./Details";
 import { animate } from "./dots";
 import { NO_FIGURES, STUCK_FACTOR, type Statistics, toFigures } from "./figures";
@@ -55,7 +55,11 @@ export function ProcessMap(props: Props) {
   }, [chart, version, others, statistics, queues, incidents]);
   const graph = useMemo(() => {
     const occupied = statistics.states.filter((it) => it.instances > 0).map((it) => it.state);
-    return toGraph(chart, statistics.edges, occupied);
+    // The statistics keep the edges of removed states forever. Such a state is drawn until it is empty.
+    const isShown = (path: string) =>
+      chart.byPath.has(path) || occupied.some((state) => isWithin(state, path));
+    const edges = statistics.edges.filter(({ from, to }) => isShown(from ?? to) && isShown(to));
+    return toGraph(chart, edges, occupied);
   }, [chart, statistics]);
 
   const captions = url.triggers ? url.triggers === "on" : !graph.dense;

@@ -257,6 +257,30 @@ test("one late exit does not make a long wait usual", async ({ page, cluster }) 
   await expect(page.getByRole("button", { name: "Stuck in A" })).toBeVisible();
 });
 
+test("an arrow has the time in its state, which only entering it again restarts", async ({
+  page,
+  cluster: { client, url },
+}) => {
+  const machine = "renewed";
+  const on = { note: "A", renew: { target: "A", reenter: true }, go: "B" };
+  const states = { A: { on }, B: { on: { note: "B", go: "C" } }, C: { type: "final" } };
+  await client.apply(machine, { format: 1, machine, version: 1, initial: "A", states });
+  const entered_ms = Date.now() - 2 * 3_600_000;
+  for (const [id, state, events] of [
+    ["waiting", "A", []],
+    ["renewed", "A", ["renew", "go"]],
+    ["noted", "B", ["note", "go"]],
+  ] as const) {
+    await client.create(machine, { id, state, entered_ms });
+    for (const event of events) await client.propose(machine, id, event);
+  }
+  await page.goto(url(routes.machine(machine)));
+  await expect(shape(page, "B>C")).toHaveAccessibleName(/median: 2 h$/);
+  await expect(shape(page, "B>B")).toHaveAccessibleName(/count: 1$/);
+  // Two hours in A are usual, although the only instance that has moved on did so immediately.
+  await expect(shape(page, "A")).toHaveAccessibleName(/oldest: 2 h$/);
+});
+
 test("child states of an older version are counted once", async ({
   page,
   cluster: { client, url },

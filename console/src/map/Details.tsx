@@ -233,7 +233,7 @@ function PairFacts({ pair: { count, median_ms, p90_ms, triggers = {} } }: { pair
   return (
     <dl>
       <Fact name="Transitions">{formatCount(count)}</Fact>
-      {median_ms != null && <Fact name="Median">{exactly(median_ms)}</Fact>}
+      {median_ms != null && <Fact name="Median time in state">{exactly(median_ms)}</Fact>}
       {p90_ms != null && <Fact name="90th percentile">{exactly(p90_ms)}</Fact>}
       {Object.entries(triggers).map(([trigger, count]) => (
         <Fact key={trigger} name={`By ${trigger}`}>

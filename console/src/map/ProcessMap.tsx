@@ -233,7 +233,7 @@ function Legend({
       {arrows && (
         <>
           <li>
-            <span className="map-key" /> count, median wait
+            <span className="map-key" /> count, median time in the state
           </li>
           {arrows.some(isErrorArrow) && (
             <li>

@@ -83,7 +83,7 @@ export function Tables({ note, states, figures, arrows, onSelect }: Props) {
             <tr>
               <th>Transition and triggers</th>
               <th className="number">Count</th>
-              <th className="number">Median</th>
+              <th className="number">Median time in state</th>
             </tr>
           </thead>
           <tbody>

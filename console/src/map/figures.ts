@@ -38,12 +38,13 @@ export const STUCK_FACTOR = 5;
 const MIN_STUCK_MS = 30_000;
 
 /**
- * For each leaf, the 90th percentile of its slowest common way out. Rare and forced ways are left
+ * For each leaf, the 90th percentile of the time in it before its slowest common way out. Entering
+ * the leaf again is such a way, because it restarts an instance's age. Rare and forced ways are left
  * out, or the repair of one stuck instance would make the wait of the others look usual.
  */
 function usualWaits(edges: Statistics["edges"]) {
-  const exits = edges.flatMap(({ from, to, count, triggers, p90_ms: ms }) =>
-    from && from !== to && ms != null && triggers["(force)"] !== count ? { from, count, ms } : [],
+  const exits = edges.flatMap(({ from, count, triggers, p90_ms: ms }) =>
+    from && ms != null && triggers["(force)"] !== count ? { from, count, ms } : [],
   );
   const usual = new Map<string, number>();
   for (const [state, ways] of Map.groupBy(exits, (it) => it.from)) {

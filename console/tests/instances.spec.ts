@@ -70,6 +70,16 @@ test("proposals show their outcome, their steps and the timeline", async ({ page
   ]);
 });
 
+test("the context is in view on a laptop and on a phone", async ({ page, cluster }) => {
+  await page.goto(cluster.url(routes.instance(await orders(cluster, "7"), "7")));
+  const context = page.getByRole("region", { name: "Context" });
+  await expect(context).toContainText("customerc0");
+  for (const width of [1366, 390]) {
+    await page.setViewportSize({ width, height: 650 });
+    await expect(context).toBeInViewport({ ratio: 1 });
+  }
+});
+
 /** Defines a machine in which `add` keeps the state and `flip` changes it, with the instance `1`. */
 async function toggle({ client }: Cluster, machine: string) {
   const states = { On: { on: { add: "On", flip: "Off" } }, Off: { on: { flip: "On" } } };

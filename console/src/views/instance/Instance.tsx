@@ -25,7 +25,7 @@ import {
 } from "../../components/forms";
 import { useMachineName, useUrlState } from "../../components/hooks";
 import { ErrorNotice, Loaded, Notice, ResultNotice } from "../../components/Notice";
-import { Card, Dialog, Time } from "../../components/parts";
+import { Card, Dialog, Scroll, Time } from "../../components/parts";
 import { useRaftDetails } from "../../components/RaftDetails";
 import { StateBadges } from "../../components/StateBadges";
 import { Values } from "../../components/Values";
@@ -106,6 +106,13 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
             </header>
             <div className="columns">
               <div className="stack">
+                {Object.keys(instance.context).length > 0 && (
+                  <Card title="Context">
+                    <Scroll label="Fields" className="context">
+                      <Values values={instance.context} />
+                    </Scroll>
+                  </Card>
+                )}
                 <Work instance={instance} now={now} />
                 <Relations instance={instance} />
                 <Card title="Events">
@@ -124,21 +131,14 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
                   )}
                 </Card>
               </div>
-              <div className="stack">
-                <div className="diagram-frame">
-                  {definition && (
-                    <Diagram
-                      definition={definition}
-                      active={instance.state}
-                      records={records}
-                      label="Current state and path taken"
-                    />
-                  )}
-                </div>
-                {Object.keys(instance.context).length > 0 && (
-                  <Card title="Context">
-                    <Values values={instance.context} />
-                  </Card>
+              <div className="diagram-frame">
+                {definition && (
+                  <Diagram
+                    definition={definition}
+                    active={instance.state}
+                    records={records}
+                    label="Current state and path taken"
+                  />
                 )}
               </div>
             </div>

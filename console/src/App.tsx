@@ -2,7 +2,7 @@ import { Activity, Cog, LayoutDashboard, LogOut, Server, Workflow } from "lucide
 import { Link, NavLink, Outlet, Route, Routes, useMatch } from "react-router";
 import { useClockSync } from "./api/clock";
 import { OutageContext, useOutageMonitor } from "./api/health";
-import { useMachines } from "./api/queries";
+import { useMachines, useSummary } from "./api/queries";
 import { useSession } from "./api/session";
 import { useMachineName } from "./components/hooks";
 import { Empty } from "./components/Notice";
@@ -128,7 +128,7 @@ function Sidebar() {
 function MachineLayout() {
   const machine = useMachineName();
   const isInstance = useMatch("/machines/:machine/instance");
-  const summary = useMachines().data?.find((one) => one.machine === machine);
+  const summary = useSummary(machine);
   return (
     <>
       <title>{`${machine} · Quorate`}</title>

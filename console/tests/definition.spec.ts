@@ -53,3 +53,15 @@ test("the simulator sends events as an actor", async ({ page, cluster }) => {
   await click(page, "Send item.add");
   await expect(page.getByRole("region", { name: "Context" })).toContainText("meals");
 });
+
+test("the built-in machine is listed only while it has instances", async ({ page, ownCluster }) => {
+  const { url } = await ownCluster(1);
+  await page.goto(url(routes.overview));
+  await expect(page.getByText("There is no machine yet")).toBeVisible();
+  const listed = page.getByRole("navigation", { name: "Main" }).getByRole("listitem");
+  await expect(listed).toHaveCount(0);
+  await page.getByRole("link", { name: "lifecycle" }).click();
+  await click(page, "Create…");
+  await click(page, "Create");
+  await expect(listed).toHaveText(["lifecycle1"]);
+});

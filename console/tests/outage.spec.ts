@@ -62,7 +62,7 @@ test("a page whose node has gone says so", async ({ page, ownCluster }) => {
   const cluster = await ownCluster(1);
   const banner = page.getByRole("region", { name: "Outage" });
   await page.goto(`${cluster.endpoints[0]}/ui/#${routes.machines}`);
-  await expect(page.getByRole("heading", { name: "lifecycle" })).toBeVisible();
+  await expect(page.getByText("There is no machine yet")).toBeVisible();
   await control(cluster, "kill", 1);
   await skipToRefresh(page);
   await expect(banner).toContainText("cannot reach the cluster");

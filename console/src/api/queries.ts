@@ -15,14 +15,22 @@ export async function collect<T>(items: AsyncIterable<T>, limit = Number.POSITIV
   return all;
 }
 
-export function useMachines() {
+function useSummaries<T>(select: (all: Schemas["MachineSummary"][]) => T) {
   const client = useClient();
   return useQuery({
     queryKey: ["machines"],
     queryFn: ({ signal }) => collect(client.machines.list({ signal, consistency: "stale" })),
+    select,
     refetchInterval: 2 * REFRESH_MS,
   });
 }
+
+/** Lists the machines. The built-in one is left out while it has no instances. */
+export const useMachines = () =>
+  useSummaries((all) => all.filter(({ built_in, instances }) => !built_in || instances > 0));
+
+export const useSummary = (machine: string) =>
+  useSummaries((all) => all.find((one) => one.machine === machine)).data;
 
 export const definitionQuery = (client: Client, machine: string, version?: number) =>
   queryOptions({

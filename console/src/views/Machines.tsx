@@ -32,6 +32,7 @@ export function Machines() {
         </div>
         <Loaded query={useMachines()}>
           {(all) => {
+            if (all.length === 0) return <NoMachines />;
             const machines = all
               .filter(({ machine }) => machine.toLowerCase().includes(name.toLowerCase()))
               .sort((one, other) => Number(one.instances === 0) - Number(other.instances === 0));
@@ -47,6 +48,17 @@ export function Machines() {
         </Loaded>
       </div>
     </>
+  );
+}
+
+export function NoMachines() {
+  return (
+    <Empty>
+      There is no machine yet, or none that you may read. Write one with{" "}
+      <code>quorate init order shop</code>, and deploy it with <code>quorate apply shop.toml</code>.
+      <br />
+      Or try the built-in machine <Link to={routes.instances("lifecycle")}>lifecycle</Link>.
+    </Empty>
   );
 }
 

@@ -21,7 +21,7 @@ import { Badge, Card } from "../components/parts";
 import { describeError, formatDuration, plural } from "../format";
 import { type Chart, toChart, toFigures } from "../map";
 import { routes } from "../routes";
-import { MachineCard } from "./Machines";
+import { MachineCard, NoMachines } from "./Machines";
 
 /** The search for stuck states costs a request for each machine, so it begins with the largest. */
 const SEARCHED_MACHINES = 50;
@@ -65,6 +65,7 @@ export function Overview() {
             return (
               <>
                 <Attention machines={inUse.map(({ machine }) => machine)} />
+                {all.length === 0 && <NoMachines />}
                 <div className="machines">
                   {bySize.slice(0, SHOWN_MACHINES).map((summary) => (
                     <MachineCard key={summary.machine} {...summary} detailed />

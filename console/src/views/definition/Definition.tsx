@@ -1,7 +1,7 @@
 import { diffLines } from "diff";
 import type { Schemas } from "quorate";
 import { Link } from "react-router";
-import { useDefinition, useMachines } from "../../api/queries";
+import { useDefinition, useSummary } from "../../api/queries";
 import { useMachineName, useUrlState } from "../../components/hooks";
 import { Loaded, Notice } from "../../components/Notice";
 import { Card, Scroll } from "../../components/parts";
@@ -15,7 +15,7 @@ const CONTEXT_LINES = 3;
 export function Definition() {
   const machine = useMachineName();
   const [url, update] = useUrlState();
-  const summary = useMachines().data?.find((one) => one.machine === machine);
+  const summary = useSummary(machine);
   const query = useDefinition(machine, Number(url.version) || undefined);
   const syntax: Syntax = url.syntax === "json" ? "json" : "toml";
   const select = (name: string, label: string, value: string, options: string[][]) => (

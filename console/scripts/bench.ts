@@ -24,6 +24,8 @@ const search = (filter: Record<string, string>): View => [
   "td a",
 ];
 
+const customer = { where: "ctx.customer == $customer", params: '{"customer": "c7"}' };
+
 /** The route of a view, and a selector for its content. */
 type View = [string, string];
 
@@ -35,7 +37,8 @@ const VIEWS = {
   instances: search({}),
   "by state and age": search({ state: "Paid", older_than: "1s" }),
   "by prefix": search({ prefix: "o99" }),
-  "by where": search({ where: 'ctx.customer == "c7"' }),
+  "by customer": search(customer),
+  "by customer, newest": search({ ...customer, order_by: "created desc" }),
   instance: [routes.instance(machine, "o0"), ".timeline li"],
   definition: [routes.definition(machine), "pre"],
   simulator: [routes.simulator(machine), "form input"],
@@ -133,7 +136,10 @@ async function costs(page: Page) {
 
 const browser = await chromium.launch({ executablePath: chromiumPath() });
 try {
-  await client.apply(machine, { ...orderDefinition(machine), indexes: ["ctx.customer"] });
+  await client.apply(machine, {
+    ...orderDefinition(machine),
+    indexes: [["ctx.customer", "created"]],
+  });
   await Promise.all(
     [1, 2, 3].map(async () => {
       while (created < INSTANCES) await write(Math.min(800, INSTANCES - created));

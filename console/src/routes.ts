@@ -19,7 +19,7 @@ export const routes = {
   /** `filter` may have `instance`, `kind`, `state`, `name` and `code`. */
   incidents: (name: string, filter: Parameters = {}) =>
     `${machine(name)}/incidents${query(filter)}`,
-  /** `filter` may have `state`, `prefix`, `older_than` and `where`. */
+  /** `filter` may have `state`, `prefix`, `older_than`, `where`, `params` and `order_by`. */
   instances: (name: string, filter: Parameters = {}) =>
     `${machine(name)}/instances${query(filter)}`,
   // The id is a query parameter, because the router decodes `%2F` in a path twice.

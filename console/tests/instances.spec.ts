@@ -1,7 +1,7 @@
 import type { Locator, Page } from "@playwright/test";
 import { routes } from "../src/routes";
 import { button, type Cluster, expect, expectAccessible, raftDetails, test } from "./support";
-import { numbered, orders } from "./support/order";
+import { numbered, orderDefinition, orders } from "./support/order";
 
 const ids = (page: Page) => page.getByRole("region", { name: "Instances" }).locator("td a");
 
@@ -16,9 +16,6 @@ test("a search is kept in the URL, and an instance opens by URL", async ({ page,
   await page.getByLabel("Id starts with").fill("b");
   await page.getByLabel("Where").fill('ctx.customer == "c0"');
   await page.keyboard.press("Enter");
-  await expect(ids(page)).toHaveText(["b000", "b003"]);
-  await page.getByLabel("Newest first").click();
-  await expect(page).toHaveURL(/order=newest/);
   await expect(ids(page)).toHaveText(["b000", "b003"]);
   await page.getByRole("combobox", { name: "State" }).selectOption("New");
   await page.getByText("Columns").click();
@@ -40,6 +37,58 @@ test("a search is kept in the URL, and an instance opens by URL", async ({ page,
 
   await page.goto(cluster.url(routes.instances(machine, { where: "ctx.nope == 1" })));
   await expect(page.getByRole("alert")).toContainText("nope");
+});
+
+test("a column sorts the list if an index serves it with the filter", async ({ page, cluster }) => {
+  const machine = "sorted";
+  const indexes = ["ctx.cents", ["ctx.customer", "created"]];
+  await cluster.client.apply(machine, { ...orderDefinition(machine), indexes });
+  for (const [id, customer, cents, minutes] of [
+    ["a", 'an"n', 30, 20],
+    ["b", "bob", 10, 10],
+    ["c", 'an"n', 20, 30],
+  ] as const) {
+    const ms = Date.now() - minutes * 60_000;
+    await cluster.client.create(machine, {
+      id,
+      state: "New",
+      context: { customer, cents },
+      created_ms: ms,
+      entered_ms: ms,
+    });
+  }
+  await page.goto(cluster.url(routes.definition(machine)));
+  await expect(page.locator("pre")).toContainText('[ "ctx.customer", "created" ]');
+  await page.goto(cluster.url(routes.instances(machine)));
+  const sortable = page.getByRole("columnheader").getByRole("button");
+  await expect(sortable).toHaveText(["Id", "Time in state", "customer", "cents"]);
+  await button(page, "Time in state").click();
+  await expect(ids(page)).toHaveText(["b", "a", "c"]);
+  await button(page, "cents").click();
+  await expect(ids(page)).toHaveText(["b", "c", "a"]);
+  await page.keyboard.press("Enter");
+  await expect(ids(page)).toHaveText(["a", "c", "b"]);
+  await page.reload();
+  await expect(page.locator("[aria-sort=descending]")).toHaveText("cents");
+
+  await page.getByLabel("Where").fill("ctx.customer == $name");
+  await page.getByLabel("Parameters").fill(JSON.stringify({ name: 'an"n' }));
+  await page.keyboard.press("Enter");
+  await button(page, "Created").click();
+  await expect(ids(page)).toHaveText(["c", "a"]);
+  await expect(page.getByText("Read 2 instances by the index ctx.customer, created")).toBeVisible();
+  await button(page, "Bulk action…").click();
+  await page.getByRole("combobox", { name: "Action" }).selectOption("cancel");
+  await button(page, "Dry run").click();
+  await expect(button(page, "Change 2 instances")).toBeVisible();
+  await page.keyboard.press("Escape");
+
+  await page.getByLabel("Where").fill("ctx.customer != $name");
+  await page.keyboard.press("Enter");
+  await expect(page.getByRole("alert")).toContainText("index");
+  await button(page, "Default order").click();
+  await expect(ids(page)).toHaveText(["b"]);
+  await expect(button(page, "Created")).toBeHidden();
 });
 
 test("proposals show their outcome, their steps and the timeline", async ({ page, cluster }) => {

@@ -20,6 +20,10 @@ export type Fields = Record<string, Field>;
 
 export const contextFields = (definition: JsonObject) => (definition.context ?? {}) as Fields;
 
+/** The parts of each declared index, such as `["ctx.customer", "created"]`. */
+export const indexesOf = (definition: JsonObject) =>
+  ((definition.indexes ?? []) as (string | string[])[]).map((index) => [index].flat());
+
 /** The context fields that can be given at creation. */
 export const creationFields = (definition: JsonObject): Fields =>
   Object.fromEntries(Object.entries(contextFields(definition)).filter(([, it]) => !it.internal));

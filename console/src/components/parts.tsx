@@ -1,5 +1,6 @@
 // Small elements that most views use.
 
+import { ArrowDown, ArrowUp, ChevronsUpDown } from "lucide-react";
 import { type ReactNode, useEffect, useId, useRef } from "react";
 import { formatTime } from "../format";
 import type { Tone } from "./Notice";
@@ -31,17 +32,41 @@ export function Scroll(props: { label: string; className?: string; children: Rea
   );
 }
 
-/** A table. Columns whose name starts with `#` hold numbers. */
-export function Table(props: { label: string; columns: string[]; children: ReactNode }) {
+/** The header of a column. One whose name starts with `#` holds numbers. */
+export interface Column {
+  name: string;
+  /** The direction, if the rows are sorted by this column. */
+  sorted?: "ascending" | "descending";
+  /** Absent if the rows cannot be sorted by this column. */
+  onSort?: () => void;
+}
+
+const SORT_ICONS = { ascending: <ArrowUp />, descending: <ArrowDown />, none: <ChevronsUpDown /> };
+
+function Header({ name, sorted, onSort }: Column) {
+  const text = name.replace(/^#/, "");
+  return (
+    <th scope="col" className={name.startsWith("#") ? "number" : undefined} aria-sort={sorted}>
+      {onSort ? (
+        <button type="button" onClick={onSort}>
+          {text} {SORT_ICONS[sorted ?? "none"]}
+        </button>
+      ) : (
+        text
+      )}
+    </th>
+  );
+}
+
+/** A table. A column can be just its name. */
+export function Table(props: { label: string; columns: (string | Column)[]; children: ReactNode }) {
   return (
     <Scroll label={props.label}>
       <table>
         <thead>
           <tr>
-            {props.columns.map((name) => (
-              <th key={name} scope="col" className={name.startsWith("#") ? "number" : undefined}>
-                {name.replace(/^#/, "")}
-              </th>
+            {props.columns.map((column, index) => (
+              <Header key={index} {...(typeof column === "string" ? { name: column } : column)} />
             ))}
           </tr>
         </thead>

@@ -17,7 +17,7 @@ import { Dialog } from "../../components/parts";
 import { formatCount, plural } from "../../format";
 import { tasksOnEntry, toChart } from "../../map";
 import { routes } from "../../routes";
-import { describeFilter, type Filter } from "./filter";
+import { describeFilter, type Filter, toOptions } from "./filter";
 
 /** These cannot be event names. */
 const FORCE = ":force";
@@ -50,7 +50,7 @@ export function BulkDialog(props: {
         <ActionForm
           {...props}
           isPending={preview.isPending}
-          onSubmit={(action) => preview.mutate({ ...filter, ...action, all: !scope })}
+          onSubmit={(action) => preview.mutate({ ...toOptions(filter), ...action, all: !scope })}
         />
       </div>
       {plan && !job && request?.to && (

@@ -1,9 +1,9 @@
 import { useInfiniteQuery } from "@tanstack/react-query";
 import { Plus, RefreshCw, Search } from "lucide-react";
-import type { Client, JsonObject, Schemas } from "quorate";
+import type { Client, JsonObject, ListOptions, Schemas } from "quorate";
 import { type RefObject, useLayoutEffect, useRef, useState } from "react";
 import { Link } from "react-router";
-import { byImportance, contextFields } from "../../api/fields";
+import { byImportance, contextFields, indexesOf } from "../../api/fields";
 import { readOptions } from "../../api/health";
 import { useDefinition, useStatistics } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
@@ -11,7 +11,7 @@ import { Age, waitingSince } from "../../components/Age";
 import { Form } from "../../components/forms";
 import { useMachineName, useUrlState } from "../../components/hooks";
 import { Empty, ErrorNotice, Loaded } from "../../components/Notice";
-import { Card, Table, Time } from "../../components/parts";
+import { Card, type Column, Table, Time } from "../../components/parts";
 import { StateBadges } from "../../components/StateBadges";
 import { formatCount, formatValue, plural } from "../../format";
 import { toChart } from "../../map";
@@ -19,10 +19,12 @@ import { routes } from "../../routes";
 import { BulkDialog } from "./BulkDialog";
 import { BulkJobs } from "./BulkJobs";
 import { CreateDialog } from "./CreateDialog";
-import { FILTERS, type Filter, readFilter } from "./filter";
+import { FILTERS, type Filter, readFilter, toOptions } from "./filter";
+import { type Order, useSortKeys } from "./orders";
 
 const PAGE_SIZE = 50;
-const DEFAULT_COLUMNS = 4;
+/** The default columns are the indexed fields, and then others up to this number. */
+const MIN_COLUMNS = 3;
 /** How long one search follows empty pages before it asks the user whether to go on. */
 const SCAN_MS = 2000;
 
@@ -30,7 +32,7 @@ export function Instances() {
   const machine = useMachineName();
   // The search does not wait for the definition.
   const [url] = useUrlState();
-  const query = useSearch(machine, readFilter(url), url.order === "newest" ? "newest" : undefined);
+  const query = useSearch(machine, readFilter(url), url.order_by as Order);
   return (
     <div className="page">
       <Loaded query={useDefinition(machine)}>
@@ -44,25 +46,28 @@ export function Instances() {
 async function nextMatches(
   client: Client,
   machine: string,
-  options: Filter & { order?: "newest"; cursor?: string } & ReturnType<typeof readOptions>,
+  options: ListOptions & { cursor?: string },
 ) {
   const deadline = performance.now() + SCAN_MS;
+  let scanned = 0;
   for (let { cursor } = options; ; ) {
     const request = { ...options, cursor, context: true, pageSize: PAGE_SIZE };
     const page = await client.listPage(machine, request);
-    if (page.instances.length || !page.cursor || performance.now() > deadline) return page;
+    scanned += page.scanned;
+    if (page.instances.length || !page.cursor || performance.now() > deadline)
+      return { ...page, scanned };
     cursor = page.cursor;
   }
 }
 
-function useSearch(machine: string, filter: Filter, order?: "newest") {
+function useSearch(machine: string, filter: Filter, order_by: Order) {
   const client = useClient();
   return useInfiniteQuery({
-    queryKey: ["instances", machine, filter, order],
+    queryKey: ["instances", machine, filter, order_by],
     queryFn: (context) =>
       nextMatches(client, machine, {
-        ...filter,
-        order,
+        ...toOptions(filter),
+        order_by,
         cursor: context.pageParam,
         ...readOptions(context),
       }),
@@ -84,10 +89,17 @@ function InstanceSearch(props: {
   const mayWrite = useRole("proposer", machine);
   const [dialog, setDialog] = useState<"bulk" | "create">();
   const focusedIdRef = useRef("");
-  const instances = query.data?.pages.flatMap((page) => page.instances) ?? [];
+  const pages = query.data?.pages ?? [];
+  const instances = pages.flatMap((page) => page.instances);
+  const scanned = pages.reduce((sum, page) => sum + page.scanned, 0);
+  const indexes = indexesOf(definition);
+  const sortKeys = useSortKeys(machine, indexes, filter);
   const fields = byImportance(contextFields(definition)).map(([name]) => name);
+  const indexed = fields.filter((field) => indexes.flat().includes(`ctx.${field}`));
   // A lone comma stands for no columns, because an empty parameter means the default.
-  const chosen = url.columns?.split(",") ?? fields.slice(0, DEFAULT_COLUMNS);
+  const chosen =
+    url.columns?.split(",") ??
+    [...new Set([...indexed, ...fields])].slice(0, Math.max(MIN_COLUMNS, indexed.length));
   const columns = fields.filter((field) => chosen.includes(field));
   const toggle = (field: string) => {
     const next = fields.filter((one) => columns.includes(one) !== (one === field));
@@ -115,14 +127,11 @@ function InstanceSearch(props: {
         title={query.data ? found : "Instances"}
         actions={
           <>
-            <label className="inline" title="By the time at which they entered their states">
-              <input
-                type="checkbox"
-                checked={url.order === "newest"}
-                onChange={(event) => update({ order: event.target.checked ? "newest" : "" })}
-              />
-              Newest first
-            </label>
+            {url.order_by && (
+              <button type="button" onClick={() => update({ order_by: "" })}>
+                Default order
+              </button>
+            )}
             <button type="button" onClick={() => query.refetch()}>
               <RefreshCw /> Refresh
             </button>
@@ -139,26 +148,35 @@ function InstanceSearch(props: {
           </>
         }
       >
-        {fields.length > 0 && (
-          <details>
-            <summary>Columns</summary>
-            <div className="row">
-              {fields.map((field) => (
-                <label key={field} className="inline">
-                  <input
-                    type="checkbox"
-                    checked={columns.includes(field)}
-                    onChange={() => toggle(field)}
-                  />
-                  {field}
-                </label>
-              ))}
-            </div>
-          </details>
-        )}
+        <div className="row spread">
+          {fields.length > 0 && (
+            <details>
+              <summary>Columns</summary>
+              <div className="row">
+                {fields.map((field) => (
+                  <label key={field} className="inline">
+                    <input
+                      type="checkbox"
+                      checked={columns.includes(field)}
+                      onChange={() => toggle(field)}
+                    />
+                    {field}
+                  </label>
+                ))}
+              </div>
+            </details>
+          )}
+          {pages[0] && (
+            <p className="hint">
+              Read {plural(scanned, "instance")} by the index{" "}
+              <code>{pages[0].index.join(", ")}</code>
+            </p>
+          )}
+        </div>
         <ErrorNotice error={query.error} />
+        {/* The headers stay while another order loads, so that they keep the focus. */}
+        <Results {...{ machine, definition, instances, columns, sortKeys }} />
         {query.isPending && <p className="empty loading">Searching…</p>}
-        {instances.length > 0 && <Results {...{ machine, definition, instances, columns }} />}
         {query.data && instances.length === 0 && (
           <Empty>{query.hasNextPage ? "No match so far." : "No instance matches."}</Empty>
         )}
@@ -242,7 +260,17 @@ function FilterForm(props: {
           {...named("where")}
           className="mono"
           defaultValue={filter.where}
-          placeholder='ctx.field == "value"'
+          placeholder="ctx.field == $name"
+          spellCheck={false}
+        />
+      </label>
+      <label>
+        Parameters
+        <input
+          {...named("params")}
+          className="mono"
+          defaultValue={filter.params}
+          placeholder='{"name": "value"}'
           spellCheck={false}
         />
       </label>
@@ -258,12 +286,28 @@ function Results(props: {
   definition: JsonObject;
   instances: Schemas["InstanceSummary"][];
   columns: string[];
+  sortKeys: string[];
 }) {
+  const [{ order_by }, update] = useUrlState();
   const finals = new Set(toChart(props.definition).states.flatMap((s) => (s.final ? s.path : [])));
-  const columns = ["Id", "State", "#Time in state", ...props.columns, "Last change"];
+  function sortable(name: string, key: string): Column {
+    // The time in a state grows as the time of entering it falls.
+    const [up, down] = key === "entered" ? [`${key} desc`, key] : [key, `${key} desc`];
+    const sorted = order_by === up ? "ascending" : order_by === down ? "descending" : undefined;
+    const onSort = () => update({ order_by: order_by === up ? down : up });
+    return { name, sorted, onSort: props.sortKeys.includes(key) ? onSort : undefined };
+  }
+  const columns = [
+    sortable("Id", "id"),
+    "State",
+    sortable("#Time in state", "entered"),
+    ...props.columns.map((field) => sortable(field, `ctx.${field}`)),
+    sortable("Created", "created"),
+    "Last change",
+  ];
   return (
     <Table label="Instances" columns={columns}>
-      {props.instances.map(({ id, etag, state, since_ms, changed_ms, context }) => (
+      {props.instances.map(({ id, etag, state, created_ms, since_ms, changed_ms, context }) => (
         <tr key={id + etag}>
           <td className="clip" title={id}>
             <Link to={routes.instance(props.machine, id)}>{id}</Link>
@@ -279,6 +323,9 @@ function Results(props: {
               {context && Object.hasOwn(context, field) && formatValue(context[field])}
             </td>
           ))}
+          <td className="hint">
+            <Time ms={created_ms} />
+          </td>
           <td className="hint">
             <Time ms={changed_ms} />
           </td>

@@ -1,7 +1,7 @@
 import { Activity, Cog, LayoutDashboard, LogOut, Server, Workflow } from "lucide-react";
 import { Link, NavLink, Outlet, Route, Routes, useMatch } from "react-router";
 import { useClockSync } from "./api/clock";
-import { OutageContext, useOutageMonitor } from "./api/health";
+import { OutageContext, useClusterStatus, useOutageMonitor } from "./api/health";
 import { useMachines, useSummary } from "./api/queries";
 import { useSession } from "./api/session";
 import { useMachineName } from "./components/hooks";
@@ -9,6 +9,7 @@ import { Empty } from "./components/Notice";
 import { OutageBanner } from "./components/OutageBanner";
 import { RaftDetailsSwitch } from "./components/RaftDetails";
 import { SearchBox } from "./components/SearchBox";
+import { Title } from "./components/Title";
 import { formatCount } from "./format";
 import logo from "./logo.svg";
 import { routes } from "./routes";
@@ -61,7 +62,7 @@ export function App() {
               <Route path="workers" element={<Workers />} />
               <Route path="feed" element={<Feed />} />
               <Route path="cluster" element={<Cluster />} />
-              <Route path="*" element={<Empty>There is no such page.</Empty>} />
+              <Route path="*" element={<NotFound />} />
             </Routes>
           </main>
         </div>
@@ -70,15 +71,30 @@ export function App() {
   );
 }
 
+function NotFound() {
+  return (
+    <Empty>
+      <Title>Not found</Title>
+      There is no such page.
+    </Empty>
+  );
+}
+
 function Sidebar() {
   const { access, signOut } = useSession();
   const machines = useMachines().data ?? [];
+  const name = useClusterStatus().data?.cluster_name;
   return (
     <nav className="sidebar" aria-label="Main">
       <Link className="brand" to="/" aria-label="Quorate">
         <img src={logo} alt="" width={26} height={26} />
         <span>Quorate</span>
       </Link>
+      {name && (
+        <p className="cluster-name" title="The name of the cluster">
+          {name}
+        </p>
+      )}
       <NavLink to={routes.overview} end>
         <LayoutDashboard /> Overview
       </NavLink>
@@ -131,7 +147,7 @@ function MachineLayout() {
   const summary = useSummary(machine);
   return (
     <>
-      <title>{`${machine} · Quorate`}</title>
+      <Title>{machine}</Title>
       <header className="page-header with-tabs">
         <h1>{machine}</h1>
         {summary && (

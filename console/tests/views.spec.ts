@@ -58,6 +58,8 @@ for (const [width, colorScheme] of SCREENS.slice(0, SCREENSHOTS ? 4 : 2)) {
       await page.goto(cluster.url(route));
       await expect(page.locator(content).first()).toBeAttached();
       await expect(page.locator(".loading")).toHaveCount(0);
+      await expect(page).toHaveTitle(/^\[dev\] \w+ · Quorate$/);
+      await expect(page.getByTitle("The name of the cluster").getByText("dev")).toBeInViewport();
       await expectAccessible(page);
       const overflow = (element: Element) => element.scrollWidth - element.clientWidth;
       expect.soft(await page.locator("main").evaluate(overflow), name).toBe(0);

@@ -11,6 +11,7 @@ import { Form } from "../components/forms";
 import { useUrlState } from "../components/hooks";
 import { Empty, Loaded } from "../components/Notice";
 import { Badge, Card, Table, Time } from "../components/parts";
+import { Title } from "../components/Title";
 import { routes } from "../routes";
 
 const MAX_ROWS = 100;
@@ -25,7 +26,7 @@ export function Feed() {
   const key = JSON.stringify([machine, id, state]);
   return (
     <>
-      <title>Feed · Quorate</title>
+      <Title>Feed</Title>
       <header className="page-header">
         <h1>Feed</h1>
         <p className="hint">The newest changes of all machines that you may read</p>

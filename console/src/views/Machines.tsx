@@ -5,6 +5,7 @@ import { Age } from "../components/Age";
 import { useUrlState } from "../components/hooks";
 import { Empty, Loaded } from "../components/Notice";
 import { Badge } from "../components/parts";
+import { Title } from "../components/Title";
 import { formatCount, plural } from "../format";
 import { routes } from "../routes";
 
@@ -16,7 +17,7 @@ export function Machines() {
   const [{ name = "" }, update] = useUrlState();
   return (
     <>
-      <title>Machines · Quorate</title>
+      <Title>Machines</Title>
       <header className="page-header">
         <h1>Machines</h1>
       </header>

@@ -18,6 +18,7 @@ import { isUnpolled, useTaskQueues } from "../api/tasks";
 import { Age } from "../components/Age";
 import { Loaded, Notice, type Tone } from "../components/Notice";
 import { Badge, Card } from "../components/parts";
+import { Title } from "../components/Title";
 import { describeError, formatDuration, plural } from "../format";
 import { type Chart, toChart, toFigures } from "../map";
 import { routes } from "../routes";
@@ -53,7 +54,7 @@ const PAUSED_CLUSTER: Problem = {
 export function Overview() {
   return (
     <>
-      <title>Overview · Quorate</title>
+      <Title>Overview</Title>
       <header className="page-header">
         <h1>Overview</h1>
       </header>

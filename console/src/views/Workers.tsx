@@ -6,6 +6,7 @@ import { Age } from "../components/Age";
 import { useUrlState } from "../components/hooks";
 import { Empty, Loaded } from "../components/Notice";
 import { Card, Table } from "../components/parts";
+import { Title } from "../components/Title";
 import { plural } from "../format";
 import { routes } from "../routes";
 
@@ -20,7 +21,7 @@ export function Workers() {
   });
   return (
     <>
-      <title>Workers · Quorate</title>
+      <Title>Workers</Title>
       <header className="page-header">
         <h1>Workers{machine && ` of ${machine}`}</h1>
       </header>

@@ -7,6 +7,7 @@ import { Age } from "../../components/Age";
 import { Empty, ErrorNotice, Loaded } from "../../components/Notice";
 import { Card, Stat, Table, Time } from "../../components/parts";
 import { useRaftDetails } from "../../components/RaftDetails";
+import { Title } from "../../components/Title";
 import { formatBytes, formatDuration, formatMicros, formatNumber } from "../../format";
 import { Chart } from "./Chart";
 import { Health } from "./Health";
@@ -28,7 +29,7 @@ export function Cluster() {
   const leader = members.find(({ id }) => id === status?.leader);
   return (
     <>
-      <title>Cluster · Quorate</title>
+      <Title>Cluster</Title>
       <header className="page-header">
         <h1>Cluster</h1>
         {showsRaft && status?.cluster && <p className="hint mono">{status.cluster}</p>}

@@ -1,5 +1,6 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Page } from "@playwright/test";
+import { Client } from "quorate";
 import { routes } from "../src/routes";
 import { type Cluster, click, expect, raftDetails, startCluster, test } from "./support";
 
@@ -59,6 +60,17 @@ test("the rate is that of the newest sample, and the chart names the peak", asyn
   await page.goto(cluster.url(routes.cluster));
   await expect(page.getByTestId("rate")).toHaveText("25/s");
   await expect(page.getByText("Peak: transitions 40/s")).toBeVisible();
+});
+
+test("a node that receives no writes shows their rate and latency", async ({ page }) => {
+  const { leader } = await leadership();
+  const writer = new Client({ endpoints: cluster.endpoints.slice(leader - 1, leader) });
+  await page.goto(`${cluster.endpoints[leader % 3]}/ui/#${routes.cluster}`);
+  await expect(async () => {
+    await writer.create("lifecycle");
+    const stats = await page.locator(".stats").innerText();
+    expect(stats).toMatch(/Write rate\s+[\d.]*[1-9].*Write latency\s+≤/s);
+  }).toPass({ intervals: [100], timeout: 45_000 });
 });
 
 test("killing the leader under load shows an election, and loses nothing", async ({ page }) => {

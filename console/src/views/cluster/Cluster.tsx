@@ -8,7 +8,7 @@ import { Empty, ErrorNotice, Loaded } from "../../components/Notice";
 import { Card, Stat, Table, Time } from "../../components/parts";
 import { useRaftDetails } from "../../components/RaftDetails";
 import { Title } from "../../components/Title";
-import { formatBytes, formatDuration, formatMicros, formatNumber } from "../../format";
+import { formatBytes, formatMicros, formatNumber } from "../../format";
 import { Chart } from "./Chart";
 import { Health } from "./Health";
 import { CHARTS, RAFT_CHARTS, useMetrics } from "./metrics";
@@ -27,6 +27,8 @@ export function Cluster() {
   const last = metrics.error ? undefined : samples.at(-1);
   const { members = [], failed = [], storage } = status ?? {};
   const leader = members.find(({ id }) => id === status?.leader);
+  // A node measures only the writes that clients send to it, and most clients prefer the leader.
+  const latencies = members.flatMap(({ commit_p99_us }) => commit_p99_us ?? []);
   return (
     <>
       <Title>Cluster</Title>
@@ -45,19 +47,13 @@ export function Cluster() {
           <Stat label="Nodes responding">
             {status ? `${members.length} of ${members.length + failed.length}` : "—"}
           </Stat>
-          <Stat
-            label="Transitions"
-            hint={metrics.data && `over ${formatDuration(metrics.data.interval_ms)}`}
-          >
+          <Stat label="Write rate" hint="transitions in the whole cluster">
             <span data-testid="rate">
               {last?.transitions_per_s == null ? "—" : `${formatNumber(last.transitions_per_s)}/s`}
             </span>
           </Stat>
-          <Stat
-            label="Write latency"
-            hint={metrics.data && `99% of writes, on node ${metrics.data.node}`}
-          >
-            {last?.commit_p99_us == null ? "—" : `≤ ${formatMicros(last.commit_p99_us)}`}
+          <Stat label="Write latency" hint="99% of writes, on the slowest node">
+            {latencies.length > 0 ? `≤ ${formatMicros(Math.max(...latencies))}` : "—"}
           </Stat>
           <Stat
             label="Storage"

@@ -43,7 +43,7 @@ export function useMetrics() {
 
 export const CHARTS: ChartSpec<Sample>[] = [
   {
-    title: "Throughput",
+    title: "Write rate of the cluster",
     format: (value) => `${formatNumber(value)}/s`,
     lines: [
       { label: "transitions", color: "--accent", value: (s) => s.transitions_per_s },
@@ -51,7 +51,7 @@ export const CHARTS: ChartSpec<Sample>[] = [
     ],
   },
   {
-    title: "Write latency, upper bounds",
+    title: "Write latency on this node, upper bounds",
     format: formatMicros,
     lines: [
       { label: "p50", color: "--accent", value: (s) => s.commit_p50_us },

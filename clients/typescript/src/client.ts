@@ -205,8 +205,8 @@ interface FeedOptions<T extends MachineTypes> extends CallOptions {
 /**
  * The options of `watch`. `signal` also ends the watch.
  *
- * `prefix`, `where` and `params` select the changes after which the instance matches; `where` cannot
- * read `time`, `now` or `entered`. These options and `departures` need `machine`, and leave out the
+ * `prefix`, `where` and `params` select the changes after which the instance matches; `where` can
+ * read only `ctx`, `id` and the state. These options and `departures` need `machine`, and leave out the
  * events about incidents and definitions.
  */
 export interface WatchOptions<T extends MachineTypes = MachineTypes>

@@ -1715,8 +1715,8 @@ export interface paths {
          * @description Streams server-sent events. An unnamed event is a change. The event `position` is a heartbeat
          *     with the data `{"position": …}`. The event `end` is the last one, and its data is a Problem.
          *
-         *     `where` needs `machine`, and selects the changes after which an instance satisfies it. It cannot read
-         *     `time`, `now` or `entered`.
+         *     `where` needs `machine`, and selects the changes after which an instance satisfies it. It can read
+         *     only `ctx`, `id` and the state.
          */
         get: operations["watch"];
         put?: never;
@@ -2653,6 +2653,8 @@ export interface components {
              *     cluster is bootstrapped.
              */
             cluster?: string | null;
+            /** @description The setting `cluster.name` of the reporting node, such as `production`. Absent if it is not set. */
+            cluster_name?: string | null;
             /** @description The members that did not respond to the status request, sorted by node id. */
             failed: components["schemas"]["MemberFailure"][];
             leader?: components["schemas"]["NodeId"] | null;
@@ -7156,7 +7158,7 @@ export interface components {
          * @description The error codes. Codes added by a newer server deserialize as `Other`.
          * @enum {string}
          */
-        ProblemCode: "invalid_argument" | "unauthenticated" | "forbidden" | "unknown_route" | "method_not_allowed" | "machine_not_found" | "instance_not_found" | "task_not_found" | "job_not_found" | "stream_not_found" | "version_conflict" | "idempotency_conflict" | "limit_reached" | "quota_exceeded" | "refused" | "compacted" | "request_timeout" | "too_large" | "unknown_host" | "unsupported_media_type" | "invalid_definition" | "overloaded" | "instance_busy" | "disk_full" | "removed" | "not_supported" | "no_leader" | "stopping" | "not_ready" | "timed_out" | "request_id_expired" | "session_unknown" | "internal" | "other";
+        ProblemCode: "invalid_argument" | "unauthenticated" | "forbidden" | "unknown_route" | "method_not_allowed" | "machine_not_found" | "instance_not_found" | "task_not_found" | "job_not_found" | "stream_not_found" | "version_conflict" | "idempotency_conflict" | "limit_reached" | "quota_exceeded" | "refused" | "compacted" | "request_timeout" | "too_large" | "unknown_host" | "wrong_cluster" | "unsupported_media_type" | "invalid_definition" | "overloaded" | "instance_busy" | "disk_full" | "removed" | "not_supported" | "no_leader" | "stopping" | "not_ready" | "timed_out" | "request_id_expired" | "session_unknown" | "internal" | "other";
         /** @description The transition of a deferred event. The wait for its result starts here, as after a write. */
         Processed: {
             /** @description The value for `from`. */

@@ -148,7 +148,8 @@ def release(
     load.wait_for_end(unmigrated)
     assert load.version_leaving(unmigrated, "Shipping") == version - 1
 
-    production.run("quorate", "migrate", "checkout", "--where=ctx.cents > 50000", "--limit=2")
+    large = ["--where=ctx.cents > $cents", "--param=cents:=50000"]
+    production.run("quorate", "migrate", "checkout", *large, "--limit=2")
     with ThreadPoolExecutor() as pool:
         # The sofas that have piled up in review now race with the migration.
         approving = pool.submit(load.approve_sofas)

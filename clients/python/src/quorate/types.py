@@ -1856,6 +1856,7 @@ ProblemCode: TypeAlias = Literal[
     "request_timeout",
     "too_large",
     "unknown_host",
+    "wrong_cluster",
     "unsupported_media_type",
     "invalid_definition",
     "overloaded",
@@ -8576,6 +8577,10 @@ class ClusterStatus(TypedDict):
     """
     The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the
     cluster is bootstrapped.
+    """
+    cluster_name: NotRequired[str | None]
+    """
+    The setting `cluster.name` of the reporting node, such as `production`. Absent if it is not set.
     """
     failed: list[MemberFailure]
     """

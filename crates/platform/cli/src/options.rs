@@ -75,7 +75,7 @@ impl GlobalArgs {
             (None, None) => match (text_variable("QUORATE_CONTEXT"), has_endpoints) {
                 (Some(_), true) => return conflict("QUORATE_CONTEXT and QUORATE_ENDPOINTS"),
                 (None, true) => return Ok(None),
-                (name, false) => name,
+                (_, false) => std::env::var("QUORATE_CONTEXT").ok(),
             },
         };
         let saved: NamedContexts = config_file::read(named_contexts::FILE)?;

@@ -118,8 +118,8 @@ class AsyncClient(AsyncOperations):
             id: Only the changes of this instance.
             prefix: Only the changes of instances whose id starts with this text.
             state: Only the changes that lead into this state or its descendants.
-            where: Only the changes after which this expression holds. It cannot read `time`, `now`
-                or `entered`.
+            where: Only the changes after which this expression holds. It can read only `ctx`, `id`
+                and the state.
             params: The bound parameters of `where`, as in `list`.
             departures: Whether to add each change with which an instance stops matching. It has
                 `departed`, and no context.

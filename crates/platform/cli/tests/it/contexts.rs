@@ -71,6 +71,7 @@ fn credentials_go_only_to_the_endpoints_that_they_belong_to() {
     user.run("QUORATE_CONTEXT=staging QUORATE_TOKEN=ä QUORATE_CERTS=missing machine list")
         .check(0, &["err:QUORATE_TOKEN is ignored", "err:QUORATE_CERTS is ignored"]);
     user.run("QUORATE_ENDPOINTS=, --use-context staging machine list").check(0, &[]);
+    user.run("QUORATE_CONTEXT= machine list").check(2, &["err:no context"]);
     for both in ["--use-context other --endpoint a", "QUORATE_CONTEXT=other QUORATE_ENDPOINTS=a"] {
         user.run(&format!("{both} machine list")).check(2, &["err:exclude each other"]);
     }

@@ -395,6 +395,7 @@ def test_a_live_list_has_each_instance_once_and_reports_departures(
         assert [(row["id"], row["state"]) for row in rows] == [("a2", "Queued"), ("a1", "Running")]
         for id in "a3", "b1":
             client.propose(queue, id, "start")
+        client.delete(queue, "a3", force="a test", purge=True)
         client.propose(queue, "a1", "finish", {"text": "y"})
         client.delete(queue, "a2", force="a test")
         changes = [(change["id"], change.get("departed")) for change in islice(watch, 3)]

@@ -807,7 +807,7 @@ export class Client {
 
   /**
    * Lists the matching instances with their contexts, and watches them from where the list began.
-   * Apply the changes in order: remove the instance, if present, for one with `departed`, and upsert
+   * Apply the changes in order: remove the instance for one with `departed`, and upsert
    * it for any other. The first changes may repeat what the list already shows.
    */
   async listAndWatch<T extends MachineTypes = MachineTypes>(
@@ -824,8 +824,10 @@ export class Client {
         rows.set(row.id, row);
       }
     }
-    const { order_by, pageSize, ...filter } = options;
-    const changes = await this.watch({ ...filter, machine, from, departures: true });
+    const { order_by, pageSize, ...rest } = options;
+    const { call, fields } = split(rest);
+    const filter = { ...fields, machine: nameOf(machine), from, departures: true };
+    const changes = await watch<T>(this.#api.transport, filter, call, new Set(rows.keys()));
     return { instances: [...rows.values()], changes };
   }
 

@@ -247,6 +247,7 @@ test("a live list has each instance once, and reports departures", async () => {
   });
   assert.deepEqual(idsOf(instances), ["live2", "live1"]);
   for (const id of ["live3", "other"]) await client.propose(machine, id, "start");
+  await client.delete(machine, "live3", { force: "test", purge: true });
   await client.propose(machine, "live1", "stop");
   await client.delete(machine, "live2", { force: "test" });
   const seen = [];

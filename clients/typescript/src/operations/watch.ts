@@ -23,11 +23,15 @@ export interface Watch<T extends MachineTypes = MachineTypes>
   close(): void;
 }
 
-/** Returns a watch that is connected. */
+/**
+ * Returns a watch that is connected. `listed` has the ids in a live list. Other departures are then
+ * dropped, because they may name another tenant's instance.
+ */
 export async function watch<T extends MachineTypes>(
   transport: Transport,
   filter: { from?: string | undefined },
   options: CallOptions,
+  listed?: Set<string>,
 ): Promise<Watch<T>> {
   // The filter is encoded once, because the caller may change its `params` before a reconnection.
   const search = new URLSearchParams(query(filter));
@@ -71,7 +75,7 @@ export async function watch<T extends MachineTypes>(
             yield undefined;
           }
           position = value.position;
-          if (name === "message") yield value;
+          if (name === "message" && (!listed || track(listed, value))) yield value;
         }
       } catch (error) {
         if (isProgrammingError(error)) throw error;
@@ -118,6 +122,14 @@ export async function watch<T extends MachineTypes>(
   };
   await iterator.next();
   return iterator;
+}
+
+/** Applies a change to the ids of a live list, and returns whether it concerns that list. */
+function track(listed: Set<string>, change: Change): boolean {
+  const id = change.id as string;
+  if (change.departed) return listed.delete(id);
+  listed.add(id);
+  return true;
 }
 
 /** Parses the server-sent events that a node writes: each has one line of data. */

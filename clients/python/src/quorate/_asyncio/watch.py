@@ -74,6 +74,8 @@ class AsyncWatch(Generic[StateT, ContextT]):
         self._timeout = timeout
         self._position = position
         self._stream: _Stream | None = None
+        #: The ids in a live list. Other departures may name another tenant's instance.
+        self._listed: set[str] | None = None
         self._closed = False
         self._reading = Lock()
         self._pid = os.getpid()
@@ -117,7 +119,7 @@ class AsyncWatch(Generic[StateT, ContextT]):
                 if name in (b"message", b"position") and "position" in data:
                     outage = None
                     self._position = data["position"]
-                    if name == b"message" or until_position:
+                    if until_position or (name == b"message" and self._track(data)):
                         return data
             except BaseException as error:
                 self._disconnect()
@@ -129,6 +131,17 @@ class AsyncWatch(Generic[StateT, ContextT]):
                 await sleep(random.uniform(0, 0.1))
         self._disconnect()
         raise StopAsyncIteration
+
+    def _track(self, change: dict[str, Any]) -> bool:
+        """Applies a change to the ids of a live list, and returns whether it concerns that list."""
+        if self._listed is None:
+            return True
+        if not change.get("departed"):
+            self._listed.add(change["id"])
+            return True
+        was_listed = change["id"] in self._listed
+        self._listed.discard(change["id"])
+        return was_listed
 
     def __aiter__(self) -> Self:
         return self

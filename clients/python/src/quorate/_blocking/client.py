@@ -152,8 +152,8 @@ class Client(Operations):
         """Returns the matching instances with their contexts, and a watch of them without a gap.
 
         The arguments are those of `list`, with the limits of `watch`. Apply the changes in order:
-        remove the instance, if present, for one with `departed`, and upsert it for any other. The
-        first changes may repeat what the list already shows.
+        remove the instance for one with `departed`, and upsert it for any other. The first changes
+        may repeat what the list already shows.
         """
         filter = present(prefix=prefix, state=state, where=where, params=bind(params))
         route = path("machines", name_of(machine), "instances")
@@ -167,6 +167,7 @@ class Client(Operations):
             rows[row["id"]] = row
         position = pages.position or "oldest"
         watch = self.watch(machine, departures=True, position=position, **filter)
+        watch._listed = set(rows)
         return list(rows.values()), watch
 
     def worker(

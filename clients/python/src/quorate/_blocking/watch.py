@@ -75,6 +75,8 @@ class Watch(Generic[StateT, ContextT]):
         self._timeout = timeout
         self._position = position
         self._stream: _Stream | None = None
+        #: The ids in a live list. Other departures may name another tenant's instance.
+        self._listed: set[str] | None = None
         self._closed = False
         self._reading = Lock()
         self._pid = os.getpid()
@@ -118,7 +120,7 @@ class Watch(Generic[StateT, ContextT]):
                 if name in (b"message", b"position") and "position" in data:
                     outage = None
                     self._position = data["position"]
-                    if name == b"message" or until_position:
+                    if until_position or (name == b"message" and self._track(data)):
                         return data
             except BaseException as error:
                 self._disconnect()
@@ -130,6 +132,17 @@ class Watch(Generic[StateT, ContextT]):
                 sleep(random.uniform(0, 0.1))
         self._disconnect()
         raise StopIteration
+
+    def _track(self, change: dict[str, Any]) -> bool:
+        """Applies a change to the ids of a live list, and returns whether it concerns that list."""
+        if self._listed is None:
+            return True
+        if not change.get("departed"):
+            self._listed.add(change["id"])
+            return True
+        was_listed = change["id"] in self._listed
+        self._listed.discard(change["id"])
+        return was_listed
 
     def __iter__(self) -> Self:
         return self

@@ -146,6 +146,18 @@ async fn lists_have_all_pages_and_watches_all_later_changes() {
 }
 
 #[tokio::test]
+async fn a_live_list_reports_the_purge_only_of_its_own_instances() {
+    let cluster = start().await;
+    let client = cluster.client();
+    client.propose_all(["a", "b"].map(|id| client.create("order", ()).id(id))).await.unwrap();
+    let (_, mut watch) = client.list("order").filter("id == 'b'").and_watch().await.unwrap();
+    for id in ["a", "b"] {
+        client.delete("order", id).force("a test").purge().await.unwrap();
+    }
+    assert_eq!(watch.next().await.unwrap().id.as_deref(), Some("b"));
+}
+
+#[tokio::test]
 async fn a_list_can_be_read_page_by_page() {
     let cluster = start().await;
     let client = cluster.client();

@@ -182,6 +182,7 @@ impl<S: Serialize, C> Instances<S, C> {
         instances.reverse();
 
         let mut watch = self.draft.client.watch(self.draft.machine).departures();
+        watch.listed = Some(ids);
         let filter = self.operation.query.into_iter();
         watch.operation.query.extend(filter.filter(|it| !matches!(it.0, "order_by" | "limit")));
         Ok((instances, watch.from(all.position.map_or(Start::Oldest, Start::After)).await?))

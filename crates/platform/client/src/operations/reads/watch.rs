@@ -1,5 +1,6 @@
 //! The change feed: a stream of server-sent events that resumes on another node after a failure.
 
+use std::collections::HashSet;
 use std::fmt::Display;
 use std::marker::PhantomData;
 use std::time::{Duration, Instant};
@@ -53,6 +54,8 @@ pub struct Watch {
     connecting_since: Option<Instant>,
     /// A change that has arrived while connecting.
     first: Option<Event>,
+    /// The ids in a live list. Other departures are dropped, because they may name another tenant's instance.
+    listed: Option<HashSet<String>>,
 }
 
 /// The feed.
@@ -67,7 +70,13 @@ impl Client {
     /// [common errors](Client#errors).
     pub fn watch<M: Machine>(&self, machine: M) -> Subscribe<M> {
         let operation = Operation::get(&["v1", "watch"]).query("machine", Some(machine.name()));
-        Subscribe { draft: Draft::new(self, ""), operation, from: None, types: PhantomData }
+        Subscribe {
+            draft: Draft::new(self, ""),
+            operation,
+            from: None,
+            listed: None,
+            types: PhantomData,
+        }
     }
 
     /// Watches the changes of all machines that the caller may read.
@@ -107,6 +116,7 @@ pub struct Subscribe<M> {
     draft: Draft,
     pub(super) operation: Operation,
     from: Option<Start>,
+    pub(super) listed: Option<HashSet<String>>,
     types: Types<M>,
 }
 
@@ -181,6 +191,7 @@ impl<M> IntoFuture for Subscribe<M> {
             failed_rounds: 0,
             connecting_since: None,
             first: None,
+            listed: self.listed,
         };
         Box::pin(async move {
             checked?;
@@ -268,7 +279,15 @@ impl Watch {
                         applied: WasApplied::No,
                     })?;
                 self.from = Some(event.position.into());
-                return Ok(Some(event));
+                let is_wanted = match (&mut self.listed, &event.id) {
+                    (Some(listed), Some(id)) if event.departed => listed.remove(id),
+                    (Some(listed), Some(id)) => {
+                        listed.insert(id.clone());
+                        true
+                    }
+                    _ => true,
+                };
+                return Ok(is_wanted.then_some(event));
             }
             ("position", _) | ("message", None) => {
                 self.from =

@@ -3,6 +3,8 @@
 use quorate_api::strict::json_error_message;
 use serde_json::{Map, Value};
 
+use crate::error::CliError;
+
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct WhereArgs {
     /// Only instances that match this condition, e.g. 'ctx.customer == $customer'
@@ -10,13 +12,19 @@ pub(crate) struct WhereArgs {
     pub(crate) condition: Option<String>,
     /// A parameter of --where: NAME=TEXT for a string, or NAME:=JSON for a number, a boolean or a list
     #[arg(long = "param", value_name = "NAME=VALUE", value_parser = parameter, requires = "condition")]
-    pub(crate) params: Vec<(String, Value)>,
+    params: Vec<(String, Value)>,
 }
 
 impl WhereArgs {
-    /// Returns the parameters for the body of a request.
-    pub(crate) fn params(&self) -> Option<Map<String, Value>> {
-        self.condition.as_ref().map(|_| self.params.iter().cloned().collect())
+    /// Returns the parameters, if there is a condition. Fails if a name is given twice.
+    pub(crate) fn params(&self) -> Result<Option<Map<String, Value>>, CliError> {
+        let mut params = Map::new();
+        for (name, value) in &self.params {
+            if params.insert(name.clone(), value.clone()).is_some() {
+                return Err(CliError::usage(format!("the parameter `{name}` is given twice")));
+            }
+        }
+        Ok(self.condition.is_some().then_some(params))
     }
 }
 
@@ -26,7 +34,7 @@ macro_rules! filtered {
         match &$args.condition {
             None => $request,
             Some(condition) => {
-                let params = $args.params.iter();
+                let params = $args.params()?.into_iter().flatten();
                 params.fold($request.filter(condition), |it, (name, value)| it.param(name, value))
             }
         }

@@ -323,7 +323,8 @@ impl From<QueryError> for ApiError {
             ),
             QueryError::Condition { .. } => (
                 ProblemCode::InvalidArgument,
-                "use an expression such as `ctx.amount > $min`, and give each parameter a value".to_owned(),
+                "use an expression such as `ctx.amount > $min`; in the CLI, `--param min:=100` is a number, \
+                 and `min=100` is a string".to_owned(),
                 None,
             ),
             QueryError::UnknownPosition => (

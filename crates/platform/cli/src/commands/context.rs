@@ -52,8 +52,10 @@ pub(crate) fn run(
         ContextCommand::Set { name, token_file } => {
             let context = from_flags(global, token_file.as_deref())?;
             update(|saved| {
-                saved.contexts.insert(name.clone(), context);
-                Ok(format!("saved the context {name}"))
+                let expected = context.expect_cluster.as_deref().unwrap_or("any");
+                let message = format!("saved the context {name}; expected cluster: {expected}");
+                saved.contexts.insert(name, context);
+                Ok(message)
             })
         }
         ContextCommand::Use { name, .. } => update(|saved| {

@@ -199,18 +199,18 @@ impl Exporter<'_> {
     }
 
     /// Lists the instances that `--state` and `--where` select.
-    fn selected(&self) -> Instances<String, Map<String, Value>> {
+    fn selected(&self) -> Result<Instances<String, Map<String, Value>>, CliError> {
         let mut list = self.client.list(&self.args.machine);
         if let Some(state) = &self.args.state {
             list = list.state(state);
         }
-        filtered!(list, self.args.filter)
+        Ok(filtered!(list, self.args.filter))
     }
 
     /// Counts the open work of the instances, and adds their rows unless this exports histories.
     async fn instances(&mut self) -> Result<(), CliError> {
         // In any other order, an instance that changes meanwhile could be skipped or repeated.
-        let list = self.selected().order_by("id").page_size(PAGE_LEN);
+        let list = self.selected()?.order_by("id").page_size(PAGE_LEN);
         let list = list.summaries(!self.args.history).open_work();
         let mut cursor = None;
         loop {
@@ -272,7 +272,7 @@ impl Exporter<'_> {
         id: &str,
     ) -> Result<Option<(InstanceSummary, ListPage)>, CliError> {
         // An id sorts before all others that start with it.
-        let list = self.selected().prefix(id).page_size(1).summaries(true).open_work();
+        let list = self.selected()?.prefix(id).page_size(1).summaries(true).open_work();
         let mut cursor = None;
         loop {
             let mut page = list.page(cursor).await.map_err(|error| self.failure(error))?;
@@ -333,7 +333,7 @@ impl Exporter<'_> {
     }
 
     async fn histories(&mut self) -> Result<(), CliError> {
-        let histories = self.selected().page_size(PAGE_LEN).histories();
+        let histories = self.selected()?.page_size(PAGE_LEN).histories();
         let client = self.client;
         let machine = &self.args.machine;
         let mut incomplete = 0;

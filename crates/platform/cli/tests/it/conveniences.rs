@@ -39,6 +39,10 @@ fn a_list_can_start_with_the_newest_instance() {
     let filter =
         ["--where", "id in $ids || id == $id", "--param", r#"ids:=["7"]"#, "--param", "id=8"];
     assert_eq!(list(&filter), ["7", "8"]);
+    dev.run(&["list", "lifecycle", "--where", "id == $id", "--param=id=7", "--param=id=8"])
+        .check(2, &["err:`id` is given twice"]);
+    dev.run(&["bulk", "propose", "lifecycle", "start", "--prefix", "1190"]).check(0, &[]);
+    assert_eq!(list(&["--state", "Running", "--prefix", "119"]), ["1190"]);
 }
 
 #[test]

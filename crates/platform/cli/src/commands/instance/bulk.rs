@@ -82,13 +82,16 @@ pub(crate) struct BulkArgs {
     /// Only instances in this state
     #[arg(long)]
     state: Option<String>,
+    /// Only instances whose id starts with this text
+    #[arg(long)]
+    prefix: Option<String>,
     #[command(flatten)]
     filter: WhereArgs,
     /// Only instances that have been in their state at least this long
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     older_than: Option<Duration>,
     /// Every instance of the machine; required if there is no filter
-    #[arg(long, conflicts_with_all = ["state", "condition", "older_than"])]
+    #[arg(long, conflicts_with_all = ["state", "prefix", "condition", "older_than"])]
     all: bool,
     #[command(flatten)]
     job: JobArgs,
@@ -119,14 +122,15 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
 }
 
 async fn start(context: &mut Context, args: BulkArgs, action: Bulk) -> Result<Exit, CliError> {
-    let BulkArgs { machine, state, filter, older_than, all, job } = args;
-    let (params, condition) = (filter.params(), filter.condition);
-    if !all && state.is_none() && condition.is_none() && older_than.is_none() {
+    let BulkArgs { machine, state, prefix, filter, older_than, all, job } = args;
+    let (params, condition) = (filter.params()?, filter.condition);
+    if !all && state.is_none() && prefix.is_none() && condition.is_none() && older_than.is_none() {
         let hint = format!("add --state, --where or --older-than, or --all for all of {machine}");
         return Err(CliError::usage("no filter was given").hint(hint));
     }
     let older_than = older_than.map(|age| format!("{}ms", age.as_millis()));
-    let bulk = Bulk { state, condition, params, older_than, all, dry_run: job.dry_run, ..action };
+    let bulk =
+        Bulk { state, prefix, condition, params, older_than, all, dry_run: job.dry_run, ..action };
     if bulk.force.is_some()
         && let Some(state) = &bulk.to
     {

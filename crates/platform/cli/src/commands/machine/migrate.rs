@@ -42,7 +42,7 @@ pub(crate) struct MigrateArgs {
 
 pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit, CliError> {
     let MigrateArgs { limit, restart, force, allow_data_loss, .. } = args;
-    let (condition, params) = (args.filter.condition.clone(), args.filter.params());
+    let (condition, params) = (args.filter.condition.clone(), args.filter.params()?);
     let request =
         Migrate { condition, params, limit, restart, force, allow_data_loss, ..Migrate::default() };
     let plan = context

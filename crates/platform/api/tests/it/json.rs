@@ -88,7 +88,7 @@ fn instances() {
         r#"{"machine":"job","instances":[{"id":"a","version":1,"state":"Init","revision":1,"created_ms":2,"since_ms":3,"changed_ms":3,"etag":"e-00000000000000ab-9.0"}],
             "cursor":"YQ","index":["id"],"scanned":1,"position":"00e0cd19137e2179-815.2"}"#,
     );
-    check::<ListPage>(r#"{"machine":"job","instances":[]}"#);
+    check::<ListPage>(r#"{"machine":"job","instances":[],"index":["id"],"scanned":0}"#);
     check::<Count>(
         r#"{"machine":"job","version":3,"total":2,"states":{"Init":2,"Running":0,"Stopped":0}}"#,
     );

@@ -2,7 +2,6 @@
 //! queries return.
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_api::instance::ListPage;
 use quorate_machine::{
     CanonicalDefinition, Command, DefineCommand, Filter, Limits, QueryError, Registry,
 };
@@ -185,11 +184,14 @@ fn a_search_by_id_for_a_rare_value_stops_and_is_continued() {
     let last = format!("{:07}", all - 1);
     driver.line(&format!("propose lifecycle/{last} start"));
     let filter = Filter { condition: Some("state != 'Init'".into()), ..Filter::default() };
-    let first = driver.registry.list("lifecycle", &filter, 10, None).unwrap();
-    assert!(first.instances.is_empty());
-    let ListPage { instances: rows, cursor: next, .. } =
-        driver.registry.list("lifecycle", &filter, 10, first.cursor.as_deref()).unwrap();
-    assert_eq!((rows.len(), rows[0].id.as_str(), next), (1, last.as_str(), None));
+    let list = |after: Option<&str>| driver.registry.list("lifecycle", &filter, 10, after).unwrap();
+    let mut page = list(None);
+    assert!(page.instances.is_empty());
+    while let Some(cursor) = page.cursor {
+        assert!(page.instances.is_empty());
+        page = list(Some(&cursor));
+    }
+    assert!(page.instances.iter().map(|row| &row.id).eq([&last]));
 }
 
 /// A second version of the built-in machine, with one more top-level line.

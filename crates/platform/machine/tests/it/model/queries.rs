@@ -302,6 +302,10 @@ fn scan(view: &View, filter: &Filter) -> BTreeSet<String> {
 }
 
 /// Returns a number and a text by which `row` must be sorted, or `None` if the field is not set.
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "the integer only breaks ties between equal doubles"
+)]
 fn sort_key(view: &View, row: &InstanceSummary, order_by: &str) -> Option<((f64, i128), Vec<u8>)> {
     let number = |number: i128| ((number as f64, number), Vec::new());
     // Strings sort after timestamps, and only by their first bytes.

@@ -10851,7 +10851,7 @@ export interface operations {
                 /** @description Only instances for which this expression is true, such as `ctx.customer == $customer`. */
                 where?: string;
                 /** @description The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`. */
-                params?: string;
+                where_params?: string;
                 /**
                  * @description `linearizable` (the default), or `stale` to read this node's state without asking the
                  *     leader.
@@ -10911,7 +10911,7 @@ export interface operations {
                 /** @description Only instances for which this expression is true, such as `ctx.customer == $customer`. */
                 where?: string;
                 /** @description The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`. */
-                params?: string;
+                where_params?: string;
                 /** @description The maximum number of items on the page. */
                 limit?: number;
                 /** @description The `cursor` of the previous page. */
@@ -11147,7 +11147,7 @@ export interface operations {
                 /** @description Only instances for which this expression is true, such as `ctx.customer == $customer`. */
                 where?: string;
                 /** @description The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`. */
-                params?: string;
+                where_params?: string;
                 /** @description The maximum number of items on the page. */
                 limit?: number;
                 /** @description The `cursor` of the previous page. */
@@ -14357,7 +14357,7 @@ export interface operations {
                 /** @description Only instances for which this expression is true, such as `ctx.customer == $customer`. */
                 where?: string;
                 /** @description The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`. */
-                params?: string;
+                where_params?: string;
             };
             header?: {
                 /** @description Overrides `from`. Browsers send it when they reconnect. */

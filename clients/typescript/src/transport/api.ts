@@ -47,10 +47,9 @@ export function checkParams(params: object = {}): object {
 /** Returns the query string for the parameters that have a value. */
 export function query(parameters: object): string {
   const given = Object.entries(parameters).filter(([, value]) => value != null);
-  const encoded = given.map(([name, value]) => [
-    name,
-    name === "params" ? toJson(checkParams(value)) : String(value),
-  ]);
+  const encoded = given.map(([name, value]) =>
+    name === "params" ? ["where_params", toJson(checkParams(value))] : [name, String(value)],
+  );
   const text = new URLSearchParams(encoded).toString();
   return text && `?${text}`;
 }

@@ -69,18 +69,18 @@ const LISTS: [(&str, &str, &str); 5] = [
     ("a rare state", "state=Disputed", "WHERE state = 'Disputed' ORDER BY entered"),
     (
         "one customer's newest",
-        "where=ctx.customer==$a&params=%7B%22a%22::a%7D&order_by=created+desc",
+        "where=ctx.customer==$a&where_params=%7B%22a%22::a%7D&order_by=created+desc",
         "WHERE customer = :a ORDER BY created DESC",
     ),
     (
         "two customers",
-        "where=ctx.customer+in+$ab&params=%7B%22ab%22:[:a,:b]%7D&order_by=created",
+        "where=ctx.customer+in+$ab&where_params=%7B%22ab%22:[:a,:b]%7D&order_by=created",
         "WHERE customer IN (:a, :b) ORDER BY created",
     ),
     ("the lowest amounts", "order_by=ctx.amount", "ORDER BY amount"),
     (
         "one tenant's oldest in a state",
-        "state=Open&where=ctx.tenant==$t&params=%7B%22t%22::t%7D&order_by=entered",
+        "state=Open&where=ctx.tenant==$t&where_params=%7B%22t%22::t%7D&order_by=entered",
         "WHERE tenant = :t AND state = 'Open' ORDER BY entered",
     ),
 ];

@@ -130,7 +130,7 @@ class AsyncClient(AsyncOperations):
         name = None if machine is None else name_of(machine)
         query = present(machine=name, id=id, prefix=prefix, state=state, where=where)
         query.update(
-            params=bind(params), departures=departures or None, incidents=incidents or None
+            where_params=bind(params), departures=departures or None, incidents=incidents or None
         )
         query["context"] = None if context else False
         watch: AsyncWatch[StateT, ContextT]
@@ -156,18 +156,19 @@ class AsyncClient(AsyncOperations):
         remove the instance for one with `departed`, and upsert it for any other. The first changes
         may repeat what the list already shows.
         """
-        filter = present(prefix=prefix, state=state, where=where, params=bind(params))
+        filter = present(prefix=prefix, state=state, where=where)
+        query = present(context=True, order_by=order_by, where_params=bind(params), **filter)
         route = path("machines", name_of(machine), "instances")
-        pages = self._pages(
-            route, "instances", page_size, context=True, order_by=order_by, **filter
-        )
+        pages = self._pages(route, "instances", page_size, **query)
         rows: dict[str, types.InstanceSummary[StateT, ContextT]] = {}
         async for row in pages:
             # An instance that has moved to a later page keeps only its later place.
             rows.pop(row["id"], None)
             rows[row["id"]] = row
         position = pages.position or "oldest"
-        watch = await self.watch(machine, departures=True, position=position, **filter)
+        watch = await self.watch(
+            machine, params=params, departures=True, position=position, **filter
+        )
         watch._listed = set(rows)
         return list(rows.values()), watch
 

@@ -500,7 +500,9 @@ class AsyncOperations(AsyncGenerated):
         self, machine: AnyMachine, *, where: str | None = None, params: Params | None = None
     ) -> types.Count:
         """Counts the instances of a machine by state, or those for which `where` holds."""
-        result = await self._read(_machine(machine, "count"), where=where, params=bind(params))
+        result = await self._read(
+            _machine(machine, "count"), where=where, where_params=bind(params)
+        )
         return cast(types.Count, result)
 
     def history(
@@ -1210,7 +1212,7 @@ def _list_query(
     older_than: float | None = None,
     order_by: str | None = None,
 ) -> dict[str, Any]:
-    query = present(prefix=prefix, state=state, where=where, params=bind(params))
+    query = present(prefix=prefix, state=state, where=where, where_params=bind(params))
     return query | present(older_than=duration(older_than), order_by=order_by)
 
 

@@ -131,7 +131,7 @@ class Client(Operations):
         name = None if machine is None else name_of(machine)
         query = present(machine=name, id=id, prefix=prefix, state=state, where=where)
         query.update(
-            params=bind(params), departures=departures or None, incidents=incidents or None
+            where_params=bind(params), departures=departures or None, incidents=incidents or None
         )
         query["context"] = None if context else False
         watch: Watch[StateT, ContextT]
@@ -155,18 +155,17 @@ class Client(Operations):
         remove the instance for one with `departed`, and upsert it for any other. The first changes
         may repeat what the list already shows.
         """
-        filter = present(prefix=prefix, state=state, where=where, params=bind(params))
+        filter = present(prefix=prefix, state=state, where=where)
+        query = present(context=True, order_by=order_by, where_params=bind(params), **filter)
         route = path("machines", name_of(machine), "instances")
-        pages = self._pages(
-            route, "instances", page_size, context=True, order_by=order_by, **filter
-        )
+        pages = self._pages(route, "instances", page_size, **query)
         rows: dict[str, types.InstanceSummary[StateT, ContextT]] = {}
         for row in pages:
             # An instance that has moved to a later page keeps only its later place.
             rows.pop(row["id"], None)
             rows[row["id"]] = row
         position = pages.position or "oldest"
-        watch = self.watch(machine, departures=True, position=position, **filter)
+        watch = self.watch(machine, params=params, departures=True, position=position, **filter)
         watch._listed = set(rows)
         return list(rows.values()), watch
 

@@ -119,7 +119,7 @@ impl Draft {
         })
     }
 
-    /// Adds a parameter of a filter, and returns all of them as the value of `params`.
+    /// Adds a parameter of a filter, and returns all of them as the value of `where_params`.
     pub(crate) fn bind(&mut self, name: impl Into<String>, value: impl Serialize) -> Value {
         let value = self.encode("parameter", value);
         self.params.insert(name.into(), value);

@@ -127,13 +127,17 @@ pub(super) struct WhereParams {
     #[serde(rename = "where")]
     condition: Option<String>,
     /// The values of the parameters in `where`, as a JSON object such as `{"customer":"c7"}`.
-    params: Option<String>,
+    // Not `params`: openapi-python-client 0.29.1 hides a query parameter of that name behind a local variable.
+    where_params: Option<String>,
 }
 
 impl WhereParams {
     /// Returns the expression with the values of its parameters.
     pub(super) fn bind(self) -> Result<Option<String>> {
-        let params = self.params.map(|text| parse_json("`params`", text.as_bytes())).transpose()?;
+        let params = self
+            .where_params
+            .map(|text| parse_json("`where_params`", text.as_bytes()))
+            .transpose()?;
         bind_condition(self.condition, params)
     }
 }

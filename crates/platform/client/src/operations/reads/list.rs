@@ -140,7 +140,7 @@ impl<S: Serialize, C> Instances<S, C> {
     /// Sets `$name` in the [`filter`](Self::filter) to a string, a number, a boolean or a list of these.
     pub fn param(mut self, name: impl Into<String>, value: impl Serialize) -> Self {
         let params = self.draft.bind(name, value);
-        self.set("params", params)
+        self.set("where_params", params)
     }
 
     /// Selects the instances that have been in their state at least this long.

@@ -53,7 +53,7 @@ impl Query<Count> {
     /// Sets `$name` in the [`filter`](Self::filter) to a string, a number, a boolean or a list of these.
     pub fn param(mut self, name: impl Into<String>, value: impl Serialize) -> Self {
         let params = self.draft.bind(name, value);
-        Query { operation: self.operation.query("params", Some(params)), ..self }
+        Query { operation: self.operation.query("where_params", Some(params)), ..self }
     }
 }
 

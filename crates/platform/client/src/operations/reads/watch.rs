@@ -150,7 +150,7 @@ impl<M: Machine> Subscribe<M> {
     /// Sets `$name` in the [`filter`](Self::filter) to a string, a number, a boolean or a list of these.
     pub fn param(mut self, name: impl Into<String>, value: impl Serialize) -> Self {
         let params = self.draft.bind(name, value);
-        self.set("params", params)
+        self.set("where_params", params)
     }
 
     /// Adds the changes with which an instance [stops matching](Event::departed).

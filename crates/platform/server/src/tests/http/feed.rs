@@ -152,7 +152,7 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
 async fn a_watch_with_a_condition_reports_departures_without_their_data() {
     let cluster = Cluster::one().await;
     let query =
-        "machine=lifecycle&state=Init&where=id!=$id&params=%7B%22id%22:%22a%22%7D&departures";
+        "machine=lifecycle&state=Init&where=id!=$id&where_params=%7B%22id%22:%22a%22%7D&departures";
     let mut watch = Watch::open(cluster.servers[0].api_address().unwrap(), query).await;
     for id in ["a", "b"] {
         cluster.create("lifecycle", id).await;

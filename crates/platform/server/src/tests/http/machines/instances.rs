@@ -255,7 +255,7 @@ async fn lists_and_counts_take_a_condition() {
     for route in ["instances", "count", "histories"] {
         for (value, expected) in [("7", 200), ("%227%22", 400), ("null", 400), ("", 400)] {
             let path = format!(
-                "/v1/machines/job/{route}?where=ctx.customer==$c&params=%7B%22c%22:{value}%7D"
+                "/v1/machines/job/{route}?where=ctx.customer==$c&where_params=%7B%22c%22:{value}%7D"
             );
             let (status, body) = cluster.check(get(&path)).await;
             assert_eq!(status, expected, "{path}: {body}");

@@ -14,7 +14,7 @@ use std::io;
 use std::ops::Bound;
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 
-use quorate_wal::disk::Disk;
+use quorate_wal::disk::{Disk, LockGuard};
 
 pub(crate) use crate::disk::database::DatabaseDir;
 use crate::disk::inode::{Change, CrashEffect, Inode, SECTOR, sectors};
@@ -34,8 +34,6 @@ type Shared = std::sync::Mutex<State>;
 pub struct SimFile {
     inode: usize,
     generation: u64,
-    /// The lock is released when the last clone of this value is dropped.
-    _lock: Option<Arc<()>>,
 }
 
 /// A way in which the disk can misbehave.
@@ -394,7 +392,7 @@ impl Disk for SimDisk {
         Ok(within.filter(|rest| !rest.contains('/')).map(str::to_owned).collect())
     }
 
-    fn lock(&self, name: &str) -> io::Result<SimFile> {
+    fn lock(&self, name: &str) -> io::Result<LockGuard> {
         let mut state = self.state();
         state.check_running()?;
         if state.should_fail(Fault::ReadOnly) {
@@ -405,12 +403,10 @@ impl Disk for SimDisk {
         }
         let lock = Arc::new(());
         state.locks.insert(name.to_owned(), Arc::downgrade(&lock));
-        let mut file = match state.inode_of(name) {
-            Ok(inode) => state.file(inode),
-            Err(_) => state.create(name)?,
-        };
-        file._lock = Some(lock);
-        Ok(file)
+        if state.inode_of(name).is_err() {
+            state.create(name)?;
+        }
+        Ok(Box::new(lock))
     }
 }
 
@@ -547,7 +543,7 @@ impl State {
     }
 
     fn file(&self, inode: usize) -> SimFile {
-        SimFile { inode, generation: self.generation, _lock: None }
+        SimFile { inode, generation: self.generation }
     }
 
     fn inode_of(&self, name: &str) -> io::Result<usize> {

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_wal::disk::Disk;
+use quorate_wal::disk::{Disk, LockGuard};
 
 /// An open file of an [`AnyDisk`].
 pub(super) type File = Arc<dyn Any + Send + Sync>;
@@ -140,8 +140,8 @@ impl<D: Disk<File: Send + Sync + 'static>> Disk for Erased<D> {
         self.0.list(name)
     }
 
-    fn lock(&self, name: &str) -> io::Result<File> {
-        Ok(Arc::new(self.0.lock(name)?))
+    fn lock(&self, name: &str) -> io::Result<LockGuard> {
+        self.0.lock(name)
     }
 
     fn link(&self, from: &Path, to: &str) -> io::Result<()> {

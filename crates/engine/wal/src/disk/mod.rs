@@ -6,8 +6,12 @@
 pub(crate) mod overlay;
 pub(crate) mod real;
 
+use std::fmt::Debug;
 use std::io;
 use std::path::{Path, PathBuf};
+
+/// The guard of a file lock. Dropping it releases the lock.
+pub type LockGuard = Box<dyn Debug + Send + Sync>;
 
 /// A directory of files. Names are relative to it and contain at most one `/`.
 ///
@@ -63,9 +67,9 @@ pub trait Disk {
     fn evict(&self, _file: &Self::File) {}
     /// The names of the files in directory `name`, sorted.
     fn list(&self, name: &str) -> io::Result<Vec<String>>;
-    /// Locks the file `name` until the returned handle is dropped. Fails with `WouldBlock` if
+    /// Locks the file `name` until the returned guard is dropped. Fails with `WouldBlock` if
     /// another process holds the lock.
-    fn lock(&self, name: &str) -> io::Result<Self::File>;
+    fn lock(&self, name: &str) -> io::Result<LockGuard>;
     /// The path of the file `name`, if the operating system has it.
     fn real_path(&self, _name: &str) -> Option<PathBuf> {
         None

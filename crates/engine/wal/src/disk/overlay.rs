@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
 
-use crate::disk::Disk;
+use crate::disk::{Disk, LockGuard};
 
 /// A copy-on-write layer over another disk. Reads see the lower disk plus all changes made through
 /// this layer; the lower disk never changes. File locks are taken on the lower disk, so that no
@@ -44,14 +44,7 @@ struct OverlayPages<F> {
 
 /// An open file of an [`Overlay`].
 #[derive(Debug)]
-pub struct OverlayFile<F>(OverlayHandle<F>);
-
-#[derive(Debug)]
-enum OverlayHandle<F> {
-    OverlayPages(Rc<OverlayPages<F>>),
-    /// A locked file of the underlying disk. Closing the file releases the lock.
-    Lock(F),
-}
+pub struct OverlayFile<F>(Rc<OverlayPages<F>>);
 
 impl<D: Disk + Clone> Clone for Overlay<D> {
     fn clone(&self) -> Overlay<D> {
@@ -78,13 +71,6 @@ impl<D: Disk> Overlay<D> {
         let overlay = Rc::new(OverlayPages::over(Some(file), len));
         self.layer.borrow_mut().files.insert(name.to_owned(), Some(Rc::clone(&overlay)));
         Ok(overlay)
-    }
-
-    fn of(file: &OverlayFile<D::File>) -> io::Result<&OverlayPages<D::File>> {
-        match &file.0 {
-            OverlayHandle::OverlayPages(overlay) => Ok(overlay),
-            OverlayHandle::Lock(_) => Err(io::Error::other("a lock file has no content")),
-        }
     }
 
     fn page(
@@ -130,7 +116,7 @@ impl<D: Disk> Disk for Overlay<D> {
     }
 
     fn open(&self, name: &str) -> io::Result<Self::File> {
-        Ok(OverlayFile(OverlayHandle::OverlayPages(self.overlay(name)?)))
+        Ok(OverlayFile(self.overlay(name)?))
     }
 
     fn create(&self, name: &str) -> io::Result<Self::File> {
@@ -141,11 +127,11 @@ impl<D: Disk> Disk for Overlay<D> {
         }
         let overlay = Rc::new(OverlayPages::over(None, 0));
         self.layer.borrow_mut().files.insert(name.to_owned(), Some(Rc::clone(&overlay)));
-        Ok(OverlayFile(OverlayHandle::OverlayPages(overlay)))
+        Ok(OverlayFile(overlay))
     }
 
     fn read_at(&self, file: &Self::File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let overlay = Self::of(file)?;
+        let overlay = &file.0;
         let left = overlay.len.get().saturating_sub(offset);
         let len = usize::try_from(left).map_or(buffer.len(), |left| left.min(buffer.len()));
         let through = (offset + len as u64).div_ceil(PAGE_BYTES as u64);
@@ -170,7 +156,7 @@ impl<D: Disk> Disk for Overlay<D> {
     }
 
     fn write_at(&self, file: &Self::File, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let overlay = Self::of(file)?;
+        let overlay = &file.0;
         let mut done = 0;
         while done < bytes.len() {
             let at = offset + done as u64;
@@ -188,13 +174,13 @@ impl<D: Disk> Disk for Overlay<D> {
     }
 
     fn allocate(&self, file: &Self::File, len: u64) -> io::Result<()> {
-        let overlay = Self::of(file)?;
+        let overlay = &file.0;
         overlay.len.set(overlay.len.get().max(len));
         Ok(())
     }
 
     fn set_len(&self, file: &Self::File, len: u64) -> io::Result<()> {
-        let overlay = Self::of(file)?;
+        let overlay = &file.0;
         if len < overlay.len.get() {
             let number = len / PAGE_BYTES as u64;
             let mut page = self.page(overlay, number)?;
@@ -211,7 +197,7 @@ impl<D: Disk> Disk for Overlay<D> {
     }
 
     fn len(&self, file: &Self::File) -> io::Result<u64> {
-        Ok(Self::of(file)?.len.get())
+        Ok(file.0.len.get())
     }
 
     fn sync(&self, _file: &Self::File) -> io::Result<()> {
@@ -258,8 +244,8 @@ impl<D: Disk> Disk for Overlay<D> {
         Ok(names.into_iter().collect())
     }
 
-    fn lock(&self, name: &str) -> io::Result<Self::File> {
-        Ok(OverlayFile(OverlayHandle::Lock(self.lower.lock(name)?)))
+    fn lock(&self, name: &str) -> io::Result<LockGuard> {
+        self.lower.lock(name)
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rustix::fs::FallocateFlags;
 use rustix::io::{Errno, retry_on_intr};
 
-use crate::disk::Disk;
+use crate::disk::{Disk, LockGuard};
 use crate::error::LogError;
 
 /// A directory in the operating system's file system. Clones are cheap and refer to the same
@@ -171,13 +171,25 @@ impl Disk for RealDisk {
         Ok(names)
     }
 
-    fn lock(&self, name: &str) -> io::Result<File> {
+    fn lock(&self, name: &str) -> io::Result<LockGuard> {
         let file = self.options().create(true).open(self.path(name))?;
         match file.try_lock() {
-            Ok(()) => Ok(file),
+            Ok(()) => Ok(Box::new(LockedFile(file))),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
+    }
+}
+
+/// A file that is unlocked when it is dropped. Closing it would not be enough, because a child process
+/// shares the lock until it executes its program.
+#[derive(Debug)]
+struct LockedFile(File);
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        // If this fails, the lock still ends when the last copy of the file is closed.
+        let _ = self.0.unlock();
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::disk::Disk;
+use crate::disk::{Disk, LockGuard};
 use crate::error::LogError;
 use crate::format::segment::SEGMENT_DIR;
 use crate::format::small_file;
@@ -15,8 +15,7 @@ use crate::snapshot::file::SNAPSHOT_DIR;
 #[derive(Debug)]
 pub struct DataDir<D: Disk> {
     disk: D,
-    /// Closing the file releases the lock.
-    _lock: D::File,
+    _lock: LockGuard,
 }
 
 impl<D: Disk> DataDir<D> {

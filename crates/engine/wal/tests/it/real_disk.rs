@@ -1,6 +1,8 @@
 //! The log on the operating system's disk.
 
 use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::thread;
 
 use quorate_raft::entry::Entry;
 use quorate_raft::stored::Stored;
@@ -52,4 +54,22 @@ fn a_directory_belongs_to_one_process_at_a_time_and_to_its_owner_only() {
     assert_eq!(log.last(), EntryId::new(1, 30));
     drop(log);
     assert!(DataDir::open(disk).is_ok());
+}
+
+/// A child process has copies of its parent's open files until it executes its program, and a lock
+/// lasts until all copies are closed.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the child must start while the lock is held")]
+fn a_directory_can_be_reopened_while_another_thread_starts_processes() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RealDisk::open(dir.path()).unwrap();
+    let starter = thread::spawn(|| {
+        for _ in 0..200 {
+            Command::new("true").status().unwrap();
+        }
+    });
+    while !starter.is_finished() {
+        DataDir::open(disk.clone()).unwrap();
+    }
+    starter.join().unwrap();
 }

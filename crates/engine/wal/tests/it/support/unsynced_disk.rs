@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 
 use quorate_wal::RealDisk;
-use quorate_wal::disk::Disk;
+use quorate_wal::disk::{Disk, LockGuard};
 
 /// A real directory on which a sync does nothing.
 #[derive(Clone, Debug)]
@@ -66,7 +66,7 @@ impl Disk for Unsynced {
         self.0.list(name)
     }
 
-    fn lock(&self, name: &str) -> io::Result<File> {
+    fn lock(&self, name: &str) -> io::Result<LockGuard> {
         self.0.lock(name)
     }
 }

@@ -10,8 +10,9 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::layer::{Layer, ordered_from};
-use super::merge::Overlay;
-use super::{Table, Tuning};
+use super::merge::{Overlay, has_hashed};
+use super::reverse::ReverseCursor;
+use super::{FIRST_USER_KEY, Table, Tuning};
 use crate::Slice;
 
 type Key = Arc<[u8]>;
@@ -78,14 +79,6 @@ impl Gaps {
     }
 }
 
-/// What an iteration has passed between two keys that have values.
-#[derive(Copy, Clone, Default)]
-pub(super) struct Crossed {
-    pub(super) tombstones: u64,
-    /// The number of known gaps.
-    pub(super) jumps: u32,
-}
-
 /// The gaps that one table knows.
 #[derive(Default)]
 pub(super) struct GapCache {
@@ -141,36 +134,18 @@ impl GapCache {
             if entry.value().is_some() {
                 return Gap { end: Key::from(&*entry.key), ..gap };
             }
-            if let Some(end) = self.end_of_gap(&entry.key) {
-                entries = ordered_from(Arc::clone(live), &end);
+            if let Some(known) = self.containing(&entry.key) {
+                entries = ordered_from(Arc::clone(live), &known.end);
             }
         }
         gap
     }
 
-    fn end_of_gap(&self, key: &[u8]) -> Option<Key> {
-        lock(&self.gaps).containing(key).map(|gap| Arc::clone(&gap.end))
+    fn containing(&self, key: &[u8]) -> Option<Gap> {
+        lock(&self.gaps).containing(key).cloned()
     }
 
-    pub(super) fn start_of_gap(&self, key: &[u8]) -> Option<Slice> {
-        lock(&self.gaps).containing(key).map(|gap| Slice::new(&gap.start))
-    }
-
-    /// Remembers that there is no value from `from`, or after the key `below`, up to `last_tombstone`,
-    /// if crossing that range took many steps. The gap ends there, so that appends do not split it.
-    pub(super) fn learn(
-        &self,
-        from: &[u8],
-        below: Option<&[u8]>,
-        last_tombstone: &[u8],
-        Crossed { tombstones, jumps }: Crossed,
-        tuning: &Tuning,
-    ) {
-        if tombstones < tuning.min_gap_tombstones && jumps <= 1 {
-            return;
-        }
-        let start = below.map_or_else(|| Key::from(from), successor);
-        let gap = Gap { start, end: successor(last_tombstone), tombstones, is_remainder: false };
+    fn learn(&self, gap: Gap, tuning: &Tuning) {
         if self.is_reporter {
             let mut reports = lock(&self.reports);
             if reports.len() < tuning.max_gap_reports {
@@ -195,32 +170,45 @@ pub(super) struct Range<'a> {
 
 enum Source<'a> {
     NotOpen,
-    Open(Overlay<'a>),
+    Ascending(Overlay<'a>),
+    Descending(ReverseCursor<'a>),
     Ended,
 }
 
 impl<'a> Range<'a> {
-    pub(super) fn new(
-        table: &'a Table,
-        cache: Option<&'a GapCache>,
-        from: &[u8],
-        to: &[u8],
-    ) -> Range<'a> {
+    pub(super) fn new(table: &'a Table, from: &[u8], to: &[u8]) -> Range<'a> {
+        let from = from.max(FIRST_USER_KEY);
+        let cache = (!has_hashed(table.hashed_prefix, from, Some(to))).then_some(&table.gaps);
         let from = Slice::new(from);
         let to = Slice::new(to);
         Range { table, cache, from, to, last: None, source: Source::NotOpen }
     }
 
+    /// Returns the whole range in descending order.
+    pub(super) fn reversed(self) -> Range<'a> {
+        let cursor = ReverseCursor::new(self.table, &self.from, &self.to);
+        Range { source: Source::Descending(cursor), ..self }
+    }
+
     fn open(&self, from: &[u8]) -> Source<'a> {
         if *from < *self.to {
-            Source::Open(self.table.overlay(from, &self.to))
+            Source::Ascending(self.table.overlay(from, &self.to))
         } else {
             Source::Ended
         }
     }
 
-    fn end_of_gap(&self, key: &[u8]) -> Option<Key> {
-        self.cache?.end_of_gap(key)
+    fn gap_containing(&self, key: &[u8]) -> Option<Gap> {
+        self.cache?.containing(key)
+    }
+
+    fn jump_over(&mut self, gap: &Gap) {
+        match &mut self.source {
+            Source::Descending(cursor) => cursor.truncate(&gap.start),
+            Source::NotOpen | Source::Ascending(_) | Source::Ended => {
+                self.source = self.open(&gap.end)
+            }
+        }
     }
 }
 
@@ -228,25 +216,31 @@ impl Iterator for Range<'_> {
     type Item = io::Result<(Slice, Slice)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut crossed = Crossed::default();
-        let mut last_tombstone = None;
+        let is_descending = matches!(self.source, Source::Descending(_));
+        let mut tombstones = 0;
+        let mut jumps = 0;
+        let mut highest_tombstone = None;
         if matches!(self.source, Source::NotOpen) {
-            let end = self.end_of_gap(&self.from);
-            crossed.jumps += u32::from(end.is_some());
-            self.source = self.open(end.as_deref().unwrap_or(&self.from));
+            let gap = self.gap_containing(&self.from);
+            jumps += u32::from(gap.is_some());
+            self.source = self.open(gap.as_ref().map_or(&self.from, |gap| &gap.end));
         }
         let entry = loop {
-            let Source::Open(source) = &mut self.source else { break None };
-            match source.next() {
+            let record = match &mut self.source {
+                Source::Ascending(overlay) => overlay.next(),
+                Source::Descending(cursor) => cursor.next_record().transpose(),
+                Source::NotOpen | Source::Ended => break None,
+            };
+            match record {
                 None => self.source = Source::Ended,
                 Some(Ok((key, Some(value)))) => break Some((key, value)),
                 Some(Ok((key, None))) => {
-                    if let Some(end) = self.end_of_gap(&key) {
-                        crossed.jumps += 1;
-                        self.source = self.open(&end);
+                    if let Some(gap) = self.gap_containing(&key) {
+                        jumps += 1;
+                        self.jump_over(&gap);
                     }
-                    crossed.tombstones += 1;
-                    last_tombstone = Some(key);
+                    tombstones += 1;
+                    highest_tombstone = highest_tombstone.max(Some(key));
                 }
                 Some(Err(error)) => {
                     self.source = Source::Ended;
@@ -254,8 +248,15 @@ impl Iterator for Range<'_> {
                 }
             }
         };
-        if let (Some(cache), Some(tombstone)) = (self.cache, last_tombstone) {
-            cache.learn(&self.from, self.last.as_deref(), &tombstone, crossed, &self.table.tuning);
+        if let (Some(cache), Some(highest_tombstone)) = (self.cache, highest_tombstone)
+            && (tombstones >= self.table.tuning.min_gap_tombstones || jumps > 1)
+        {
+            let below =
+                if is_descending { entry.as_ref().map(|(key, _)| key) } else { self.last.as_ref() };
+            let start = below.map_or_else(|| Key::from(&*self.from), |key| successor(key));
+            // It ends at the highest tombstone, so that appending to a queue does not split it.
+            let end = successor(&highest_tombstone);
+            cache.learn(Gap { start, end, tombstones, is_remainder: false }, &self.table.tuning);
         }
         let (key, value) = entry?;
         self.last = self.cache.map(|_| key.clone());

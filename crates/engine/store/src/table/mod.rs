@@ -21,8 +21,7 @@ use quorate_raft::types::on_disk::{Checkpoint, Files, KeyValue, OnDisk, Snapshot
 
 use self::gaps::{GapCache, Range};
 use self::layer::{Entry, Hashed, Layer, Write};
-use self::merge::{Merged, Overlay, has_hashed};
-use self::reverse::ReverseRange;
+use self::merge::{Merged, Overlay};
 use crate::store::{END, LAST_KEY, MAX_KEY_BYTES, last_checkpoint};
 use crate::{Reader, Records, Slice, Store};
 
@@ -201,9 +200,7 @@ impl Table {
         from: &[u8],
         to: &[u8],
     ) -> impl Iterator<Item = io::Result<(Slice, Slice)>> + use<'_> {
-        let from = from.max(FIRST_USER_KEY);
-        let cache = (!has_hashed(self.hashed_prefix, from, Some(to))).then_some(&self.gaps);
-        Range::new(self, cache, from, to)
+        Range::new(self, from, to)
     }
 
     /// Like [`range`](Self::range), but in descending order. It takes about twice as long.
@@ -212,9 +209,7 @@ impl Table {
         from: &[u8],
         to: &[u8],
     ) -> impl Iterator<Item = io::Result<(Slice, Slice)>> + use<'_> {
-        let from = from.max(FIRST_USER_KEY);
-        let cache = (!has_hashed(self.hashed_prefix, from, Some(to))).then_some(&self.gaps);
-        ReverseRange::new(self, cache, from, to)
+        Range::new(self, from, to).reversed()
     }
 
     /// Like [`Reader::step_back`]. It ignores unsaved keys under the hashed prefix, which have no order.

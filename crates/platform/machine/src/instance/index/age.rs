@@ -2,6 +2,7 @@
 //!
 //! An instance in a parallel state has an entry under that state, and one under each leaf.
 
+use itertools::Itertools;
 use quorate_definition::StateId;
 use quorate_store::Slice;
 
@@ -74,16 +75,12 @@ fn for_each_difference(
     other: Option<Indexed<'_>>,
     mut visit: impl FnMut(StateId, Slice),
 ) {
-    let position = one.position;
-    let other = other.filter(|other| other.position.definition_id == position.definition_id);
-    for region in one.regions {
-        if other.is_none_or(|other| !other.regions.contains(region)) {
-            visit(region.leaf, age_key(position.definition_id, region.leaf, region.entered()));
+    let definition = one.position.definition_id;
+    let other = other.filter(|other| other.position.definition_id == definition);
+    for (state, entered) in one.leaves() {
+        if other.is_none_or(|other| !other.leaves().contains(&(state, entered))) {
+            visit(state, age_key(definition, state, entered));
         }
-    }
-    let outer = |it: Indexed<'_>| (it.position.state, it.position.entered);
-    if other.map(outer) != Some(outer(one)) {
-        visit(position.state, age_key(position.definition_id, position.state, position.entered));
     }
 }
 

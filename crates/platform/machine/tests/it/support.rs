@@ -33,7 +33,12 @@ pub(crate) struct Driver {
 
 impl Driver {
     pub(crate) fn new(limits: Limits) -> Driver {
-        let mut registry = Registry::with_store(MemoryStore::new(), 0, limits);
+        Driver::with_store(&MemoryStore::new(), limits)
+    }
+
+    /// Like [`new`](Self::new), for a test that also inspects or damages the store.
+    pub(crate) fn with_store(store: &MemoryStore, limits: Limits) -> Driver {
+        let mut registry = Registry::with_store(store.clone(), 0, limits);
         registry.open(Path::new("")).unwrap();
         Driver {
             registry,
@@ -111,6 +116,11 @@ impl Driver {
             self.wake();
         }
         self.index - begin
+    }
+
+    /// Saves all entries so far in the store.
+    pub(crate) fn checkpoint(&mut self) {
+        self.registry.checkpoint(EntryId::new(1, self.index))().unwrap();
     }
 
     /// Applies one wake entry.

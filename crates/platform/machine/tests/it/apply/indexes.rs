@@ -1,11 +1,7 @@
 //! `indexes`: how they are built, and what lists and counts read.
 
-use std::path::Path;
-
 use quorate_api::instance::ListPage;
-use quorate_machine::{Command, Filter, Limits, QueryError, Registry};
-use quorate_raft::types::EntryId;
-use quorate_replica::state_machine::OnDisk;
+use quorate_machine::{Command, Filter, Limits, QueryError};
 use quorate_store::{MemoryStore, Reader};
 use serde_json::{Value, json};
 
@@ -22,10 +18,8 @@ struct Jobs {
 impl Jobs {
     fn new(keys: &[&str]) -> Jobs {
         let store = MemoryStore::new();
-        let mut driver = Driver::new(Limits::default());
         let limits = Limits { max_instances_per_build_step: 50, ..Limits::default() };
-        driver.registry = Registry::with_store(store.clone(), 0, limits);
-        driver.registry.open(Path::new("")).unwrap();
+        let driver = Driver::with_store(&store, limits);
         let mut jobs = Jobs { driver, store, version: 0 };
         jobs.define(keys);
         jobs
@@ -66,10 +60,6 @@ impl Jobs {
     fn propose(&mut self, id: &str, event: &str) {
         assert!(self.driver.line(&format!("propose m/{id} {event}")).contains("->"));
     }
-
-    fn save(&mut self) {
-        self.driver.registry.checkpoint(EntryId::new(1, self.driver.index))().unwrap();
-    }
 }
 
 #[test]
@@ -99,7 +89,7 @@ fn indexed_jobs(indexes: &str) -> Jobs {
         |n| json!({ "topic": format!("t{}", n % 250), "tenant": format!("{}", n % 2) }),
     );
     jobs.propose("j257", "start");
-    jobs.save();
+    jobs.driver.checkpoint();
     jobs
 }
 
@@ -191,7 +181,7 @@ fn a_cursor_is_refused_by_every_other_query() {
 fn a_list_reads_only_the_instances_with_its_prefix() {
     let mut jobs = Jobs::new(&[BY_TOPIC]);
     jobs.add("j", 1_000, |_| json!({ "topic": "t" }));
-    jobs.save();
+    jobs.driver.checkpoint();
     let all = Filter { prefix: "j57".into(), ..Filter::default() };
     let indexed = Filter { condition: Some("ctx.topic == 't'".into()), ..all.clone() };
     for filter in [Filter { order_by: Some("entered".into()), ..all.clone() }, indexed, all] {

@@ -2,12 +2,10 @@
 //! indexes and the limits.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use fastrand::Rng;
 use quorate_machine::{Command, Limits, MigrateCommand, Registry, Reply};
-use quorate_raft::types::EntryId;
-use quorate_replica::state_machine::{OnDisk, StateMachine};
+use quorate_replica::state_machine::StateMachine;
 use quorate_store::{MemoryStore, Reader};
 use serde_json::{Map, Value, json};
 
@@ -98,11 +96,8 @@ struct World {
     jobs: BTreeMap<String, Job>,
 }
 
-fn registry(store: &MemoryStore) -> Registry {
-    let limits = Limits { max_instances_per_build_step: 16, ..Limits::default() };
-    let mut registry = Registry::with_store(store.clone(), 0, limits);
-    registry.open(Path::new("")).unwrap();
-    registry
+fn open(store: &MemoryStore) -> Driver {
+    Driver::with_store(store, Limits { max_instances_per_build_step: 16, ..Limits::default() })
 }
 
 impl World {
@@ -196,10 +191,6 @@ impl World {
         self.driver.delete("m", id, true);
         self.observe(id);
     }
-
-    fn checkpoint(&mut self) {
-        self.driver.registry.checkpoint(EntryId::new(1, self.driver.index))().unwrap();
-    }
 }
 
 #[test]
@@ -209,8 +200,7 @@ fn limits_match_a_brute_force_model() {
     for seed in 0..seeds {
         println!("seed {seed}");
         let store = MemoryStore::new();
-        let mut driver = Driver::new(Limits::default());
-        driver.registry = registry(&store);
+        let driver = open(&store);
         let rng = Rng::with_seed(seed);
         let configs = vec![Config::default()];
         let jobs = BTreeMap::new();
@@ -224,8 +214,8 @@ fn limits_match_a_brute_force_model() {
                     (0..IDS).for_each(|id| world.observe(&id.to_string()));
                 }
                 3 => {
-                    world.checkpoint();
-                    world.driver.registry = registry(&world.store);
+                    world.driver.checkpoint();
+                    world.driver.registry = open(&world.store).registry;
                 }
                 4..8 => {
                     let id = world.rng.u32(..IDS).to_string();
@@ -240,7 +230,7 @@ fn limits_match_a_brute_force_model() {
         (0..IDS).for_each(|id| world.delete(&id.to_string()));
         world.driver.fire_timeouts();
         world.driver.apply(&Command::Drop { machine: "m".into(), force: true });
-        world.checkpoint();
+        world.driver.checkpoint();
         assert_eq!(world.store.range(&[7], &[8]).count(), 0);
         assert_eq!(
             world.driver.registry.storage_usage().used_bytes,

@@ -2,17 +2,13 @@
 //! and while versions change the indexes, the types of the fields and the regions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use fastrand::Rng;
 use quorate_api::instance::InstanceSummary;
 use quorate_machine::{
     ChangeFilter, Command, EventFilter, Filter, Limits, LogPosition, MigrateCommand, QueryError,
-    Registry, Timestamp, View,
+    Timestamp, View,
 };
-use quorate_raft::types::EntryId;
-use quorate_replica::state_machine::OnDisk;
-use quorate_store::MemoryStore;
 use serde_json::{Map, Value, json};
 
 use crate::support::{Driver, propose};
@@ -336,15 +332,13 @@ fn indexed_queries_and_live_lists_match_a_scan() {
     let (mut used, mut while_building) = (BTreeMap::new(), 0);
     for seed in 0..2 * u64::from(crate::scale()) {
         println!("seed {seed}");
-        let mut driver = Driver::new(Limits::default());
         let limits = Limits {
             max_instances_per_build_step: 8,
             max_instances_per_bulk_step: 8,
             event_block_bytes: 4_096,
             ..Limits::default()
         };
-        driver.registry = Registry::with_store(MemoryStore::new(), 0, limits);
-        driver.registry.open(Path::new("")).unwrap();
+        let driver = Driver::new(limits);
         let rng = Rng::with_seed(seed);
         let mut world = World { rng, driver, version: 0, indexes: Vec::new(), live: None, used };
         world.define();
@@ -356,9 +350,7 @@ fn indexed_queries_and_live_lists_match_a_scan() {
                         MigrateCommand { allow_data_loss: true, ..MigrateCommand::new("m") };
                     world.driver.apply(&Command::Migrate(migrate));
                 }
-                2..5 => {
-                    world.driver.registry.checkpoint(EntryId::new(1, world.driver.index))().unwrap()
-                }
+                2..5 => world.driver.checkpoint(),
                 5..25 => world.driver.wake(),
                 25..35 => world.check_live_list(),
                 35..100 => {

@@ -5,7 +5,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use quorate_machine::{EventFilter, Filter, Limits, LogPosition, QueryError, Registry};
-use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{OnDisk, StorageFailure};
 use quorate_store::{MemoryStore, Reader, Slice, Store};
 
@@ -15,11 +14,9 @@ use crate::support::Driver;
 fn a_failed_read_fails_queries_and_stops_apply() {
     let store = MemoryStore::new();
     let limits = Limits { event_block_bytes: 1, ..Limits::default() };
-    let mut driver = Driver::new(limits.clone());
-    driver.registry = Registry::with_store(store.clone(), 0, limits);
-    driver.registry.open(Path::new("")).unwrap();
+    let mut driver = Driver::with_store(&store, limits);
     driver.line("create lifecycle/a");
-    driver.registry.checkpoint(EntryId::new(1, 1))().unwrap();
+    driver.checkpoint();
     store.fail_reads(Some(ErrorKind::InvalidData));
 
     let view = driver.registry.view();
@@ -50,13 +47,11 @@ const BLOCK: u8 = 16;
 fn saved_instances() -> (Driver, MemoryStore) {
     let store = MemoryStore::new();
     let limits = Limits { event_block_bytes: 1, ..Limits::default() };
-    let mut driver = Driver::new(limits.clone());
-    driver.registry = Registry::with_store(store.clone(), 0, limits);
-    driver.registry.open(Path::new("")).unwrap();
+    let mut driver = Driver::with_store(&store, limits);
     for id in ["a", "b", "c", "d", "e"] {
         driver.line(&format!("create lifecycle/{id}"));
     }
-    driver.registry.checkpoint(EntryId::new(1, 5))().unwrap();
+    driver.checkpoint();
     (driver, store)
 }
 

@@ -1,10 +1,7 @@
 //! The statistics of machines. `model::event_log` compares them with a recount.
 
-use std::path::Path;
-
 use quorate_machine::{Command, Limits, MAX_TRIGGERS_PER_EDGE, MigrateCommand, Registry};
-use quorate_raft::types::EntryId;
-use quorate_replica::state_machine::{OnDisk, StateMachine};
+use quorate_replica::state_machine::StateMachine;
 use quorate_store::{MemoryStore, Reader};
 
 use crate::store::snapshot::snapshot_bytes;
@@ -121,11 +118,9 @@ fn deleted_machines_and_instances_leave_no_statistics_behind() {
     const STATISTICS: u8 = 32;
 
     let store = MemoryStore::new();
-    let mut driver = Driver::new(Limits::default());
-    driver.registry = Registry::with_store(store.clone(), 0, Limits::default());
-    driver.registry.open(Path::new("")).unwrap();
+    let mut driver = Driver::with_store(&store, Limits::default());
     let stored_keys = |driver: &mut Driver| {
-        driver.registry.checkpoint(EntryId::new(1, driver.index))().unwrap();
+        driver.checkpoint();
         store.range(&[STATISTICS], &[STATISTICS + 1]).count()
     };
 

@@ -7,8 +7,8 @@ use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use quorate_api::problem::ProblemCode;
-use serde::de::{DeserializeOwned, Error as _};
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use crate::error::{ApiError, Result};
 use crate::http::request::media_type;
@@ -108,15 +108,6 @@ pub(super) fn require_media_type(headers: &HeaderMap, expected: &str) -> Result<
             ),
             format!("send `Content-Type: {expected}`"),
         )),
-    }
-}
-
-/// Deserializes a boolean parameter for which `?name` means `?name=true`.
-pub(super) fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
-    match String::deserialize(deserializer)?.as_str() {
-        "" | "true" => Ok(true),
-        "false" => Ok(false),
-        other => Err(D::Error::custom(format!("expected true or false, found {other:?}"))),
     }
 }
 

@@ -14,11 +14,11 @@ use serde::Deserialize;
 #[cfg(feature = "schemas")]
 use super::annotations::Rejections;
 use super::extract::common::{ReadParams, Timeout, WriteHeaders};
-use super::extract::{InstancePath, Json, MachinePath, PageParams, Path, Query, WhereParams, flag};
+use super::extract::{InstancePath, Json, MachinePath, PageParams, Path, Query, WhereParams};
 use super::openapi::resource;
 use super::response;
 use crate::error::Result;
-use crate::service::{DeleteOptions, InstanceFilter, Read, RequestContext, Service};
+use crate::service::{DeleteOptions, InstanceFilter, Read, RequestContext, Service, flag};
 
 resource![
     create_instance,
@@ -50,33 +50,12 @@ async fn create_instance(
     Ok(response::outcome(outcome.status_codes(), &outcome))
 }
 
-#[derive(Deserialize)]
-#[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-struct FilterParams {
-    /// Only instances whose id starts with this text.
-    prefix: Option<String>,
-    /// Only instances in this state or its descendants.
-    state: Option<String>,
-    /// Only instances that have been in their state for at least this long, such as `1h`.
-    older_than: Option<String>,
-    /// `id`, `entered`, or the part of an index that follows the equalities in `where`, such as
-    /// `created` or `ctx.amount`. Add ` desc` to reverse the order. By default, the list is in the order
-    /// of the index that it uses.
-    order_by: Option<String>,
-    /// Include the context of each instance.
-    #[serde(default, rename = "context", deserialize_with = "flag")]
-    with_context: bool,
-    /// Count the tasks, children, messages and other open work of each instance.
-    #[serde(default, rename = "open_work", deserialize_with = "flag")]
-    with_open_work: bool,
-}
-
 /// List instances
 ///
 /// Fails with `invalid_argument` if no index serves `order_by`, or if `cursor` is from another query.
 #[cfg_attr(feature = "schemas", utoipa::path(
     get, path = "/v1/machines/{machine}/instances", tag = "instances",
-    params(MachinePath, FilterParams, WhereParams, PageParams, ReadParams),
+    params(MachinePath, InstanceFilter, WhereParams, PageParams, ReadParams),
     responses((status = 200, description = "One page of instances.", body = ListPage)),
     extensions(("x-role" = json!("reader"))),
 ))]
@@ -84,22 +63,11 @@ async fn list_instances(
     State(service): State<Service>,
     context: RequestContext,
     Path(path): Path<MachinePath>,
-    Query(filter): Query<FilterParams>,
+    Query(filter): Query<InstanceFilter>,
     Query(condition): Query<WhereParams>,
     Query(page): Query<PageParams>,
 ) -> Result<Read<ListPage>> {
-    let FilterParams { prefix, state, older_than, order_by, with_context, with_open_work } = filter;
-    let condition = condition.bind()?;
-    let filter = InstanceFilter {
-        prefix,
-        state,
-        older_than,
-        condition,
-        order_by,
-        with_context,
-        with_open_work,
-    };
-    service.list_instances(&context, path.machine, filter, page.into()).await
+    service.list_instances(&context, path.machine, filter, condition.bind()?, page.into()).await
 }
 
 /// Count instances by state

@@ -4,10 +4,10 @@ use axum::extract::State;
 use quorate_api::cluster::Health;
 use serde::Deserialize;
 
-use super::extract::{Json, Query, flag};
+use super::extract::{Json, Query};
 use super::openapi::resource;
 use crate::error::Result;
-use crate::service::Service;
+use crate::service::{Service, flag};
 
 resource![livez, readyz];
 

@@ -12,12 +12,12 @@ use serde::Deserialize;
 #[cfg(feature = "schemas")]
 use super::annotations::Rejections;
 use super::extract::common::{Timeout, WriteHeaders};
-use super::extract::{InstancePath, Json, Path, Query, RawBody, flag, require_media_type};
+use super::extract::{InstancePath, Json, Path, Query, RawBody, require_media_type};
 use super::openapi::resource;
 use super::response;
 use crate::error::Result;
 use crate::http::request::single_header;
-use crate::service::{RequestContext, Service};
+use crate::service::{RequestContext, Service, flag};
 
 resource![propose, transact, open_session];
 

@@ -15,13 +15,13 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::extract::common::Timeout;
-use super::extract::{Json, Query, WhereParams, flag};
+use super::extract::{Json, Query, WhereParams};
 use super::openapi::resource;
 use super::response;
 use crate::error::{ApiError, Result};
 use crate::http::request::single_header;
 use crate::http::response::Interruptible;
-use crate::service::{RequestContext, Service, WatchItem};
+use crate::service::{RequestContext, Service, WatchItem, flag};
 
 /// How long a browser waits before it reconnects.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);

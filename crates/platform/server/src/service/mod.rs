@@ -37,7 +37,7 @@ pub(crate) use self::instances::wait::{WaitProgress, WaitSet};
 pub(crate) use self::instances::{DeleteOptions, InstanceFilter};
 use self::request::admission::Admission;
 pub(crate) use self::request::context::{
-    RequestContext, WriteMetadata, parse_actor, parse_json, parse_request_id,
+    RequestContext, WriteMetadata, flag, parse_actor, parse_json, parse_request_id,
 };
 use self::request::interrupt;
 pub(crate) use self::request::interrupt::Interrupt;

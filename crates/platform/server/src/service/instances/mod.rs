@@ -26,6 +26,7 @@ use quorate_api::problem::ProblemCode;
 use quorate_api::token::Etag;
 use quorate_machine::Import;
 use quorate_machine::{Command, Filter, Hash, MAX_ID_BYTES, Reply, View};
+use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
@@ -33,24 +34,29 @@ use super::{Page, Read, RequestContext, Service, incidents};
 use crate::error::{ApiError, Result};
 use crate::feed::decode_record;
 use crate::query;
-use crate::service::request::context::parse_duration;
+use crate::service::request::context::{flag, parse_duration};
 use crate::service::request::read::page_len;
 
 /// Selects instances for a list. An instance must match all fields that are set.
+#[derive(Deserialize)]
+#[cfg_attr(feature = "schemas", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 pub(crate) struct InstanceFilter {
-    /// The start of the id.
-    pub(crate) prefix: Option<String>,
-    pub(crate) state: Option<String>,
-    /// The minimum time in the current state, such as `1h`.
-    pub(crate) older_than: Option<String>,
-    /// An expression, such as `ctx.amount > 100`.
-    pub(crate) condition: Option<String>,
-    /// The id or a part of an index, and a direction, such as `created desc`.
-    pub(crate) order_by: Option<String>,
-    /// Whether each row includes the context.
-    pub(crate) with_context: bool,
-    /// Whether the page includes the open work of its instances.
-    pub(crate) with_open_work: bool,
+    /// Only instances whose id starts with this text.
+    prefix: Option<String>,
+    /// Only instances in this state or its descendants.
+    state: Option<String>,
+    /// Only instances that have been in their state for at least this long, such as `1h`.
+    older_than: Option<String>,
+    /// `id`, `entered`, or the part of an index that follows the equalities in `where`, such as
+    /// `created` or `ctx.amount`. Add ` desc` to reverse the order. By default, the list is in the order
+    /// of the index that it uses.
+    order_by: Option<String>,
+    /// Include the context of each instance.
+    #[serde(default, rename = "context", deserialize_with = "flag")]
+    with_context: bool,
+    /// Count the tasks, children, messages and other open work of each instance.
+    #[serde(default, rename = "open_work", deserialize_with = "flag")]
+    with_open_work: bool,
 }
 
 /// How an instance is deleted. All options but `etag` need an operator.
@@ -109,19 +115,13 @@ impl Service {
         context: &RequestContext,
         machine: String,
         filter: InstanceFilter,
+        condition: Option<String>,
         page: Page,
     ) -> Result<Read<ListPage>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
-        let InstanceFilter {
-            prefix,
-            state,
-            older_than,
-            condition,
-            order_by,
-            with_context,
-            with_open_work,
-        } = filter;
+        let InstanceFilter { prefix, state, older_than, order_by, with_context, with_open_work } =
+            filter;
         let prefix = check_prefix(prefix.unwrap_or_default())?;
         let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
         let min_age_ms = min_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));

@@ -10,7 +10,8 @@ use quorate::RequestId;
 use quorate_api::access::{Grant, Role, roles_for};
 use quorate_api::header::{MAX_ACTOR_BYTES, SessionRequest, TraceContext, check_key};
 use quorate_api::strict::check_json;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer};
 use tracing::Span;
 
 use crate::auth::{AuditEntry, Caller};
@@ -268,6 +269,15 @@ pub(in crate::service) fn parse_duration(name: &str, text: &str) -> Result<Durat
             format!("use a number with a unit, such as {name}=2s or {name}=500ms"),
         )
     })
+}
+
+/// Deserializes a boolean parameter for which `?name` means `?name=true`.
+pub(crate) fn flag<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
+    match String::deserialize(deserializer)?.as_str() {
+        "" | "true" => Ok(true),
+        "false" => Ok(false),
+        other => Err(D::Error::custom(format!("expected true or false, found {other:?}"))),
+    }
 }
 
 /// Parses a JSON object, and refuses what a parser would silently change: duplicate keys and

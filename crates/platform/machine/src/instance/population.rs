@@ -137,7 +137,10 @@ impl Counts {
 }
 
 /// Returns `leaf` and its ancestors. It stops at a region, because the parallel state counts itself.
-fn counted_states(definition: &Definition, leaf: StateId) -> impl Iterator<Item = StateId> {
+pub(super) fn counted_states(
+    definition: &Definition,
+    leaf: StateId,
+) -> impl Iterator<Item = StateId> {
     definition
         .ancestors(leaf)
         .take_while(move |it| definition.region(*it) == definition.region(leaf))

@@ -18,6 +18,7 @@ use crate::catalog::{Machine, MachineId};
 use crate::chart::{ALWAYS, AwaitedLimits, Limit, Occupancy};
 use crate::cost::{LOOKUP_COST, SEEK_COST};
 use crate::error::Reason;
+use crate::instance::population::counted_states;
 use crate::instance::{Apply, Database, Instance};
 use crate::job::{Job, LimitKey};
 use crate::storage::Storage;
@@ -182,9 +183,11 @@ pub(crate) fn vacated_limits(
     instance: &Instance<'_>,
     is_deleted: bool,
 ) -> Vec<LimitKey> {
-    // Include states without a limit, because another version may declare a limit for them.
+    // Include the states without a limit and those in regions, because another version may declare
+    // a limit for them.
     fn occupied(instance: Indexed<'_>) -> impl Iterator<Item = LimitKey> {
-        let states = instance.definition.ancestors(instance.position.state);
+        let states =
+            instance.leaves().flat_map(move |(it, _)| counted_states(instance.definition, it));
         let plain = states.map(move |state| limit_key(instance.definition, state, None));
         plain.chain(keyed_limits(instance))
     }

@@ -275,6 +275,32 @@ fn an_instance_of_a_version_without_the_limit_frees_a_slot() {
     assert_eq!(machines.states("new"), "Running");
 }
 
+/// Found by the swarm seeds 3500262, 4000140 and 4100218.
+#[test]
+fn an_instance_frees_a_slot_in_a_state_that_is_a_region_in_its_version() {
+    let with_regions = r#"
+        states.A.on.queue = "Running"
+        states.Running.type = "parallel"
+        states.Running.on.finish = "Done"
+        states.Running.states.Work = { initial = "Busy", states.Busy = {} }
+        states.Running.states.Link = { initial = "Up", states.Up = {} }
+        states.Done.type = "final"
+    "#;
+    let with_limit = r#"
+        states.A.on.queue = "Queued"
+        states.Queued.always = "Running"
+        states.Running = { initial = "Work", on.finish = "Done", states.Work.limit.max = 1 }
+        states.Done.type = "final"
+    "#;
+    let mut machines = machine(&[with_regions]);
+    machines.queue("old");
+    machines.define("m", 2, with_limit);
+    machines.queue("new");
+    assert_eq!(machines.states("new"), "Queued");
+    machines.propose("m/old finish");
+    assert_eq!(machines.states("new"), "Running.Work");
+}
+
 /// `Running` cannot be entered while `ctx.n` is 0, and `mend` sets that field.
 fn with_failing_head() -> Machines {
     let mut machines = machine(&[

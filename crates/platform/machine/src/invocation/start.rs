@@ -277,15 +277,16 @@ fn create_child_instance(
     create: CreateChild,
 ) -> Result<(String, String), Failure> {
     apply.meter.charge(WRITE_COST);
-    if run.ancestors.len() >= MAX_DEPTH.into() {
-        return Err(Failure::TooDeep);
-    }
     let declared = template.declared;
     let child = declared.work.child().expect("the items are children");
     let (id, context) = with_variables(apply, item, template, |template| {
         let id = child.eval_id(&template.scope)?;
         Ok::<_, InputError>((id, item.input.clone().map_or_else(|| template.eval_input(), Ok)?))
     })?;
+    // The depth is checked after the input, because the `onError` of a spawn may read that input.
+    if run.ancestors.len() >= MAX_DEPTH.into() {
+        return Err(Failure::TooDeep);
+    }
     let id =
         id.unwrap_or_else(|| default_id(run, declared.for_each.is_some().then_some(item.index)));
     let parent = ParentLink {

@@ -79,10 +79,10 @@ impl Model {
 
     fn create_child(&mut self, item: ItemId) -> Result<(), &'static str> {
         let run = &self.runs[&item.run];
+        let input = self.input(item).ok_or(error_code::INPUT_INVALID)?;
         if run.depth == MAX_DEPTH {
             return Err("too_deep");
         }
-        let input = self.input(item).ok_or(error_code::INPUT_INVALID)?;
         let key = Key { machine: run.origin.invoke().work.name(), id: child_id(input) };
         let status = if run.is_abandoning() { Status::Abandoned } else { Status::Awaited };
         let link = ParentLink {

@@ -218,6 +218,21 @@ fn an_instance_shows_the_incidents_of_a_spawned_child_that_has_ended() {
     assert_eq!(machines.get("m/p").incidents.len(), 1);
 }
 
+/// Found by the swarm seed 3200187.
+#[test]
+fn an_input_that_fails_is_reported_as_such_at_the_greatest_depth() {
+    let chart = r#"
+        context.depth = { type = "int", default = 0 }
+        [states.A.entry.spawn]
+        machine = "m"
+        input.depth = "(ctx.depth + 1) * (16 - ctx.depth) / (16 - ctx.depth)"
+        onError.assign.depth = "event.input.depth"
+    "#;
+    let machines = Machines::start(&[("m", chart)]);
+    assert_eq!(machines.count("m"), 17);
+    assert!(machines.incidents("m").contains("input_invalid"), "{}", machines.incidents("m"));
+}
+
 #[test]
 fn deleting_the_instance_cancels_its_spawned_children() {
     let chart = r#"states.A.entry.spawn = { machine = "child", id = "'c'" }"#;

@@ -112,7 +112,8 @@ impl Model {
 
     pub(in crate::model) fn close_run(&mut self, number: u64) {
         self.run_mut(number).is_closed = true;
-        if self.runs[&number].has_ended {
+        // A run that has taken `onError` is cancelled already, and a job of its own ends it.
+        if self.runs[&number].has_ended || self.runs[&number].is_finished {
             return;
         }
         self.cancel_run(number);

@@ -19,6 +19,8 @@ use crate::model::Key;
 const MAX_MICROSTEPS: usize = 100;
 /// The number of microsteps whose expressions are certainly within the budget of one macrostep.
 const AFFORDABLE_MICROSTEPS: usize = 10;
+/// The same for tables of actions, of which one microstep can run dozens if it re-enters all regions.
+const AFFORDABLE_TABLES: usize = 60;
 
 /// A top-level transition for an event acts as if its target declared it, if that is active.
 pub(super) fn acting_source<'a>(
@@ -279,7 +281,8 @@ impl Macrostep {
             return Err(RejectionCode::CostExceeded);
         }
         model.steps_taken.update(|it| it + 1);
-        model.has_long_macrostep.update(|it| it || self.steps > AFFORDABLE_MICROSTEPS);
+        let is_long = self.steps > AFFORDABLE_MICROSTEPS || self.tables > AFFORDABLE_TABLES;
+        model.has_long_macrostep.update(|it| it || is_long);
         let mut next = self.clone();
         let trial = next.microstep(&[enabled], None);
         let ticket = self.instance.ticket().filter(|_| !self.entered.contains(enabled.0));

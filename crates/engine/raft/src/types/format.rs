@@ -6,4 +6,4 @@
 /// connection. One number covers all layers, so that the header of the first file already tells
 /// whether the store behind it is readable. See `docs/internals/changing-formats.md` before you
 /// raise it.
-pub const FORMAT_VERSION: u8 = 29;
+pub const FORMAT_VERSION: u8 = 30;

@@ -519,7 +519,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "ad3c2d0ababb2da7b60efb2952eae611e3196b6313b9e606b1d9e2c4aefeb349",
+        "258f3c59a43bc4f0b8dccb1f755f24aaab30ca6638b29045fa4a769703b7fb88",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "e6fb0d942d20a8decd4900919f70d2ad009d524aa9b4d8f45c4d28d2a58741a3",
+        "d18209561fc8b855afedf5cd6150e1086701e84465ed176ce1f6f398b19c752e",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -273,7 +273,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "c2a819fa1469fdf9ed0bb49ee8f044ea4750ded2973ecf8fbb824cea5adbc5aa",
+        "ea19b852d4dc6383cc6007401a5fa424fd4686ea899382d07de279a532ce3fa0",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -1,4 +1,4 @@
-//! Two releases of a bank, and the test of the upgrade. See `docs/guides/second-release.md`.
+//! Two releases of a bank, and the test of the upgrade. See `docs/library/upgrades.md`.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! A bank whose accounts are in a replicated SQLite database. `docs/guides/database.md` explains it.
+//! A bank whose accounts are in a replicated SQLite database. `docs/library/database.md` explains it.
 
 use std::io::{self, BufRead, BufReader, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -54,7 +54,7 @@
 //! - [`status`] has the details of a node's status and metrics, and [`error`] those of its errors.
 //! - [`recovery`] rebuilds a cluster from a backup or after the loss of a quorum.
 //! - `testing::TestCluster` runs a cluster inside a test, with partitions and restarts.
-//! - `docs/guides/library.md` in the repository covers timers, side effects and rolling upgrades.
+//! - `docs/library/guide.md` in the repository covers timers, side effects and rolling upgrades.
 //!
 //! # Feature flags
 //!

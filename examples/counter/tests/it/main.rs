@@ -20,10 +20,10 @@ const SOURCE: &str = include_str!("../../src/main.rs");
 
 #[test]
 fn the_tutorial_shows_the_example() {
-    let page = include_str!("../../../../docs/tutorials/embedding.md");
+    let page = include_str!("../../../../docs/library/tutorial.md");
     assert!(
         page.contains(SOURCE),
-        "docs/tutorials/embedding.md is out of date: copy examples/counter/src/main.rs into it"
+        "docs/library/tutorial.md is out of date: copy examples/counter/src/main.rs into it"
     );
 }
 

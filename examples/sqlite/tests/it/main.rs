@@ -16,5 +16,5 @@ fn the_program_prints_what_the_guide_shows() {
     let output = std::process::Command::new(env!("CARGO_BIN_EXE_sqlite")).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let block = format!("```text\n{}```", String::from_utf8(output.stdout).unwrap());
-    assert!(include_str!("../../../../docs/guides/database.md").contains(&block), "{block}");
+    assert!(include_str!("../../../../docs/library/database.md").contains(&block), "{block}");
 }

@@ -68,7 +68,7 @@ use crate::state_machine::{
 ///
 /// Give a new field a `#[serde(default)]`. A release that does not know a field ignores it only if
 /// it still has that default. Otherwise it refuses
-/// the snapshot, rather than lose the data. See `docs/guides/second-release.md`.
+/// the snapshot, rather than lose the data. See `docs/library/upgrades.md`.
 pub trait SerdeStateMachine: Serialize + DeserializeOwned + Clone + Send + 'static {
     /// What clients propose.
     type Command: Codec;

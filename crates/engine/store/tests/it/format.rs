@@ -1,4 +1,4 @@
-//! The files in `golden/` pin the format of `docs/reference/store-format.md`.
+//! The files in `golden/` pin the format of `docs/internals/store-format.md`.
 //!
 //! `QUORATE_PAGE_UPDATE=1` writes them again. That is harmless only if this build still reads the
 //! old ones, as after a change to the compressor. Otherwise the format version must rise.

@@ -24,7 +24,7 @@ pub(crate) fn page(name: &str) -> String {
 pub(crate) fn pages() -> Vec<String> {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs");
     let mut names = vec!["../README.md".to_owned()];
-    for kind in ["tutorials", "guides", "reference", "explanation", "internals"] {
+    for kind in ["tutorials", "guides", "reference", "explanation", "library", "internals"] {
         for entry in std::fs::read_dir(docs.join(kind)).expect("the directory exists") {
             names.push(format!("{kind}/{}", entry.expect("an entry").file_name().display()));
         }

@@ -55,7 +55,7 @@ pub(crate) struct ClientsArgs {
     /// Directory in which to create the servers' temporary data
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
-    /// Write a bar chart of the rates to this SVG file
+    /// Write a bar chart of the ratios to this SVG file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
 }

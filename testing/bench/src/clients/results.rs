@@ -3,7 +3,7 @@
 use std::fmt::{self, Display, Write};
 
 use super::program::Round;
-use super::rows::Row;
+use super::rows::{Operation, Row};
 use crate::report::Spread;
 
 pub(super) const HEADER: &str = "\
@@ -57,50 +57,52 @@ fn with_commas(number: f64) -> String {
     text
 }
 
-/// Renders the rates as SVG. Each pair of bars has its own scale, because reads are hundreds of
-/// times as fast as sagas.
+/// Renders the ratios of the main rows as SVG. Wins extend to the right of a common axis and losses
+/// to the left, each by its factor, so that a loss looks as large as an equal win.
 pub(super) fn bar_chart(comparisons: &[Comparison]) -> Result<String, fmt::Error> {
-    const TITLE: &str = "Calls per second from one process, with Quorate and with PostgreSQL";
-    const ROW_HEIGHT: usize = 38;
-    const BAR_HEIGHT: usize = 14;
-    const BAR_LEFT: f64 = 280.0;
-    const MAX_BAR_WIDTH: f64 = 290.0;
+    const ROW_HEIGHT: usize = 30;
+    const FIRST_BAR_TOP: usize = 44;
+    const AXIS: f64 = 420.0;
+    const MAX_BAR_WIDTH: f64 = 220.0;
 
-    let height = ROW_HEIGHT * (comparisons.len() + 1);
+    let mut bars: Vec<_> = comparisons
+        .iter()
+        .filter(|it| it.row.is_charted() && it.other == it.row.other_library())
+        .map(|it| (it.row, it.ratio().median))
+        .collect();
+    bars.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+    let factor = |ratio: f64| ratio.max(ratio.recip());
+    let largest = bars.iter().map(|(_, ratio)| factor(*ratio)).fold(2.0, f64::max);
+
+    let bottom = FIRST_BAR_TOP + ROW_HEIGHT * bars.len();
     let mut svg = format!(
-        r#"<svg xmlns="http://www.w3.org/2000/svg" width="700" height="{height}" font-family="sans-serif" font-size="13">
+        r##"<svg xmlns="http://www.w3.org/2000/svg" width="740" height="{}" font-family="sans-serif" font-size="14">
 <rect width="100%" height="100%" fill="white"/>
-<text x="10" y="22" font-weight="bold">{TITLE}</text>
-"#
+<text x="10" y="24" font-weight="bold">Quorate's throughput from one Python process</text>
+<path d="M{AXIS} {} V{bottom}" stroke="#333"/>
+"##,
+        bottom + 8,
+        FIRST_BAR_TOP - 8,
     );
-    for (index, comparison) in comparisons.iter().enumerate() {
-        let top = ROW_HEIGHT * (index + 1);
-        writeln!(svg, r#"<text x="10" y="{}">{}</text>"#, top + 19, comparison.row.label())?;
+    for (index, (row, ratio)) in bars.into_iter().enumerate() {
+        let top = FIRST_BAR_TOP + ROW_HEIGHT * index;
+        let baseline = top + 16;
+        let width = (MAX_BAR_WIDTH * (factor(ratio) - 1.0) / (largest - 1.0)).ceil();
+        let (left, color, verdict) = if ratio >= 1.0 {
+            (AXIS, "#2563eb", "faster")
+        } else {
+            (AXIS - width, "#d9480f", "slower")
+        };
+        let other = if row.operation == Operation::Saga { "DBOS" } else { "PostgreSQL" };
         writeln!(
             svg,
-            r#"<text x="{}" y="{}" text-anchor="end" font-weight="bold">{:.2}×</text>"#,
-            BAR_LEFT - 10.0,
-            top + 19,
-            comparison.ratio().median
+            r##"<text x="10" y="{baseline}">{} <tspan fill="#666">against {other}</tspan></text>
+<rect x="{left}" y="{top}" width="{width}" height="22" fill="{color}"/>
+<text x="{}" y="{baseline}" fill="{color}" font-weight="bold">{:.1}× {verdict}</text>"##,
+            row.workload(),
+            left + width + 6.0,
+            factor(ratio),
         )?;
-        let [ours, theirs] = comparison.medians(Round::rate);
-        for (y, name, rate, color) in [
-            (top, "Quorate", ours, "#2563eb"),
-            (top + BAR_HEIGHT + 1, comparison.other, theirs, "#8a8f98"),
-        ] {
-            let width = (MAX_BAR_WIDTH * rate / ours.max(theirs)).ceil();
-            writeln!(
-                svg,
-                r#"<rect x="{BAR_LEFT}" y="{y}" width="{width}" height="{BAR_HEIGHT}" fill="{color}"/>"#
-            )?;
-            writeln!(
-                svg,
-                r#"<text x="{}" y="{}" font-size="12">{name} {}</text>"#,
-                BAR_LEFT + width + 6.0,
-                y + 11,
-                with_commas(rate)
-            )?;
-        }
     }
     Ok(svg + "</svg>\n")
 }

@@ -84,7 +84,13 @@ impl Row {
         }
     }
 
-    pub(super) fn label(self) -> String {
+    /// Whether the README's chart shows this row. It has one language and the default settings.
+    pub(super) fn is_charted(self) -> bool {
+        matches!((self.language, self.setup), (Python, Orders | Sagas))
+    }
+
+    /// The operation and the number of callers, such as `Writes, 64 callers`.
+    pub(super) fn workload(self) -> String {
         let operation = match self.operation {
             Propose => "Writes",
             Get if self.setup == OrdersWithLeases => "Lease reads",
@@ -93,11 +99,15 @@ impl Row {
             Stream => "Streams",
         };
         let callers = if self.callers == 1 { "caller" } else { "callers" };
+        format!("{operation}, {} {callers}", self.callers)
+    }
+
+    pub(super) fn label(self) -> String {
         let language = match self.language {
             Python => "Python",
             Node => "Node.js",
         };
-        format!("{operation}, {} {callers}, {language}", self.callers)
+        format!("{}, {language}", self.workload())
     }
 }
 

@@ -14,7 +14,7 @@ TIMEOUT = 120
 
 
 def environment(**variables: str) -> dict[str, str]:
-    """Nothing in it leads to the cluster of whoever runs the tests."""
+    """Omits the variables that could point to the developer's own cluster."""
     inherited = {name: text for name, text in os.environ.items() if not name.startswith("QUORATE_")}
     return inherited | {"PYTHONPATH": str(EXAMPLE)} | variables
 

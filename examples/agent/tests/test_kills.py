@@ -105,7 +105,7 @@ def test_readers_get_each_item_once_while_leaders_and_workers_are_killed(tmp_pat
             elif turn % KILL_PERIOD == KILL_PERIOD * 2 // 3:
                 ask_and_hold(turn)
                 killed = leader()
-                # The handler goes on, so that the leader dies with an append in flight.
+                # The handler continues, so that the leader dies with an append in flight.
                 hold.unlink()
                 time.sleep(random.uniform(0.002, 0.02))
                 killed.kill()

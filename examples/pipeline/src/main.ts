@@ -39,7 +39,7 @@ async function start() {
     if (!(error instanceof AlreadyExistsError)) throw error;
   });
   // An episode ends in the version in which it began. The podcast never ends, so it must migrate.
-  quorate(["migrate", "podcast"], "See docs/reference/machines.md on migrations.");
+  quorate(["migrate", "podcast"], "See docs/reference/deployments.md on migrations.");
 
   const server = serve({ fetch: createApp(client).fetch, hostname: "127.0.0.1", port: PORT });
   await once(server, "listening").catch((error) => {

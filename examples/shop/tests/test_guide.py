@@ -42,7 +42,7 @@ def check_command(shop: Shop, command: str, expected: str) -> None:
 
 def test_the_guide_is_true(new_shop: Shop, database_url: str) -> None:
     shop = new_shop
-    # The order that crashes goes on only when its lease has run out.
+    # The order that crashes resumes only when its lease has expired.
     checkout = shop.directory / "machines/checkout.toml"
     checkout.write_text(checkout.read_text().replace('lease = "5s"', 'lease = "2s"'))
     for introduction, language, text in BLOCK.findall(GUIDE.read_text()):

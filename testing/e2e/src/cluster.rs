@@ -378,7 +378,7 @@ impl Cluster {
     }
 
     /// Whether a running node has exited on its own, so that [`wait_exit`](Self::wait_exit) returns
-    /// at once.
+    /// immediately.
     pub fn has_exited(&mut self, node: usize) -> Result<bool> {
         let child = self.processes[node].as_mut();
         let child = child.with_context(|| format!("node {} is not running", node + 1))?;

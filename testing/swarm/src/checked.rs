@@ -260,7 +260,7 @@ impl Checked {
         }
     }
 
-    /// Applies wake entries until no work can go on, and checks the reasons for that.
+    /// Applies wake entries until no work can proceed, and checks the reasons for that.
     pub(crate) fn settle(&mut self, mut now_ms: u64) -> Result<(), Violation> {
         let max_transitions = self.registry.activity().transitions + MAX_TRANSITIONS_TO_SETTLE;
         for _ in 0..MAX_ENTRIES_TO_SETTLE {

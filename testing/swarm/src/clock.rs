@@ -1,4 +1,4 @@
-//! Checks the commands of the test clock (ADR 118).
+//! Checks the commands of the test clock (ADR 26).
 
 use quorate_api::task::{Task, TaskStatus};
 use quorate_machine::{ClockCommand, View};

@@ -19,7 +19,8 @@ use crate::model::{self, Comparison};
 /// How often each edit must be accepted, and each case of a deployment be met.
 const MIN_OCCURRENCES: u64 = 10;
 
-/// Something that is true of an instance, its machine or the cluster. Several can hold at once.
+/// Something that is true of an instance, its machine or the cluster. Several can hold at the same
+/// time.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
 enum Situation {
     MachineMissing,

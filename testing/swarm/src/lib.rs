@@ -1,4 +1,4 @@
-//! Looks for the faults that appear where two features of declared machines meet (ADR 91). This
+//! Looks for the faults that appear where two features of declared machines meet (ADR 26). This
 //! crate is not published.
 //!
 //! One generator draws every key of a definition and every command. Each seed uses only a random

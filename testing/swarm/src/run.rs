@@ -40,7 +40,7 @@ pub type Measure = fn(&mut dyn FnMut()) -> Cost;
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     Command(Intent),
-    /// A command that shares the entry of the previous one, if that has room.
+    /// A command that shares the entry of the previous one, unless that entry is full.
     GroupedCommand(Intent),
     /// A wake entry, if the registry has asked for one.
     Wake,
@@ -52,7 +52,7 @@ pub(crate) enum Action {
     Audit,
     /// Wake entries until the registry is at rest.
     Settle,
-    /// Lifts the quota and all suspensions, and settles.
+    /// Removes the quota and all suspensions, and settles.
     Recover,
     DeleteEverything,
 }

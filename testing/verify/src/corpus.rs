@@ -1,8 +1,8 @@
 //! The regression corpus: runs that once failed, one file each.
 //!
-//! `sweep` saves a failing run with the fields `run`, `failure`, `commit` and `date`. Whoever fixes
-//! the bug describes it below the line `analysis:`, because the seed alone stops meaning anything
-//! as soon as the simulator changes.
+//! `sweep` saves a failing run with the fields `run`, `failure`, `commit` and `date`. The developer
+//! who fixes the bug describes it below the line `analysis:`, because the seed alone stops meaning
+//! anything as soon as the simulator changes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub struct CorpusEntry {
     pub path: PathBuf,
     /// The seed and options that reproduce the run.
     pub config: RunConfig,
-    /// The cause and the fix. Empty until somebody has written it.
+    /// The cause and the fix. Empty until a developer has written it.
     pub analysis: String,
 }
 

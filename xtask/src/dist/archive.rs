@@ -30,7 +30,8 @@ pub(super) fn build(release: &Release, stage: &Path) -> Result<Vec<PathBuf>> {
     }
     files::normalize_modes(&top)?;
 
-    // If root unpacks the archive, the files must not belong to whoever has the builder's user id.
+    // If root unpacks the archive, the files must not belong to a local user with the builder's
+    // user id.
     let owner: &[&str] = if is_macos() {
         &["--uid=0", "--gid=0", "--no-mac-metadata", "--no-xattrs"]
     } else {

@@ -136,7 +136,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     }
 
     /// Sets the address (`host:port`) at which the other nodes reach this one, spelled as in the list
-    /// of [peers](Self::peers). Port 0 stands for the port on which the node listens.
+    /// of [peers](Self::peers). Port 0 is replaced by the port on which the node listens.
     ///
     /// The default is the address of the [listening socket](Self::listen). A list with ids takes
     /// precedence. A member may restart with a new address, which it then announces to the others.
@@ -153,9 +153,9 @@ impl<S: StateMachine> NodeBuilder<S> {
     /// on. To choose other ids, list pairs of an id and an address.
     ///
     /// Once the cluster exists, a node with an empty data directory joins it through any listed
-    /// member. It takes the place of the member that has its address, as after a lost disk or
-    /// [`Node::add_member`]; otherwise it is added, and votes once it has caught up. The cluster grows
-    /// only if its members were started with [`init`](Self::init).
+    /// member. If a member has its address, as after a lost disk or [`Node::add_member`], the node
+    /// becomes that member; otherwise it is added, and votes once it has caught up. The cluster
+    /// grows only if its members were started with [`init`](Self::init).
     ///
     /// # Examples
     ///
@@ -200,18 +200,18 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Says whether this start may form a new cluster. Pass `true` only for the very first start of
+    /// Sets whether this start may form a new cluster. Pass `true` only for the very first start of
     /// the cluster, for example when an operator gives a flag, and `false` from then on. It is
     /// enough that one initial member gets `true`. Alternatively, always pass `false`, and call
     /// [`Node::init_cluster`] once.
     ///
     /// A node with an empty data directory cannot tell its first start from a lost disk. With
-    /// `false` it never guesses: it waits until it finds its cluster, or is contacted by it.
+    /// `false` it waits until it finds its cluster, or is contacted by it.
     ///
-    /// Without this call, a new cluster forms whenever all [initial members](Self::peers) are
-    /// empty. That is safe only while there are no other members, so the cluster then refuses to
-    /// grow. A node with the token of a [restored or recovered](crate::recovery) cluster never
-    /// forms a new one, whatever is passed here.
+    /// Without this call, a new cluster forms whenever all [initial members](Self::peers) have
+    /// empty data directories. That is safe only without other members, so the cluster then refuses
+    /// to add any. A node with the token of a [restored or recovered](crate::recovery) cluster
+    /// never forms a new one, whatever is passed here.
     ///
     /// # Examples
     ///
@@ -272,7 +272,7 @@ impl<S: StateMachine> NodeBuilder<S> {
     }
 
     /// Skips the command or the background work that panics in a log entry, and would otherwise
-    /// stop every node on every start. Call it once for each.
+    /// stop every node on every start. Call it once for each such entry.
     ///
     /// Copy `name` from [`NodeError::Panicked`]. A skipped proposal fails with
     /// [`ProposeError::InvalidCommand`], even if it is retried with its request id. Background work

@@ -10,12 +10,12 @@ use crate::error::ConfigError;
 /// Half of a network frame: a message may exceed `max_append_bytes` by one command, and must still
 /// fit.
 const MAX_COMMAND_BYTES: usize = 8 << 20;
-/// This much may be written to one segment at once.
+/// The maximum size of a single write to a segment.
 const MAX_WRITE_BYTES: usize = 256 << 20;
 const MAX_SNAPSHOT_CHUNK_BYTES: usize = 4 << 20;
 /// Recovery refuses to open larger segments.
 const MAX_SEGMENT_BYTES: u64 = 1 << 30;
-/// The part of a segment that is set aside for headers.
+/// The part of a segment that is reserved for headers.
 const SEGMENT_OVERHEAD_BYTES: u64 = 64 << 10;
 /// Keeps sums of ticks from overflowing.
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -97,8 +97,8 @@ pub struct Config {
     /// Defaults to 64 MiB, and must be at least `max_command_bytes`. This memory is part of
     /// `max_pending_bytes`.
     pub max_inbox_bytes: usize,
-    /// The maximum number of events that the event loop handles in one turn, besides all proposals
-    /// that are waiting. They share one disk write.
+    /// The maximum number of events that the event loop handles in one turn (iteration), in
+    /// addition to all waiting proposals. The events of a turn share one disk write.
     ///
     /// Defaults to 256. Longer turns make larger batches; shorter ones let the disk and the peers
     /// start on one batch while the loop prepares the next.
@@ -106,8 +106,8 @@ pub struct Config {
     /// Whether concurrent proposals without options may share a log entry, which costs far less than
     /// one entry each. [`Context::offset`](crate::Context::offset) tells their commands apart.
     ///
-    /// Defaults to true. An entry takes as many commands as `apply` has lately handled in 2 ms, and at
-    /// most 128. Turn it off if the state machine needs a different index for each command.
+    /// Defaults to true. An entry holds as many commands as `apply` has recently handled in 2 ms,
+    /// and at most 128. Turn it off if the state machine needs a different index for each command.
     pub pack_proposals: bool,
     /// The maximum size of an encoded command, in bytes. Larger commands fail with `TooLarge`.
     ///
@@ -177,11 +177,12 @@ pub struct Config {
     /// Defaults to 48 MiB. A lower value saves memory and shortens restarts, but writes frequently
     /// changed data more often.
     pub max_unsaved_bytes: u64,
-    /// How often the node takes a snapshot or a checkpoint even if little has changed. A state in
-    /// memory waits for this interval once for each 64 MiB of its last snapshot.
+    /// How often the node takes a snapshot or a checkpoint even if little has changed. For an
+    /// in-memory state, the interval is multiplied by the size of the last snapshot, in units of 64
+    /// MiB, rounded up.
     ///
-    /// Defaults to five minutes. A lower value shortens the replay after a crash. Deleted data leaves a
-    /// store on disk only after a checkpoint.
+    /// Defaults to five minutes. A lower value shortens the replay after a crash. Deleted data
+    /// stays in an on-disk store at least until the next checkpoint.
     pub checkpoint_interval: Duration,
     /// How fast the log and the storage of an [`OnDisk`](crate::OnDisk) state machine are read in the
     /// background to find damage, in bytes per second. 0 turns that off. Defaults to 2 MiB.
@@ -202,7 +203,7 @@ pub struct Config {
     /// The size of the chunks in which snapshots are checksummed and sent, in bytes.
     ///
     /// Defaults to 256 KiB; the maximum is 4 MiB. A transfer keeps eight chunks in flight, so
-    /// larger chunks are faster on a long link, and use more memory.
+    /// larger chunks are faster on a high-latency link, and use more memory.
     pub snapshot_chunk_bytes: usize,
     /// How far entry timestamps may deviate from the wall clocks of a quorum. A clock that is off
     /// by more is logged as a warning. Safety never depends on timestamps.
@@ -210,12 +211,12 @@ pub struct Config {
     /// Defaults to 1 s, and must be at least three heartbeats. Synchronized clocks agree far more
     /// closely, but a peer's last report of its time may be ten heartbeats old.
     pub max_clock_skew: Duration,
-    /// The largest step forward of the wall clocks that entry timestamps follow while the cluster
-    /// runs. After a larger one they keep their pace, until the clocks come back or
-    /// [`Node::confirm_time`](crate::Node::confirm_time) confirms them.
+    /// The largest forward jump of the wall clocks that entry timestamps follow while the cluster
+    /// runs. Timestamps ignore a larger jump and advance at their normal rate, until the clocks are
+    /// corrected or [`Node::confirm_time`](crate::Node::confirm_time) confirms them.
     ///
     /// Defaults to 5 minutes, and must be at least `max_clock_skew`. With [`Duration::MAX`],
-    /// timestamps follow every step.
+    /// timestamps follow every jump.
     pub max_clock_leap: Duration,
     /// The newest version of the wire protocol that this node offers. Each connection uses the
     /// newest version that both ends support, so upgrades need no change here.
@@ -224,7 +225,7 @@ pub struct Config {
     /// older one.
     pub max_wire_version: u16,
     /// Whether this node, as leader, raises the feature level as soon as all members support a higher
-    /// one. That ends the possibility of a downgrade.
+    /// one. A downgrade is then no longer possible.
     ///
     /// Defaults to true. If it is false on all nodes, only
     /// [`Node::raise_feature_level`](crate::Node::raise_feature_level) raises the level, even in a new
@@ -480,6 +481,8 @@ mod tests {
 
     /// Valid settings must not stall replication (with an entry that fits in no frame), create a
     /// file that recovery rejects, or cause a panic.
+    ///
+    /// Threat (etcd audit, finding 11): an invalid setting causes an endless loop.
     #[test]
     fn settings_that_would_break_a_running_cluster_are_rejected() {
         let with = |change: fn(&mut Config)| {

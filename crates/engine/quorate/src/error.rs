@@ -1,5 +1,5 @@
-//! The errors of the less common calls, and the causes within other errors. Those of starting,
-//! proposing and reading are at the root of the crate.
+//! The error types of less common calls, and those nested in other errors. The errors for starting,
+//! proposing and reading are at the crate root.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -115,8 +115,8 @@ pub enum NodeError {
         component: &'static str,
         /// The panic message.
         message: String,
-        /// What to give to [`NodeBuilder::skip_entry`](crate::NodeBuilder::skip_entry), as text, if
-        /// that gets a node past the panic.
+        /// The entry to pass to [`NodeBuilder::skip_entry`](crate::NodeBuilder::skip_entry), as a
+        /// string. `None` if skipping an entry cannot avoid the panic.
         skip: Option<Box<crate::error::SkippedEntry>>,
     },
     /// A worker thread fell tens of thousands of jobs behind.
@@ -140,7 +140,7 @@ pub enum NodeError {
     #[error("the node stopped because the state machine rejected a snapshot: {0}")]
     Restore(#[source] Arc<LogError>),
     /// This node's [digest](crate::StateMachine::digest) differs from that of a quorum. After a
-    /// restart it serves nothing, unless applying its log again shows that it now agrees.
+    /// restart it serves no requests, unless replaying its log yields the quorum's digest.
     #[error(
         "the node stopped because its state differs from that of a quorum after entry {index}. Either `apply` is not \
          deterministic, the nodes run different releases, or the hardware is faulty. Fix the cause or roll the release back, and \

@@ -31,9 +31,9 @@ const UNREPRESENTABLE: &str = "JSON cannot represent the value";
 ///
 /// # Compatibility
 ///
-/// Commands stay in the log across upgrades, and two releases read them during one. Give each new
-/// field a `#[serde(default)]`, and do not rename fields. A node stops at a committed command that
-/// it cannot decode, so give a new variant a
+/// Commands stay in the log across upgrades, and two releases read them during a rolling upgrade.
+/// Give each new field a `#[serde(default)]`, and do not rename fields. A node stops at a committed
+/// command that it cannot decode, so give a new variant a
 /// [`required_level`](crate::StateMachine::required_level).
 ///
 /// Nodes compare replies, and recognize retries, by their bytes. So use `BTreeMap` and `BTreeSet` in
@@ -43,8 +43,8 @@ const UNREPRESENTABLE: &str = "JSON cannot represent the value";
 ///
 /// Some values have no JSON representation, such as a map whose keys are tuples. Their encoding
 /// fails to decode, with the reason. So such a command is refused with
-/// [`InvalidCommand`](crate::ProposeError::InvalidCommand), and the caller of such a reply gets
-/// [`InvalidReply`](crate::ProposeError::InvalidReply).
+/// [`InvalidCommand`](crate::ProposeError::InvalidCommand), and a proposal with such a reply fails
+/// with [`InvalidReply`](crate::ProposeError::InvalidReply).
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Json<T>(pub T);
 

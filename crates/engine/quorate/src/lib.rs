@@ -120,8 +120,8 @@ pub mod trace {
     pub use crate::telemetry::traces::{ProposalTrace, TraceReceiver};
 }
 
-/// What only Quorate's server and its CLI need. Like the hidden methods of [`Node`], it may change in
-/// any release.
+/// Items that only Quorate's server and CLI use. Like the hidden methods of [`Node`], they may
+/// change in any release.
 #[doc(hidden)]
 pub mod internal {
     pub use quorate_raft::entry::{Entry, Membership};

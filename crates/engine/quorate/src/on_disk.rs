@@ -1,5 +1,5 @@
 //! The parts of [`OnDisk`](crate::OnDisk), the interface between a node and the `Table` of the crate
-//! `quorate-store`. They let the node send, scrub and repair single files.
+//! `quorate-store`. They let the node send, scrub and repair individual files.
 //!
 //! For a database of your own, implement [`Database`](crate::Database) instead.
 

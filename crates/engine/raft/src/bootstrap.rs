@@ -1,5 +1,5 @@
 //! Bootstrap: how a node with an empty data directory forms a new cluster, or finds the one that it
-//! belongs to (ADR 69).
+//! belongs to (ADR 4).
 //!
 //! An empty node cannot tell a first start from a lost disk, so it probes the other initial
 //! members:

@@ -44,7 +44,7 @@ pub struct Config {
     pub max_window_bytes: usize,
     /// The maximum number of reads waiting for a heartbeat round. Default: 65,536.
     pub max_reads_len: usize,
-    /// Whether voters send a candidate the entries it is missing instead of refusing it (ADR 22).
+    /// Whether voters send a candidate the entries it is missing instead of refusing it (ADR 3).
     /// Without this, some partial partitions leave the cluster leaderless. Only tests turn it off.
     /// Default: true.
     pub vote_catch_up: bool,

@@ -7,7 +7,7 @@
 //! for an example.
 //!
 //! Throughout the crate, "thesis 3.5" refers to that section of Diego Ongaro's *Consensus: Bridging
-//! Theory and Practice* (Stanford, 2014), and "ADR 37" to a record in `docs/adr`. Names follow the
+//! Theory and Practice* (Stanford, 2014), and "ADR 4" to a record in `docs/adr`. Names follow the
 //! thesis and etcd-io/raft where they have one.
 //!
 //! # Raft on one page

@@ -217,7 +217,7 @@ impl Raft {
         };
         raft.reported_membership = raft.newest_membership().map_or(Index(0), |(index, _)| index);
         raft.log.on_committed(raft.log.base.index, raft.commit);
-        // If the snapshot covers the whole log, no apply will come to make room for new entries.
+        // If the snapshot covers the whole log, no later apply will free capacity for new entries.
         raft.on_applied(raft.applied);
         raft.restart_election_timer();
         if raft.may_campaign() && raft.other_voters().is_empty() {

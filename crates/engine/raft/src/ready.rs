@@ -95,7 +95,7 @@ pub enum Input {
     /// Whether the state machine's storage is out of space. The node pauses as for a full log.
     StateFull(bool),
     /// Whether the state machine's storage is damaged. Such a node may be unable to write the
-    /// snapshot that a follower needs, so it leads only if no other voter is fit to.
+    /// snapshot that a follower needs, so it leads only if no other voter can.
     StateDamaged(bool),
     /// A snapshot from a peer has arrived completely and is on disk, but not installed yet. In the
     /// same turn, the core responds with [`Write::install`] or [`Ready::refused_snapshot`].
@@ -144,7 +144,7 @@ pub enum Input {
         change: Change,
     },
     /// Lets log time follow the wall clocks after they have leapt ahead, if this node is the leader
-    /// (ADR 72).
+    /// (ADR 7).
     ConfirmTime {
         /// Identifies the request. It is returned in [`Ready::admin_outcomes`].
         ticket: u64,

@@ -1,4 +1,4 @@
-//! Validation of incoming messages (ADR 23).
+//! Validation of incoming messages (ADR 22).
 //!
 //! The rest of the crate asserts Raft's invariants, so a buggy or malicious peer could crash a node
 //! with a message that no correct peer would send. Every message is therefore checked here, against

@@ -74,7 +74,7 @@ pub struct ReplicaConfig {
     /// The most bytes of log that are kept for a peer that fetches a snapshot. Beyond that, the
     /// peer must fetch a newer snapshot.
     pub max_snapshot_pin_log_bytes: u64,
-    /// The most proposals traced at once. Further ones run untraced.
+    /// The most proposals traced concurrently. Further ones run untraced.
     pub max_traces_len: usize,
     /// Whether this node, as leader, raises the feature level without a request.
     pub auto_raise_level: bool,

@@ -104,7 +104,7 @@ pub trait Database {
     /// # Errors
     ///
     /// Any error stops the node, since the database may have rolled the transaction back. The next
-    /// start goes on from whichever record `open` finds.
+    /// start resumes from whichever record `open` finds.
     fn commit(&mut self, record: &[u8]) -> io::Result<()>;
 
     /// Looks for damage in the whole database. If the node has met `InvalidData`, it calls this

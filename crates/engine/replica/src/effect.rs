@@ -55,15 +55,15 @@ pub enum Effect {
         /// The node's current term.
         term: Term,
     },
-    /// Take a checkpoint at once, even while earlier batches are held back. In the background, make
-    /// its file durable and then save the state machine's changes. Then feed
+    /// Take a checkpoint immediately, even while earlier batches are held back. In the background,
+    /// make its file durable and then save the state machine's changes. Then feed
     /// `Input::CheckpointTaken` or `Input::CheckpointFull`.
     TakeCheckpoint {
         /// The node's current term.
         term: Term,
     },
-    /// Call `Applier::on_checkpoint_finished` at once, and continue with the batches that were held
-    /// back.
+    /// Call `Applier::on_checkpoint_finished` immediately, and continue with the batches that were
+    /// held back.
     CheckpointFinished {
         /// False if the disk was full.
         saved: bool,

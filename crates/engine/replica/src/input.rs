@@ -216,7 +216,7 @@ pub enum Input {
     },
     /// Messages to this peer were dropped.
     Dropped {
-        /// The peer that did not get the messages.
+        /// The peer that did not receive the messages.
         peer: NodeId,
     },
     /// Start an election now (for tests and operators).

@@ -137,7 +137,7 @@ impl CommandKind {
     }
 }
 
-/// What all nodes do with the checkpoint of a [`CommandKind::Maintenance`] entry (ADR 83).
+/// What all nodes do with the checkpoint of a [`CommandKind::Maintenance`] entry (ADR 9).
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Maintenance {
     /// Keep it for a while, so that a damaged node can read the same state from the others.

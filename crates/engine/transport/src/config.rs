@@ -32,8 +32,8 @@ pub struct TransportConfig {
     /// in bytes. It should be several times `max_inbound_bytes`, so that one peer cannot fill the
     /// inbox alone.
     pub max_inbound_bytes_total: usize,
-    /// How many incoming connections may be in their handshake at once. Above the limit the oldest
-    /// is closed.
+    /// How many incoming connections may be in their handshake concurrently. Above the limit the
+    /// oldest is closed.
     pub max_handshakes: usize,
     /// How many incoming connections this node keeps. Above the limit the oldest is closed. Allow
     /// at least two for each member.

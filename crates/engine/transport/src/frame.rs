@@ -93,7 +93,7 @@ pub struct FrameReader {
 
 impl FrameReader {
     /// Creates a reader that rejects bodies above `max_body_bytes` and reads up to
-    /// `read_buffer_bytes` at once.
+    /// `read_buffer_bytes` in one read.
     pub fn new(max_body_bytes: usize, read_buffer_bytes: usize) -> FrameReader {
         FrameReader { buffer: BytesMut::new(), max_body_bytes, read_buffer_bytes, wanted_bytes: 0 }
     }

@@ -91,7 +91,7 @@ impl Process {
             .args(["kills::all_nodes_are_killed", "--nocapture"])
             .env(NODE_VARIABLE, serde_json::to_string(plan)?)
             .current_dir(dir)
-            // The node inherits its socket, so nobody can take the port between two lives.
+            // The node inherits its socket, so no other process can bind the port during a restart.
             .stdin(OwnedFd::from(listener.try_clone()?))
             .stdout(Stdio::piped())
             .spawn()?;
@@ -145,7 +145,7 @@ async fn run_node(plan: Plan) -> Result<(), BoxError> {
     while !fs::exists(COMMIT_FILE)? {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    // A backup makes the node commit at once.
+    // A backup makes the node commit immediately.
     node.backup().await?;
     Err("the node has got past its commit".into())
 }

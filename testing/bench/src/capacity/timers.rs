@@ -1,5 +1,5 @@
 //! The `timers` benchmark: the cost of waiting instances that each have a timeout, and how long
-//! proposals wait while many timeouts expire at once.
+//! proposals wait while many timeouts expire simultaneously.
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

@@ -1,4 +1,4 @@
-//! The `transcript` benchmark: one instance gets many messages, one after the other. It reports
+//! The `transcript` benchmark: one instance receives many messages, one after the other. It reports
 //! what they cost in quota and for a reader, as multiples of their size.
 //!
 //! The last appends alternate with the first ones of another instance, so that other load on the

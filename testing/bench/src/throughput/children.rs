@@ -1,5 +1,5 @@
-//! The `children` benchmark: one parent with many children that end at once, compared with as many
-//! instances that clients create in batches. Meanwhile, one client uses another machine.
+//! The `children` benchmark: one parent with many children that end simultaneously, compared with
+//! as many instances that clients create in batches. Meanwhile, one client uses another machine.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
-/// The largest number of bytes that the proxy reads from a socket at once.
+/// The largest number of bytes that the proxy reads from a socket in one call.
 const CHUNK_BYTES: usize = 16 * 1024;
 /// How many chunks the proxy buffers for one direction of a connection. At this limit the proxy
 /// stops reading from the sender, whose buffers fill as with a slow link.

@@ -28,7 +28,7 @@ fn is_finish(trigger: &Trigger) -> bool {
 impl Draft<'_> {
     pub(super) fn define(&mut self) -> Command {
         let mut deployment = self.next_version(self.subject.machine);
-        // Most are forced, because drawn machines rarely fit each other.
+        // Most are forced, because random machines are rarely compatible.
         let is_defined = self.view.definition(self.subject.machine, None).is_ok();
         deployment.force = !is_defined || self.must_force() || self.rng.chance(500);
         if let Some(other) = self.maybe(250, |it| it.one_of(&MACHINES)) {

@@ -78,7 +78,7 @@ impl Intent {
             return;
         };
         self.id.clone_from(&instance.id);
-        // Instances that every migration refuses must make room for new ones.
+        // Instances that every migration refuses must free capacity for new ones.
         self.kind = if is_old(instance) {
             pick(rng, &[Kind::Define, Kind::Migrate, Kind::Delete])
         } else {
@@ -260,7 +260,7 @@ impl Clients {
     }
 }
 
-/// Returns the command without which a run could not go on, if there is one.
+/// Returns the command without which a run could not proceed, if there is one.
 fn needed_kind(setup: &Setup, view: &View, machine: &str, rng: &mut Rng) -> Option<Kind> {
     let has_long_feed = view.storage_usage().settings.feed_max_bytes > SHORT_FEED_BYTES;
     if setup.has_test_clock && view.test_time_ms().is_none() {

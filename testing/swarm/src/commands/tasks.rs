@@ -63,7 +63,7 @@ impl Draft<'_> {
             max: self.one_of(&[1, 1, 2, 8]),
             key: self.maybe(100, |it| it.one_of(&["", "0", "owner 0", "owner 1"]).to_owned()),
         };
-        // A worker for one key must not take the last slot, if its own report frees that.
+        // A worker for one key must not acquire the last slot, if its own report frees that.
         if !reports.is_empty() && self.setup.has(Feature::FlowControl) && self.rng.chance(400) {
             let key = self.subject.tasks().next().and_then(|task| task.key.clone());
             request.key = Some(key.unwrap_or_default());

@@ -243,7 +243,7 @@ fn add_structured_fields(source: &mut Value, _: &Chart, rng: &mut Rng) {
     as_list(&mut source["indexes"]).push(json!(pick(rng, &["ctx.text", "ctx.renewal"])));
 }
 
-/// Draws a declaration of any type, and returns it with a value that fits it.
+/// Draws a declaration of any type, and returns it with a valid value.
 fn declaration(max_depth: u32, rng: &mut Rng) -> (Value, Value) {
     if max_depth > 0 && rng.chance(600) {
         let (inner, value) = declaration(max_depth - 1, rng);

@@ -335,7 +335,7 @@ impl Generator<'_> {
 
 /// # What the states do
 impl Generator<'_> {
-    /// Draws the behavior of the states that no longer fit the tree, and that of each other state
+    /// Draws the behavior of the states that no longer match the tree, and that of each other state
     /// with a chance of `per_mille`.
     fn draw_behavior(&mut self, chart: &mut Chart, per_mille: u64) {
         for (path, mut state) in chart.states.clone() {

@@ -17,7 +17,7 @@ pub(super) fn watched_states(chart: &Chart, source: &str) -> Vec<u64> {
     chart.paths().filter(is_watched).filter_map(|it| last_name(it)[1..].parse().ok()).collect()
 }
 
-/// Makes each state fit its position among the regions, which a new version may have changed.
+/// Adapts each state to its position among the regions, which a new version may have changed.
 pub(super) fn confine(chart: &mut Chart) {
     for (path, mut state) in chart.states.clone() {
         let exists = |number| chart.paths().any(|it| last_name(it) == state_name(number));

@@ -9,7 +9,7 @@ use crate::definitions::data::payload_declaration;
 use crate::definitions::{for_each_table, is_invocation, is_message};
 use crate::pick;
 
-/// Gives an event a payload that any message fits, and a handler if it has none.
+/// Gives an event a payload that accepts any message, and a handler if it has none.
 pub(super) fn declare_event(source: &mut Value, event: &str) {
     source["events"][event]["payload"] = payload_declaration();
     source["events"][event]["payload"]["value"]["default"] = json!(2);

@@ -88,7 +88,7 @@ pub(super) fn prepare(source: &mut Value) {
     }
 }
 
-/// Draws a declaration, and an expression that often fits it.
+/// Draws a declaration, and an expression that is often compatible with it.
 fn draw_field(rng: &mut Rng) -> (Value, &'static str) {
     let optional = json!({ "type": "int", "optional": true });
     let objects = ["{'p': ctx.priority}", "{'p': 1, 'q': ctx.priority}"];

@@ -68,7 +68,7 @@ pub(crate) fn has_outputs(run: &Invocation) -> bool {
 /// The edits that are drawn more often, because they have many forms or matter only at rare moments.
 const COMMON_EDITS: [Edit; 2] = [Edit::DeclareField, Edit::ExtendPayloads];
 
-/// Makes a first version fit any other such version, so that `apply` has no objection to begin with.
+/// Makes a first version compatible with any other such version, so that `apply` accepts it.
 pub(crate) fn prepare(version: &Version) -> Version {
     let mut source = version.source.clone();
     EVENTS.into_iter().for_each(|event| events::declare_event(&mut source, event));

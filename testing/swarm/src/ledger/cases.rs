@@ -5,9 +5,9 @@ use strum::VariantArray;
 
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
 pub(crate) enum Case {
-    /// A machine with instances has changed, and no flag or warning excuses a misfit yet.
+    /// A machine with instances has changed, and no flag or warning excuses an incompatibility yet.
     CleanDeployment,
-    /// Likewise, for several machines at once.
+    /// Likewise, for several machines in one deployment.
     CleanJointDeployment,
     DeploymentRefused,
     /// A message has arrived with a field that only a newer version of its receiver knows.

@@ -44,7 +44,7 @@ struct Message {
     revision: u64,
     tag: String,
     is_excused: bool,
-    /// Whether it may be an incident that an operator has retried, which has no place in the order.
+    /// Whether it may be an incident that an operator has retried, which is exempt from ordering.
     is_retried: bool,
     overtaken: Overtaken,
 }

@@ -1,5 +1,5 @@
 //! Accounts for each piece of accepted work: it is done once, cancelled or handled, waiting for a true
-//! reason, or an incident (ADR 99).
+//! reason, or an incident (ADR 19).
 //!
 //! The ledger sees what a client sees: commands, replies, the feed and queries. It works out from the
 //! definitions what each revision has caused, and then looks for that work. It predicts no result: outcomes,
@@ -88,7 +88,7 @@ pub(crate) enum Counter {
     IncidentRepaired,
     WaitExplained,
     Dequeued,
-    /// An instance takes a slot for which others still wait.
+    /// An instance acquires a slot for which others still wait.
     ServedBeforeOthers,
     CancelDeferred,
     ItemRead,

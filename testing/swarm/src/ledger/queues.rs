@@ -45,7 +45,8 @@ fn waits(instance: &Instance) -> impl Iterator<Item = &WaitingWork> {
 }
 
 impl Queues {
-    /// Accepts the slots that an instance has taken in the current step, whoever waits for them.
+    /// Accepts the slots that an instance has acquired in the current step, even if others wait for
+    /// them.
     pub(super) fn excuse(&mut self, address: &Address) {
         self.taken.retain(|(other, _)| other != address);
     }

@@ -326,7 +326,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// The reference model checks the exact outcomes, and their places among the other records.
+    /// The reference model checks the exact outcomes, and their positions among the other records.
     fn check_attempts(
         &mut self,
         view: &View,

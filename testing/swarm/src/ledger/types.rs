@@ -51,7 +51,7 @@ impl Ledger {
     }
 
     pub(super) fn check_incident_fits(&mut self, incident: &Incident) -> Check {
-        // A failing expression has the same code as a value that does not fit, but names no field.
+        // A failing expression has the same code as a value of the wrong type, but names no field.
         let message = &incident.error.message;
         // The expressions of a chart fail on these fields on purpose.
         if [Field::Account, Field::Spent, Field::Tries].iter().any(|it| message.contains(it.name()))
@@ -60,7 +60,7 @@ impl Ledger {
         }
         let is_misfit = match incident.kind {
             // A caller's event that has failed for another reason is no longer deferred. It stays an
-            // incident, and does not hold up the migration of its instance.
+            // incident, and does not block the migration of its instance.
             WorkKind::DeferredEvent if incident.failures > 1 => false,
             WorkKind::Message | WorkKind::DeferredEvent => {
                 MISFIT_CODES.contains(&&*incident.error.code)

@@ -93,7 +93,7 @@ impl Model {
         self.blocked.get(work).is_some_and(|it| !it.cause.passes())
     }
 
-    /// The work that an operator can see, oldest first. A purge hides incidents at once.
+    /// The work that an operator can see, oldest first. A purge hides incidents immediately.
     pub(super) fn listed(&self) -> Vec<(Work, BlockedSummary)> {
         let mut all: Vec<_> = self
             .blocked

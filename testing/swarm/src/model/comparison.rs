@@ -168,8 +168,8 @@ impl Comparison {
             .min()
             .unwrap_or(u64::MAX);
         let wake_at_ms = entry.wake_at_ms.unwrap_or(u64::MAX);
-        // The registry also wakes at once if it has indexes to build or garbage to collect. A queue
-        // wakes it for its rate, and for leases that have been renewed or have ended since.
+        // The registry also wakes immediately if it has indexes to build or garbage to collect. A
+        // queue wakes it for its rate, and for leases that have been renewed or have ended since.
         let may_be_early = wake_at_ms == entry.now_ms
             || self.model.has_waiting_work()
             || self.model.is_purge_deadline(wake_at_ms)

@@ -1,4 +1,4 @@
-//! Deferred events, as `docs/reference/messages.md` describes them.
+//! Deferred events, as `docs/guides/messages.md` describes them.
 
 use quorate_api::incident::WorkKind;
 use quorate_machine::RejectionCode;

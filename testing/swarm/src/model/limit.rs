@@ -1,4 +1,4 @@
-//! The limits of states and their queues, as `docs/reference/statecharts.md` describes them.
+//! The limits of states and their queues, as `docs/guides/state-limits.md` describes them.
 
 use quorate_api::incident::WorkKind;
 

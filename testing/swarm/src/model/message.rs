@@ -1,4 +1,4 @@
-//! Messages, as `docs/reference/messages.md` describes them.
+//! Messages, as `docs/guides/messages.md` describes them.
 
 use quorate_api::incident::{WaitReason, WorkKind};
 use quorate_machine::{Expect, ProposeCommand, RejectionCode, Trigger};
@@ -31,7 +31,7 @@ pub(super) struct Message {
     runs: Vec<u64>,
     /// Set while it is on its way back to the sender.
     rejection: Option<RejectionCode>,
-    /// An incident holds up nothing, so it has lost its place in the order.
+    /// Whether it has been an incident. An incident blocks no later message, so it is unordered.
     was_incident: bool,
     /// The sequence number of its last retry that had to queue. One revision can send messages that
     /// look alike, and retries change their order.
@@ -164,7 +164,7 @@ impl Model {
         }
     }
 
-    /// Takes a message to its receiver, and back to its sender if it is rejected.
+    /// Delivers a message to its receiver, and back to its sender if it is rejected.
     pub(super) fn forward(&mut self, number: u64) {
         let mut message = self.messages[&number].clone();
         let mut cause = None;

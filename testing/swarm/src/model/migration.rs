@@ -1,4 +1,4 @@
-//! Migrations, as `docs/reference/machines.md` describes them.
+//! Migrations, as `docs/reference/deployments.md` describes them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -201,7 +201,7 @@ impl Model {
         paths.collect()
     }
 
-    /// Gives each blocked timer its place in the new version, or cancels it if it has none.
+    /// Maps each blocked timer to its counterpart in the new version, or cancels it if it has none.
     fn move_blocked_timers(&mut self, timers: Vec<(Work, Option<RunningTimer>)>) {
         // One timer can take the place of another, so all are removed first.
         let mut kept = Vec::new();

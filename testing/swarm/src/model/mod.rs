@@ -134,7 +134,7 @@ struct Model {
     has_long_macrostep: Cell<bool>,
     /// When the delay of each task ends after the current entry, according to the registry.
     observed_due_ms: BTreeMap<u64, u64>,
-    /// Whether the registry has work left after the current entry, and wants to wake at once.
+    /// Whether the registry has work left after the current entry, and wants to wake immediately.
     has_backlog: bool,
     /// When the registry wants its next wake entry.
     wake_at_ms: Option<u64>,

@@ -57,7 +57,7 @@ impl Model {
             self.remove(key);
         }
         self.purges.insert(key, (self.changes, self.now_ms));
-        // The incidents of invocations hold up other work until the registry gets to them.
+        // The incidents of invocations block other work until the registry processes them.
         for (work, blocked) in self.blocked.clone() {
             if blocked.owner.key == key
                 && !blocked.cause.passes()

@@ -1,4 +1,4 @@
-//! What an operator's remedies do to incidents.
+//! Models the effect of an operator's repair actions on incidents.
 
 use std::collections::BTreeSet;
 
@@ -70,7 +70,7 @@ impl Model {
             .filter(|(_, id)| ids.is_empty() || ids.contains(id))
     }
 
-    /// Returns whether the remedy has ended the incident.
+    /// Returns whether the repair action has resolved the incident.
     fn remedy(&mut self, work: &Work, remedy: &RepairAction) -> bool {
         // A timer can leave its state, enter it again, and then fail as another incident.
         let remains =

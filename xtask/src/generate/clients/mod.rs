@@ -1,5 +1,5 @@
 //! Generates a method of each client for every operation of the OpenAPI document that has an
-//! `x-method` (ADR 95). `operation` decides what a method does, and the other modules spell it.
+//! `x-method` (ADR 23). `operation` decides what a method does, and the other modules spell it.
 
 mod operation;
 mod python;

@@ -76,7 +76,7 @@ impl<S> Node<S> {
     /// # Errors
     ///
     /// Fails if no other voter has caught up in applying the log, or if the chosen one does not
-    /// take over within an election timeout. The old leader then carries on.
+    /// take over within an election timeout. The old leader then remains leader.
     ///
     /// # Examples
     ///
@@ -108,8 +108,8 @@ impl<S> Node<S> {
     }
 
     /// Tries to transfer leadership away if this node is the leader, so that stopping it does not
-    /// interrupt writes. [`stop`](Self::stop) calls this; call it yourself to drain requests in
-    /// between.
+    /// interrupt writes. [`stop`](Self::stop) calls this; call it yourself to drain requests before
+    /// you stop the node.
     ///
     /// Returns within three election timeouts, and logs a failure instead of returning it.
     pub async fn resign(&self) {
@@ -140,8 +140,8 @@ impl<S> Node<S> {
     /// # Errors
     ///
     /// Fails if the leader rejects the change or cannot be reached. If [`ClusterError::applied`]
-    /// says that the outcome is unknown, check the membership before you retry. Adding a member again
-    /// succeeds only with its id, its address and its role.
+    /// says that the outcome is unknown, check the membership before you retry. Adding an existing
+    /// member succeeds only if the id, address and role all match.
     ///
     /// Fails with [`ClusterError::ImplicitInit`] if this node is an initial member that was started
     /// without [`NodeBuilder::init`](crate::NodeBuilder::init), which explains why.
@@ -223,8 +223,9 @@ impl<S> Node<S> {
         self.admin_request(AdminRequest::Change(Change::Remove { node: id })).await.map(drop)
     }
 
-    /// Confirms that it is now `time`, so that log time follows the wall clocks again after they
-    /// have leapt ahead by more than [`Config::max_clock_leap`](crate::Config::max_clock_leap).
+    /// Confirms that it is now `time`, so that log time (the timestamps of entries) follows the
+    /// wall clocks again after they have jumped ahead by more than
+    /// [`Config::max_clock_leap`](crate::Config::max_clock_leap).
     /// [`NodeStatus::log_time_offset_ms`] is negative in that state. In any other state, the call
     /// changes nothing.
     ///
@@ -242,8 +243,8 @@ impl<S> Node<S> {
         self.admin_request(AdminRequest::ConfirmTime { time_ms }).await.map(drop)
     }
 
-    /// Raises the cluster's feature level to at least `level`, and that of Quorate itself to the one of
-    /// this binary. Returns once both are in force; older releases can then no longer run.
+    /// Raises the cluster's feature level to at least `level`, and Quorate's internal level to that
+    /// of this binary. Returns once both are in force; older releases can then no longer run.
     ///
     /// Call it on any node to finish an upgrade, if
     /// [`Config::auto_raise_feature_level`](crate::Config::auto_raise_feature_level) is false.

@@ -139,11 +139,12 @@ impl<S: StateMachine> Node<S> {
         })
     }
 
-    /// Like [`backup`](Self::backup), but gives access to the single files of an
+    /// Like [`backup`](Self::backup), but gives access to the individual files of an
     /// [`OnDisk`](crate::OnDisk) state machine. Files never change, so an incremental backup can
     /// skip those whose checksums it already has.
     ///
-    /// Drop the result soon: its files keep their space after the storage has replaced them.
+    /// Drop the result promptly: it keeps its files on disk even after the storage has replaced
+    /// them.
     ///
     /// # Errors
     ///
@@ -247,7 +248,7 @@ impl Backup {
         }
     }
 
-    /// Checks that the node can still afford to keep the files of this backup.
+    /// Checks that the node still has the disk space to keep the files of this backup.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! Groups: several commands in one log entry, which keeps them in order (ADR 47).
+//! Groups: several commands in one log entry, which keeps them in order (ADR 8).
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -94,13 +94,13 @@ impl<S: StateMachine> Node<S> {
     ///
     /// A group ends early if the state machine reports that its
     /// [entry is full](StateMachine::is_entry_full), or, with `Digest::Replies`, once the replies
-    /// take 256 KiB; without it, replies beyond 1 MiB become errors. The remaining
+    /// reach 256 KiB; with other digests, replies beyond 1 MiB become errors. The remaining
     /// commands then have the result [`ProposeError::EntryFull`]; submit them again in a new group.
     /// The first command is always applied, so this makes progress.
     ///
     /// # Errors
     ///
-    /// Same as [`submit`](Self::submit). The group has too many commands, or their
+    /// Same as [`submit`](Self::submit). Also fails if the group has too many commands, or their
     /// [sizes](GroupCommand::bytes) together exceed
     /// [`Config::max_command_bytes`](crate::Config::max_command_bytes).
     ///

@@ -1,4 +1,4 @@
-//! Forming a new cluster on request (ADR 69).
+//! Forming a new cluster on request (ADR 4).
 
 use quorate_raft::bootstrap::Bootstrap;
 use quorate_raft::types::ClusterId;
@@ -13,8 +13,8 @@ impl<S> Node<S> {
     /// Forms a new cluster from the initial members, and returns its id. Call it once, on any one
     /// of them, if they were started with [`init(false)`](crate::NodeBuilder::init).
     ///
-    /// Waits until all initial members are running and have confirmed that they are empty. Dropping
-    /// the future withdraws the request, although a cluster that is about to form still does.
+    /// Waits until all initial members are running and have confirmed that they have no data.
+    /// Dropping the future withdraws the request, but the cluster may still form.
     ///
     /// Let an operator decide to call this. If a cluster has grown and all its initial members have
     /// lost their disks, they cannot know that it exists, and this call forms a second one.

@@ -142,8 +142,8 @@ impl<S> Node<S> {
     /// Returns the status of this node.
     ///
     /// The node publishes a change of its role, its leader, its membership or `disk_full` before it
-    /// responds to the calls that the change ends. Otherwise it publishes every 20 to 100 ms, so
-    /// the indices may lag slightly behind a call that has just returned.
+    /// responds to the calls that complete or fail because of it. Otherwise it publishes every 20
+    /// to 100 ms, so the indices may lag slightly behind a call that has just returned.
     ///
     /// # Examples
     ///
@@ -296,7 +296,7 @@ impl<S> Node<S> {
 
     /// Attaches data to this node's status, where every member can read it with
     /// [`cluster_status`](Self::cluster_status). It is neither replicated nor stored, so it suits
-    /// what only this node knows, such as its connected clients.
+    /// node-local information, such as its connected clients.
     ///
     /// # Errors
     ///

@@ -398,10 +398,10 @@ impl<S: StateMachine> Node<S> {
     /// Returns how long `principal` should wait before it proposes with a [`RequestId::Key`], or
     /// `None` if it need not wait.
     ///
-    /// The cluster has to keep each key and its reply for 30 seconds, and has room for about 14,000
-    /// keys or 5 MiB a second, which the principals share. One that goes on writing faster, through any
-    /// nodes, gets [`ProposeError::RequestIdExpired`] for early retries, and beyond that number of keys
-    /// even for new ones. Sessions have no such limit.
+    /// The cluster must keep each key and its reply for 30 seconds. Its capacity, shared by all
+    /// principals, is about 14,000 keys or 5 MiB per second. If a principal keeps writing faster,
+    /// through any nodes, even its early retries fail with [`ProposeError::RequestIdExpired`].
+    /// Above that rate of keys, so do its new requests. Sessions have no such limit.
     #[doc(hidden)]
     pub fn key_delay(&self, principal: PrincipalId) -> Option<Duration> {
         self.inner.counters.key_delay(principal)

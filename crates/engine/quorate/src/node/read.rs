@@ -137,7 +137,7 @@ impl<S: StateMachine> Node<S> {
     /// for diagnostics, or to rescue data from a node that has restarted without a quorum.
     ///
     /// The state may be the initial one, or that of an old snapshot with data that has since been
-    /// deleted. [`Stale::applied`] says how far it has come.
+    /// deleted. [`Stale::applied`] is the last entry that it includes.
     ///
     /// # Errors
     ///
@@ -218,7 +218,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns whether a proposal with this request id has been applied, so that proposing it again
     /// would only return its reply. The answer is linearizable, and costs no log entry.
     ///
-    /// `false` does not prove that the proposal has failed: it may still be on its way, or its reply
+    /// `false` does not prove that the proposal has failed: it may still be in flight, or its reply
     /// may have been evicted.
     ///
     /// # Errors

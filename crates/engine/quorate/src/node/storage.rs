@@ -17,12 +17,13 @@ use crate::runtime::event::{Event, LogPlan, LogRequest};
 
 /// # Storage
 impl<S: StateMachine> Node<S> {
-    /// Makes all nodes hash their whole state at one log index, and returns that index at once.
+    /// Makes all nodes hash their whole state at one log index, and returns that index without
+    /// waiting for the hashes.
     ///
     /// Each node reports the result in [`StorageStatus::verification`](crate::status::StorageStatus), and
     /// compares it with those of its peers. A difference is logged and counted, but stops no node. A
-    /// node that restarts meanwhile reports an error, and one that skips the entry by a snapshot has
-    /// no result.
+    /// node that restarts meanwhile reports an error, and one that installs a snapshot instead of
+    /// applying the entry has no result.
     ///
     /// For a state in memory or in a [`Database`](crate::Database), the hash is that of its
     /// [snapshot](StateMachine::snapshot), so call this while all nodes run the same release. A node
@@ -54,8 +55,9 @@ impl<S: StateMachine> Node<S> {
         self.propose_internal(Maintenance::Verify.command()).await.map(Index)
     }
 
-    /// Makes all nodes remove the data that has been deleted or replaced so far from their files,
-    /// both of the storage and of the log. Returns the index of the request at once.
+    /// Makes all nodes erase all data that has been deleted or overwritten so far from their
+    /// storage and log files. Returns the log index of the request, without waiting for the
+    /// compaction.
     ///
     /// A node is finished when its [`StorageStatus::compacted_index`](crate::status::StorageStatus) has
     /// reached that index. A node that is down does the work when it returns, and then needs a
@@ -103,9 +105,10 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Keeps the entries after the index `after` in this node's log, until the next call. `None`
-    /// ends that, and so does a restart; see [`Config::retain_log`](crate::Config::retain_log).
+    /// releases the entries, and so does a restart; see
+    /// [`Config::retain_log`](crate::Config::retain_log).
     ///
-    /// The node gives the entries up if they exceed 8 GiB, or if its disk is nearly full.
+    /// The node discards the entries anyway if they exceed 8 GiB, or if its disk is nearly full.
     #[doc(hidden)]
     pub async fn retain_log(&self, after: Option<Index>) {
         // A node that has stopped removes nothing.

@@ -1,4 +1,4 @@
-//! Waiting for the recovery, for a condition on the state, and for leadership (ADR 113).
+//! Waiting for the recovery, for a condition on the state, and for leadership (ADR 5).
 
 use std::sync::{Arc, Mutex};
 
@@ -39,7 +39,7 @@ impl<S: StateMachine> Node<S> {
     /// Waits until `condition` returns a value for this node's copy of the state, and returns that.
     ///
     /// It is checked as soon as the node [has recovered](Self::ready), and then after each
-    /// batch of entries and each snapshot from a peer. So it can miss a state that does not last:
+    /// batch of entries and each snapshot from a peer. So it can miss a short-lived state:
     /// wait for `count >= 5` rather than `count == 5`. It runs on the thread that applies commands
     /// and delays them, so keep it short.
     ///
@@ -101,13 +101,13 @@ impl<S: StateMachine> Node<S> {
 
     /// Runs `task` whenever this node leads, until one run completes, and returns its output.
     ///
-    /// `task` gets the term. It starts once the node has applied all that earlier leaders have
-    /// committed, so its local reads miss none of that. Its future is dropped when the node stops
-    /// leading, and `task` is called again for the next term that the node wins.
+    /// `task` receives the term. It starts once the node has applied every entry that earlier
+    /// leaders committed, so its local reads see those entries. Its future is dropped when the node
+    /// stops leading, and `task` is called again for the next term that the node wins.
     ///
-    /// Any output ends the call, even an error that a change of leader has caused. So a lasting task
-    /// must retry instead of using `?`. Other nodes do not learn that a run has completed; record
-    /// that in the state if the next leader must not repeat it.
+    /// Any output ends the call, even an error that a change of leader has caused. So a
+    /// long-running task must retry instead of using `?`. Other nodes do not learn that a run has
+    /// completed; record that in the state if the next leader must not repeat it.
     ///
     /// This is not a lock: a deposed leader may not know it yet, so the tasks of two nodes can
     /// overlap. If that would do harm, pass the term to the other system as a fencing token.

@@ -47,7 +47,7 @@ pub enum RecoveryRefusal {
         /// The cluster of the first directory.
         expected: ClusterId,
     },
-    /// Two directories belong to the same node, and there is no telling which is the older copy.
+    /// Two directories belong to the same node, and it is unknown which is the older copy.
     #[error("two of the directories belong to node {}: pass only the one that the node used last", .0.get())]
     DuplicateNode(NodeId),
     /// Earlier recoveries created different clusters from these directories.

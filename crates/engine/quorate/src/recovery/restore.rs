@@ -31,9 +31,9 @@ pub struct RestoreOptions {
     /// Defaults to false: log time then runs at half speed until the clocks have caught up.
     ///
     /// The state is restored unchanged, so the state machine must cope with times in it that are
-    /// later than [`Context::timestamp_ms`](crate::Context::timestamp_ms). Deadlines keep their
-    /// dates: one that was computed from the wrong time is late by as much as that time was wrong.
-    /// Request ids still deduplicate, because they do not depend on log time.
+    /// later than [`Context::timestamp_ms`](crate::Context::timestamp_ms). Deadlines are not
+    /// adjusted: one that was computed from the wrong time fires late by the size of the clock
+    /// error. Request ids still deduplicate, because they do not depend on log time.
     pub reset_time: bool,
 }
 

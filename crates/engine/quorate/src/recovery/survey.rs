@@ -119,8 +119,8 @@ impl Survey {
         Survey::open_verified(directories, max_feature_level, |_| Ok(()))
     }
 
-    /// Like [`open`](Self::open), for a state on disk. For each node, `verify` gets the directory
-    /// of its store or database, and should read all of it, as `LsmStore::verify` does.
+    /// Like [`open`](Self::open), for a state on disk. For each node, `verify` receives the
+    /// directory of its store or database, and should read all of it, as `LsmStore::verify` does.
     /// Storage for which it fails counts as lost, so no cluster is built on it.
     pub fn open_verified(
         directories: impl IntoIterator<Item = impl AsRef<Path>>,

@@ -1,5 +1,5 @@
 //! A node that was outvoted asks its peers again when it restarts, because they may have been the
-//! faulty ones, and have been rolled back since (ADR 111). It applies nothing until it has the answer.
+//! faulty ones, and have been rolled back since (ADR 11). It applies nothing until it has the answer.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -16,8 +16,8 @@ use crate::error::NodeError;
 
 /// The replica names its rounds by their ticks, which never get this far.
 pub(super) const ROUND: u64 = u64::MAX;
-/// For how many election timeouts the node waits, once there is a leader. After that, the old
-/// digest stands, so that a peer that is down cannot hold up a rollback.
+/// For how many election timeouts the node waits, once there is a leader. After that, it uses the
+/// old digest, so that a peer that is down cannot block a rollback.
 const ELECTION_TIMEOUTS: u32 = 4;
 
 pub(super) struct Appeal {
@@ -59,7 +59,7 @@ impl EventLoop {
         let index = appeal.index;
         if let Some(digest) = agreed.copied().or(is_over.then_some(appeal.marked)) {
             if agreed.is_none() {
-                tracing::warn!(%index, "no quorum has answered, so the digest that outvoted this node stands");
+                tracing::warn!(%index, "no quorum responded: comparing with its earlier digest");
             }
             self.appeal = None;
             return self.jobs.applier(ApplierJob::ExpectDigest { index, digest });

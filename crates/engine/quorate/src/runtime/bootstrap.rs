@@ -1,4 +1,4 @@
-//! The phase in which a node with an empty data directory finds or forms its cluster (ADR 69).
+//! The phase in which a node with an empty data directory finds or forms its cluster (ADR 4).
 //!
 //! The log cannot be created yet, because its checksums include the cluster id. The event loop
 //! already runs on an empty replica, so the node reports its status, and proposals wait for a
@@ -111,7 +111,7 @@ impl<S: StateMachine> Assembled<S> {
             if self.has_listed_ids {
                 return if let Some(record) = decided.await { Ok(record) } else { join().await };
             }
-            // The members reject the probes if their ids are no longer their places in the list.
+            // The members reject the probes if their ids are no longer their positions in the list.
             tokio::select! {
                 Some(record) = decided => Ok(record),
                 joined = join() => joined.map_err(suggest_restart),
@@ -126,7 +126,7 @@ impl<S: StateMachine> Assembled<S> {
     }
 }
 
-/// Extends the refusal of a node that has taken its id from its place in the list.
+/// Extends the refusal of a node that has derived its id from its position in the list.
 fn suggest_restart(mut error: StartError) -> StartError {
     if let StartError::JoinRefused { reason } = &mut error {
         reason.push_str(". No member was reachable at the start of this node: start it again");

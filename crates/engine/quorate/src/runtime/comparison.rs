@@ -1,4 +1,4 @@
-//! The part of the event loop that reports how this node differs from its peers (ADR 111).
+//! The part of the event loop that reports how this node differs from its peers (ADR 11).
 
 use std::time::{Duration, Instant};
 

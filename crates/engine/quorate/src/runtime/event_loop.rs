@@ -252,7 +252,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Nobody waits for the result: the checkpoint of the entry starts the repair.
+    /// No caller waits for the result: the checkpoint of the entry starts the repair.
     fn propose_repair(&mut self) {
         // Without a state of its own, the node needs a whole snapshot instead.
         if self.replica.raft().status().snapshot_lost {
@@ -430,7 +430,7 @@ impl EventLoop {
             Effect::Superseded { by } => return Err(NodeError::Superseded { by }),
             Effect::Traced(traced) => {
                 let received = self.clock.wall_at(traced.trace.started_us);
-                // Fails only if nobody has subscribed.
+                // Fails only if there are no subscribers.
                 let _ = self.traces.send(ProposalTrace::new(*traced, received));
             }
             Effect::RaftEvent(RaftEvent::InvalidMessage { from, reason }) => {

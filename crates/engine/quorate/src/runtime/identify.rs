@@ -1,5 +1,5 @@
 //! The first phase of a start: the node finds its id and its address, and joins its cluster if that
-//! exists already (ADR 69).
+//! exists already (ADR 4).
 //!
 //! | Data directory | Own address | The node |
 //! |---|---|---|
@@ -211,7 +211,8 @@ async fn join(
     // its incarnation here, because it may have helped to form the cluster just before a restart.
     let likely_id = request.id.or(listed_id).unwrap_or(NodeId::new(1));
     NodeRecord::open_or_create(&dir, likely_id, incarnation).map_err(unusable)?;
-    // A listed node prefers the id of its place, because another one may already count on its own.
+    // A listed node asks for the id of its position in the list, because other listed nodes may
+    // already have assumed theirs.
     let preferred = JoinRequest { id: request.id.or(listed_id), ..request.clone() };
     let (id, cluster) = match seeds.join(&preferred).await {
         Err(StartError::JoinRefused { .. }) if preferred != *request => seeds.join(request).await?,

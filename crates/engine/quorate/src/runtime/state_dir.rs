@@ -1,12 +1,12 @@
-//! The directory in which a state machine on disk keeps its state (ADR 44).
+//! The directory in which a state machine on disk keeps its state (ADR 9).
 //!
 //! A node that damage has stopped leaves a marker. If the storage is still damaged at the next
 //! start, the node does not use it, and waits for a replacement. Nothing here moves or deletes the
-//! storage: only restoring that replacement does (ADR 70).
+//! storage: only restoring that replacement does (ADR 10).
 //!
 //! A database of the application's own is in a numbered subdirectory, and the highest number counts.
 //! To empty the database, the node moves on to the next number. So the old one need not be closed
-//! before the new one is opened (ADR 112).
+//! before the new one is opened (ADR 9).
 
 use std::fs::{self, File};
 use std::io;

@@ -97,7 +97,7 @@ pub struct NodeStatus {
     /// peer.
     pub snapshot_lost: bool,
     /// Whether damage has been found in the storage of the node's [`OnDisk`](crate::OnDisk) state
-    /// machine. Whatever needs the damaged data fails on this node, until it has repaired the
+    /// machine. Operations that need the damaged data fail on this node, until it has repaired the
     /// storage from its peers.
     pub store_damaged: bool,
     /// The free disk space, and the maintenance of the storage.
@@ -105,7 +105,8 @@ pub struct NodeStatus {
     /// The number of proposals from local callers that have no reply yet.
     pub pending_proposals: u64,
     /// The number of voters, according to this node's log. During a change, this counts the smaller
-    /// of the two sets. Before you stop a node, wait for the new one's own [`voter`](Self::voter).
+    /// of the two sets. Before you stop an old voter, wait until the new node itself reports
+    /// [`voter`](Self::voter).
     pub voters: u64,
     /// On the leader, the number of voters that responded within the election timeout, including
     /// itself. Zero on other nodes.
@@ -113,7 +114,7 @@ pub struct NodeStatus {
     /// On the leader, how overdue the state machine's earliest timer is. Zero on other nodes.
     pub timer_lag: Duration,
     /// On the leader, how far log time is ahead of the wall clocks of a quorum, in milliseconds. It
-    /// is negative while log time ignores a leap of the clocks; see
+    /// is negative while log time ignores a forward jump of the clocks; see
     /// [`Node::confirm_time`](crate::Node::confirm_time). Zero on other nodes.
     pub log_time_offset_ms: i64,
     /// How often the replies, the digest or a verification of this node were found to differ from
@@ -138,8 +139,8 @@ pub struct NodeStatus {
     /// Up to 100 elections that the node has won or heard of, newest first. They are kept in
     /// memory, and a node that restarts gets them from its peers.
     pub elections: Vec<Election>,
-    /// The progress of the replay after a start: how many of the entries that the log then had are not
-    /// applied yet. The last of them wait for a leader to confirm that they are committed.
+    /// The progress of the replay after a start: how many entries of the log at startup are not
+    /// applied yet. The newest ones wait for a leader to confirm that they are committed.
     pub entries_to_replay: u64,
     /// How long each stage of the node has been without progress.
     pub stalls: Stalls,
@@ -159,8 +160,8 @@ pub struct Stalls {
     pub apply: Duration,
     /// The running checkpoint of a state on disk.
     pub checkpoint: Duration,
-    /// The time after which a stage counts as stalled: four election timeouts. A checkpoint gets 15
-    /// times as long, because it reports no progress.
+    /// The time after which a stage counts as stalled: four election timeouts. The limit for a
+    /// checkpoint is 15 times as long, because it reports no progress.
     pub limit: Duration,
 }
 
@@ -199,8 +200,9 @@ pub struct PeerStatus {
     /// On the leader, how far the peer's wall clock is ahead, in milliseconds. Negative if it is
     /// behind.
     pub clock_skew_ms: Option<i64>,
-    /// The time since the peer last confirmed that it receives this node's messages. It does so every
-    /// second, and after five the connection is replaced. Zero while it is down.
+    /// The time since the peer last confirmed that it receives this node's messages. The peer
+    /// confirms every second, and after five seconds of silence the node reconnects. Zero while
+    /// disconnected.
     pub unacknowledged: Duration,
 }
 

@@ -7,7 +7,7 @@ use quorate_raft::types::{Index, NodeId};
 /// The disk of a node, and the maintenance of its storage. Part of
 /// [`NodeStatus`](crate::NodeStatus).
 ///
-/// If the state has a file system of its own, the sizes are those of the one with less room.
+/// If the state has a file system of its own, the sizes are those of the one with less free space.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
@@ -19,12 +19,12 @@ pub struct StorageStatus {
     pub available_bytes: u64,
     /// The watermark in effect; see [`Config::reserved_bytes`](crate::Config::reserved_bytes).
     pub reserved_bytes: u64,
-    /// When the disk will be full if it goes on filling as it has during `trend_period`. `None` if
-    /// it is not filling.
+    /// The time until the disk is full, if it keeps filling at the same rate as during
+    /// `trend_period`. `None` if it is not filling.
     pub time_until_full: Option<Duration>,
     /// How long the node has been watching the disk, up to an hour.
     pub trend_period: Duration,
-    /// Set while the node needs a snapshot that does not fit on its disk: how many bytes that takes.
+    /// The space needed for a snapshot that the node requires but cannot fit on its disk, in bytes.
     pub snapshot_needs_bytes: Option<u64>,
     /// When the background scrub last finished reading all files.
     pub scrubbed_at: Option<SystemTime>,

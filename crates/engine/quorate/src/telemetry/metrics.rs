@@ -22,7 +22,7 @@ pub struct Metrics {
     pub commit: Histogram,
     /// The duration of each fsync of the log.
     pub fsync: Histogram,
-    /// How long each call to [`StateMachine::snapshot`](crate::StateMachine::snapshot) held up
+    /// How long each call to [`StateMachine::snapshot`](crate::StateMachine::snapshot) blocked
     /// commands.
     pub snapshot_pause: Histogram,
     /// The duration of each checkpoint of an [`OnDisk`](crate::OnDisk) state machine.

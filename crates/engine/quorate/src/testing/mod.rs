@@ -297,7 +297,7 @@ impl<S> TestCluster<S> {
     }
 
     /// Cuts all links between the nodes in `group` and the other nodes, in both directions, until
-    /// [`heal`](Self::heal). Partitions add up.
+    /// [`heal`](Self::heal). Partitions are cumulative.
     ///
     /// Open connections are closed and new ones are dropped. No data passes once this returns.
     pub fn partition(&self, group: impl IntoIterator<Item = NodeId>) {
@@ -322,7 +322,7 @@ impl<S> TestCluster<S> {
 impl<S> Drop for TestCluster<S> {
     fn drop(&mut self) {
         // The nodes must stop before their directories disappear. They run on their own threads, so
-        // blocking the caller's runtime cannot hold them up.
+        // blocking the caller's runtime cannot delay them.
         self.nodes.values().for_each(|node| node.inner.stop.cancel());
         let deadline = std::time::Instant::now() + DROP_TIMEOUT;
         while self.running().next().is_some() && std::time::Instant::now() < deadline {

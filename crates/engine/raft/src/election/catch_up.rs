@@ -1,5 +1,5 @@
 //! Vote catch-up: a voter sends a candidate the entries it is missing, instead of refusing the vote
-//! (ADR 22). This is not in the thesis; Omni-Paxos (EuroSys 2023) does the same in its promise
+//! (ADR 3). This is not in the thesis; Omni-Paxos (EuroSys 2023) does the same in its promise
 //! messages.
 //!
 //! Suppose that links fail until only one node can reach a majority. Only that node can win an

@@ -1,4 +1,4 @@
-//! Fast failover: an early election when the leader's process has died (ADR 38; extends thesis 3.4
+//! Fast failover: an early election when the leader's process has died (ADR 3; extends thesis 3.4
 //! and 9.6).
 //!
 //! When a process dies, its host closes its connections and refuses new ones. The transport reports

@@ -68,7 +68,7 @@ impl Raft {
     }
 
     /// Ages the pending work. Work that waits for disk space, a repair or a snapshot is not stalled:
-    /// those conditions have reports and remedies of their own.
+    /// those conditions are reported and handled separately.
     fn count_stalls(&mut self, elapsed: u64) {
         let mut peers = self.role.as_leader().into_iter().flat_map(|leader| leader.peers.values());
         let uses_log = self.log.pending_writes() > 0 || peers.any(|peer| peer.fetching.is_some());

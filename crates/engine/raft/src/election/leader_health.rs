@@ -10,13 +10,13 @@
 //! - *Heartbeats get through but entries do not*, for example because a link drops large packets.
 //!   It stays as long as a quorum receives entries.
 //! - *Its state machine's storage is damaged*, and that of an up-to-date voter is not. Followers get
-//!   snapshots from the leader, so this is how they turn to another source (ADR 70).
+//!   snapshots from the leader, so this is how they turn to another source (ADR 10).
 //! - *It was elected while it replays its log*, and another voter has caught up.
 //! - *A healthy, up-to-date voter has a higher priority.*
 //!
 //! The first three are faults. They must last for several election timeouts, so that a brief
 //! disturbance does not change the leader, and they put the node into a cooldown (`health.rs`). See
-//! ADR 17.
+//! ADR 3.
 
 use crate::config::MAX_PRIORITY;
 use crate::election::health::{STALL_TIMEOUTS, Stalls};

@@ -167,8 +167,8 @@ impl Raft {
             leader.revoke_lease();
             self.send(to, Message::TimeoutNow { round });
             if !self.may_campaign() {
-                // This leader is no longer a voter, so it will get no vote request that tells it
-                // the new term. It must step down by itself.
+                // This leader is no longer a voter, so it will receive no vote request that tells
+                // it the new term. It must step down by itself.
                 self.become_follower(None, "this node was removed or demoted");
             }
         }

@@ -1,8 +1,8 @@
-//! Keeps log time from following a leap of the wall clocks (ADR 72; not in the thesis).
+//! Keeps log time from following a leap of the wall clocks (ADR 7; not in the thesis).
 //!
 //! A quorum protects log time from a minority of wrong clocks, but one bad time server sets all
-//! clocks at once. Log time never decreases, so if it followed them a month ahead, it would stay
-//! wrong long after they were corrected.
+//! clocks at the same time. Log time never decreases, so if it followed them a month ahead, it
+//! would stay wrong long after they were corrected.
 //!
 //! Each node therefore keeps a *steady time* in memory, which advances with its monotonic clock.
 //! The leader moves it forward to the quorum time, unless that is more than

@@ -1,8 +1,8 @@
-//! Entry timestamps (ADR 16; not in the thesis). They come from the leader's wall clock, but stay
+//! Entry timestamps (ADR 7; not in the thesis). They come from the leader's wall clock, but stay
 //! close to the clocks of a quorum.
 //!
 //! All nodes use these timestamps to expire replicated data, and timestamps never decrease. Without
-//! a limit, a leader whose clock is a year ahead would expire all such data at once.
+//! a limit, a leader whose clock is a year ahead would expire all such data immediately.
 //!
 //! Each heartbeat response and each vote carries the sender's wall clock. From these readings and
 //! its own clock, the leader computes the *quorum time*: the latest time that the clocks of a

@@ -1,4 +1,4 @@
-//! Lease reads (thesis 6.4.1, ADR 20). While a leader knows that no other node can have been
+//! Lease reads (thesis 6.4.1, ADR 5). While a leader knows that no other node can have been
 //! elected, it serves reads without a heartbeat round.
 //!
 //! In its response to a heartbeat, a follower promises not to vote or campaign for a fixed time,
@@ -160,18 +160,17 @@ impl Raft {
         if self.withholds_votes_after_start() {
             return true;
         }
-        let lease_promises = self.lease_promises.leader;
+        let promise = self.lease_promises.leader;
         let is_released = match reason {
             CampaignReason::ElectionTimeout | CampaignReason::Operator => false,
             // The previous leader asked for this election. This cancels the lease promises that
             // this node gave to that leader in heartbeat rounds up to `round`. It also cancels all
             // promises to leaders of earlier terms.
             CampaignReason::Transfer { round } => {
-                (lease_promises.term, lease_promises.round)
-                    <= (Term(term.0.saturating_sub(1)), round)
+                (promise.term, promise.round) <= (Term(term.0.saturating_sub(1)), round)
             }
         };
-        now_us < lease_promises.until_us && !is_released
+        now_us < promise.until_us && !is_released
     }
 
     /// Reports that this node did not vote for `from` because of a lease promise.

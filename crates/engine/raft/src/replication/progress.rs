@@ -165,7 +165,8 @@ impl Progress {
         }
         self.matched = self.matched.max(matched);
         match &mut self.state {
-            // The peer still needs the snapshot. Asking again at once would get the same response.
+            // The peer still needs the snapshot. Asking again immediately would get the same
+            // response.
             ProgressState::Snapshot { .. } if !advanced => {}
             ProgressState::Probe { .. } | ProgressState::Snapshot { .. } => {
                 self.next = self.matched.next();

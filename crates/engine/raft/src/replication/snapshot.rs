@@ -2,7 +2,7 @@
 //!
 //! When a follower needs entries that the leader has compacted, the leader offers its snapshot.
 //! Unlike InstallSnapshot in the thesis, the offer carries no data: the follower fetches the file
-//! outside of this protocol (ADR 14) and reports its arrival as an input.
+//! outside of this protocol (ADR 9) and reports its arrival as an input.
 
 use crate::event::RaftEvent;
 use crate::raft::Raft;

@@ -1,4 +1,4 @@
-//! What a node does while its disk is full (ADR 19).
+//! What a node does while its disk is full (ADR 2).
 //!
 //! The write-ahead log detects a full disk before it changes anything, so a refused write can be
 //! retried. The node *pauses*: it refuses entries and proposals, gives up leadership and does not

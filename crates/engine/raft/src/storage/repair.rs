@@ -1,5 +1,5 @@
 //! Repair of damaged entries from peers (Alagappan et al., "Protocol-Aware Recovery for
-//! Consensus-Based Storage", FAST 2018; ADR 15).
+//! Consensus-Based Storage", FAST 2018; ADR 2).
 //!
 //! A node requests each damaged entry by id, and any peer with an intact copy sends it. By Log
 //! Matching (thesis 3.5), an id identifies one entry forever, committed or not, so roles and terms

@@ -1,5 +1,5 @@
 //! Recovery of a node whose data directory was wiped, or replaced by an older copy such as a VM
-//! snapshot (ADR 25, ADR 37).
+//! snapshot (ADR 4).
 //!
 //! Such a node has forgotten its term, its votes and entries that it acknowledged. Raft's safety
 //! depends on all three (thesis 3.6.1, 3.8), so the node must not simply carry on.

@@ -159,7 +159,7 @@ pub enum Message {
         /// The last entry that the snapshot covers.
         last: EntryId,
         /// The last entry that the leader has compacted. A peer that has committed it needs no
-        /// snapshot, and responds at once.
+        /// snapshot, and responds immediately.
         base: Index,
     },
     /// Peer to leader: all entries up to `matched` are on the peer's disk and equal to the leader's

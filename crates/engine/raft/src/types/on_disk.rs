@@ -97,7 +97,7 @@ pub trait OnDisk {
     fn storage(&self) -> Arc<dyn Storage>;
 }
 
-/// What the node does with the saved state while `apply` goes on.
+/// The operations that the node runs on the saved state, concurrently with `apply`.
 pub trait Storage: Send + Sync {
     /// Pins the newest complete checkpoint. This must be cheap. Its files keep their space until the
     /// result is dropped.

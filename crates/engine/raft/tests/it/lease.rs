@@ -148,8 +148,8 @@ fn s6_4_1_promise_forbids_voting_and_campaigning() {
         cluster.cut(1);
         clocks(&mut cluster, ms);
         cluster.step(2, Input::Tick { elapsed: 50, wall_ms: 0 });
-        let stands = cluster.node(2).events.contains(&RaftEvent::PreVoteStarted(Term(2)));
-        assert_eq!(stands, is_free, "by the election timer at {ms}");
+        let campaigns = cluster.node(2).events.contains(&RaftEvent::PreVoteStarted(Term(2)));
+        assert_eq!(campaigns, is_free, "by the election timer at {ms}");
 
         let mut cluster = led_by_one();
         cluster.step(2, Input::Tick { elapsed: 50, wall_ms: 0 });
@@ -235,7 +235,7 @@ fn s6_4_1_transfer_revokes_the_lease_until_a_later_round() {
     assert_eq!(cluster.node(1).ended.len(), 1);
     assert!(
         !is_leased(&mut cluster, 1_010),
-        "the voters that heard the word are free of all that they promised"
+        "a transfer releases the voters from their lease promises"
     );
     cluster.heal();
     cluster.tick(2);
@@ -249,10 +249,10 @@ fn s6_4_1_transfer_revokes_the_lease_until_a_later_round() {
 fn s6_4_1_stale_timeout_now_does_not_release_later_promises() {
     let mut cluster = led_by_one();
     cluster.step(1, Input::Transfer { ticket: 1, to: Some(id(2)) });
-    let word =
+    let timeout_now =
         cluster.sent().into_iter().find(|sent| matches!(sent.message, Message::TimeoutNow { .. }));
-    let word = word.expect("the peer has caught up");
-    let Message::TimeoutNow { round } = word.message else { panic!("it is the word") };
+    let timeout_now = timeout_now.expect("the peer has caught up");
+    let Message::TimeoutNow { round } = timeout_now.message else { panic!("expected TimeoutNow") };
     cluster.cuts.insert((id(1), id(2)));
     cluster.tick(12);
     assert!(is_leased(&mut cluster, 1_010), "node 3 has acknowledged newer rounds");
@@ -260,7 +260,7 @@ fn s6_4_1_stale_timeout_now_does_not_release_later_promises() {
     // so it starts an election. Node 3 has received those heartbeats.
     cluster.network.clear();
     cluster.cuts = [(id(2), id(1))].into();
-    cluster.deliver(word);
+    cluster.deliver(timeout_now);
     assert_eq!(cluster.raft(2).role(), Role::Candidate, "it was asked, and knows of nothing newer");
     cluster.settle();
     assert_eq!(cluster.leaders(), [1]);

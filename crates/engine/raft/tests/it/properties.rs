@@ -84,7 +84,7 @@ fn run(seed: u64) -> Cluster {
     cluster.slow_appliers =
         cluster.numbers().into_iter().filter(|_| rng.below(2) == 0).map(id).collect();
     let faults = Faults {
-        rollback_id: rng.below(30),
+        loss: rng.below(30),
         repetition: rng.below(20),
         reordering: rng.below(50),
         crash: rng.below(3) * rng.below(4),
@@ -116,7 +116,7 @@ fn random_config(node: u64, rng: &mut TestRng) -> Config {
 
 /// The probability of each fault, in percent of messages or of events.
 struct Faults {
-    rollback_id: usize,
+    loss: usize,
     repetition: usize,
     reordering: usize,
     crash: usize,
@@ -175,11 +175,11 @@ fn deliver_some(cluster: &mut Cluster, faults: &Faults, rng: &mut TestRng) {
         return;
     }
     let position = if rng.below(100) < faults.reordering { rng.below(len) } else { 0 };
-    let envelope = cluster.network.remove(position).expect("the place is there");
+    let envelope = cluster.network.remove(position).expect("the position is in range");
     if rng.below(100) < faults.repetition {
         cluster.network.push_back(envelope.clone());
     }
-    if rng.below(100) >= faults.rollback_id {
+    if rng.below(100) >= faults.loss {
         cluster.deliver(envelope);
     }
 }
@@ -216,7 +216,7 @@ fn calm(cluster: &mut Cluster, seed: u64) {
     cluster.settle();
     cluster.tick(200);
     let leaders = cluster.leaders();
-    assert_eq!(leaders.len(), 1, "seed {seed}: one node leads after the storm");
+    assert_eq!(leaders.len(), 1, "seed {seed}: one node leads after the faults end");
     cluster.propose(leaders[0], b"after the storm");
     cluster.tick(400);
     let last = cluster.raft(leaders[0]).last();

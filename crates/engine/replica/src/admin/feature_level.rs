@@ -1,5 +1,5 @@
 //! Raises the cluster's feature level ([`Level`]) once all members, including learners, support a
-//! higher one (ADR 21). The leader does so automatically, or on request.
+//! higher one (ADR 12). The leader does so automatically, or on request.
 
 use bytes::Bytes;
 use quorate_raft::level::Level;
@@ -70,7 +70,7 @@ impl Replica {
     }
 
     /// Whether the level must wait for the replay. This binary may yet stop at an old command, and the
-    /// previous one must then still start (ADR 93).
+    /// previous one must then still start (ADR 11).
     fn must_replay_first(&self) -> bool {
         self.entries_to_replay() > 0 && !self.raft.leads_new_cluster()
     }

@@ -24,12 +24,12 @@ pub enum AdminRequest {
         /// The highest feature level the node supports.
         max_level: Level,
     },
-    /// Lets log time follow the wall clocks after they have leapt ahead (ADR 72).
+    /// Lets log time follow the wall clocks after they have leapt ahead (ADR 7).
     ConfirmTime {
         /// The current time, in milliseconds since the Unix epoch.
         time_ms: u64,
     },
-    /// Raises the feature level, if all members support it (ADR 21).
+    /// Raises the feature level, if all members support it (ADR 12).
     RaiseLevel {
         /// The level that the cluster must at least have.
         level: Level,

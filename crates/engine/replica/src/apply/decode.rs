@@ -1,5 +1,5 @@
 //! Every command in the log has decoded once. So one that no longer does means that the binary has
-//! changed, and the node stops rather than lose an acknowledged write (ADR 93).
+//! changed, and the node stops rather than lose an acknowledged write (ADR 11).
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 

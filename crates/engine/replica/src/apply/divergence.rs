@@ -1,5 +1,5 @@
 //! Detects nodes that compute different results from the same entries, because of non-determinism
-//! in `apply`, bad memory, or a mismatched binary (ADR 111).
+//! in `apply`, bad memory, or a mismatched binary (ADR 11).
 //!
 //! Every [`CHECKSUM_INTERVAL`] entries, the nodes exchange a hash of the replies since the last
 //! time, and the state machine's digest. Any mismatch is reported. A node stops only if a quorum has

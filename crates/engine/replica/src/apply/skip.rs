@@ -1,5 +1,5 @@
 //! Skipping the command or the background work that panics in an entry, which would otherwise stop
-//! every node after each restart (ADR 10 and 92).
+//! every node after each restart (ADR 11).
 
 use std::fmt;
 use std::str::FromStr;

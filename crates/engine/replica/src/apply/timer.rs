@@ -1,4 +1,4 @@
-//! Durable timers (ADR 26). When log time reaches [`StateMachine::wake_at_ms`], the leader proposes
+//! Durable timers (ADR 7). When log time reaches [`StateMachine::wake_at_ms`], the leader proposes
 //! a wake entry, and each node calls `wake` as it applies that entry. A timer therefore fires
 //! exactly once and at the same index everywhere.
 //!
@@ -19,7 +19,7 @@ use crate::request::CommandKind;
 /// The pause after a wake entry is this many times its duration, which leaves timers a third of the
 /// applier's time.
 const PAUSE_FACTOR: u128 = 2;
-/// The longest pause. A wake entry that a stalled disk has held up must not delay later timers.
+/// The longest pause. A wake entry that was blocked by a stalled disk must not delay later timers.
 const MAX_PAUSE_US: u64 = 250_000;
 
 /// The timer of the state machine, as the leader sees it.

@@ -1,4 +1,4 @@
-//! Keeps a command out of the log until the cluster has the feature level that it needs (ADR 21).
+//! Keeps a command out of the log until the cluster has the feature level that it needs (ADR 12).
 //!
 //! The level never decreases, so a node sends the command if it has seen that level. Otherwise it asks
 //! for the level through the log, because its own state may be stale. A refused command was never sent,

@@ -1,4 +1,4 @@
-//! Snapshots for a state that implements serde's traits (ADR 111).
+//! Snapshots for a state that implements serde's traits (ADR 11).
 //!
 //! They are written in a subset of CBOR (RFC 8949), because JSON cannot hold every state: it has no
 //! NaN, no `Some(None)`, and only strings as keys.

@@ -221,5 +221,5 @@ fn invalid(what: &'static str) -> io::Error {
 /// How far `read_bytes` allocates ahead of the data, so that a corrupt length field cannot
 /// cause a large allocation.
 const MAX_PREALLOCATION_BYTES: usize = 4 << 10;
-/// The longest reply, in bytes. A longer one would not fit a frame.
+/// The longest reply, in bytes. A longer one would not fit in a frame.
 const MAX_REPLY_BYTES: usize = 1 << 30;

@@ -1,4 +1,4 @@
-//! Chooses whose entry to evict from a full table that all principals share (ADR 39).
+//! Chooses whose entry to evict from a full table that all principals share (ADR 6).
 
 use std::cmp::Reverse;
 

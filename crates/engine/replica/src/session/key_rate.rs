@@ -1,14 +1,14 @@
-//! Finds out who adds idempotency keys faster than the table can keep them.
+//! Detects principals that add idempotency keys faster than the table can keep them.
 //!
 //! Once the table has evicted a key that is younger than [`KEY_DELAY_MS`], it cannot tell a new request
-//! from a retry, and fails both with an unknown outcome (ADR 24). Waiting a little is much better.
+//! from a retry, and fails both with an unknown outcome (ADR 6). Waiting a little is much better.
 //!
-//! This is a leaky bucket. Each key adds to the *debt* of its principal, in proportion to the room that
-//! it takes, and the time that passes pays all debts in equal parts (generalized processor sharing;
-//! Parekh and Gallager, 1993). Every node applies every key, so it does not matter which node gets a
-//! request. The debts are only advice to those who propose, and no part of the replicated state.
+//! This is a leaky bucket. Each key adds to the *debt* of its principal, in proportion to its share
+//! of the table's capacity, and elapsed time pays off all debts equally (generalized processor
+//! sharing; Parekh and Gallager, 1993). Every node applies every key, so it does not matter which
+//! node receives a request. The debts are advisory, and not part of the replicated state.
 //!
-//! The table also protects the older keys of quiet principals (ADR 39), which leaves a busy one less than
+//! The table also protects the older keys of quiet principals (ADR 6), which leaves a busy one less than
 //! the bucket assumes. So a principal also waits while its keys are evicted almost too early.
 
 use std::collections::BTreeMap;
@@ -18,9 +18,9 @@ use crate::request::PrincipalId;
 use crate::session::KEY_DELAY_MS;
 use crate::session::keys::Keys;
 
-/// The debt that delays nobody.
+/// The largest debt that causes no delay.
 const BURST: Duration = Duration::from_secs(2);
-/// The debt for a whole table. It leaves room for a burst, and for the requests that are under way,
+/// The debt for a whole table. It includes a margin for a burst, and for the requests in flight,
 /// because the size of a reply is known only afterwards.
 const TABLE_DEBT: Duration = Duration::from_millis(KEY_DELAY_MS + 6_000);
 /// A principal waits until the last key that it has lost would be this old.

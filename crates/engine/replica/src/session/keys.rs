@@ -187,8 +187,8 @@ impl Keys {
         true
     }
 
-    /// Replaces the replies for which `redact` returns a new one. It gets the command hash and the
-    /// reply. This also drops the evicted records at the start of each first chunk.
+    /// Replaces the replies for which `redact` returns a new one. It receives the command hash and
+    /// the reply. This also drops the evicted records at the start of each first chunk.
     pub(crate) fn redact(&mut self, redact: impl Fn(u64, &[u8]) -> Option<Vec<u8>>) {
         let old = std::mem::replace(self, Keys { since_ms: self.since_ms, ..Keys::default() });
         for (principal, share) in old.shares {
@@ -252,7 +252,8 @@ impl Keys {
         }
     }
 
-    /// Chooses who must make room. `usage` returns a share's part of `limit`, and its oldest record.
+    /// Chooses the share to evict from. `usage` returns a share's part of `limit`, and its oldest
+    /// record.
     fn victim(
         &self,
         limit: usize,

@@ -6,7 +6,7 @@
 //! fails with `RequestIdExpired` and is never applied, since it could be a retry.
 //!
 //! The limits in bytes evict replies, but never the ids of their requests. The ids decide what is
-//! applied, so they must be the same in two releases whose replies differ in length (ADR 111).
+//! applied, so they must be the same in two releases whose replies differ in length (ADR 11).
 //!
 //! A principal that overflows a table evicts its own entries; see `fair_share`.
 //!
@@ -419,8 +419,8 @@ impl Sessions {
         fresh
     }
 
-    /// Replaces the cached replies for which `redact` returns a new one. It gets the command hash and
-    /// the reply.
+    /// Replaces the cached replies for which `redact` returns a new one. It receives the command
+    /// hash and the reply.
     pub(crate) fn redact(&mut self, redact: impl Fn(u64, &[u8]) -> Option<Vec<u8>>) {
         for session in self.sessions.values_mut() {
             for (sequence, old) in session.replies.clone().iter() {

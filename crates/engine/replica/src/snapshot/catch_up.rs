@@ -1,7 +1,7 @@
-//! Keeps the log for a node that catches up from a snapshot (ADR 106).
+//! Keeps the log for a node that catches up from a snapshot (ADR 9).
 //!
 //! After the snapshot, that node needs the entries that follow it from whichever node leads by then.
-//! So it tells all its peers which snapshot it uses, until it has caught up or cannot go on.
+//! So it tells all its peers which snapshot it uses, until it has caught up or cannot continue.
 
 use quorate_raft::types::{EntryId, Index, NodeId};
 
@@ -21,7 +21,7 @@ pub(crate) struct CatchUp {
 }
 
 impl Replica {
-    /// Announces a new fetch at once, and then repeats that for as long as the log is needed.
+    /// Announces a new fetch immediately, and then repeats that for as long as the log is needed.
     pub(crate) fn announce_catch_up(&mut self) {
         let announced = self.catch_up.announced;
         let fetch = self.fetcher.fetch.as_ref().filter(|fetch| !fetch.complete);

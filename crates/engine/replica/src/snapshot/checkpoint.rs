@@ -1,4 +1,4 @@
-//! Checkpoints of a state machine that keeps its state on disk (ADR 44).
+//! Checkpoints of a state machine that keeps its state on disk (ADR 9).
 //!
 //! To Raft, a checkpoint is a snapshot that cannot be sent: it allows the log to be compacted. It
 //! is reported only once both its file and the state machine's changes are durable. Until then, a
@@ -187,7 +187,7 @@ impl Replica {
                 && self.snapshot_policy.may_pin(&self.config, after)
         });
         let through = retained.into_iter().chain([needed]).fold(newest.index, Index::min);
-        // Nobody can read the entries up to the base, even if an install has left their segment.
+        // The entries up to the base are unreadable, even if an install has left their segment.
         Some((newest, through.max(self.raft.base().index.min(newest.index))))
     }
 

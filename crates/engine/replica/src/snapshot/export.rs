@@ -1,7 +1,7 @@
-//! The snapshots of a state machine that keeps its state on disk (ADR 83). When a peer needs one,
+//! The snapshots of a state machine that keeps its state on disk (ADR 9). When a peer needs one,
 //! the node pins its newest checkpoint, and releases it once it is unused. Checkpoints and compactions
-//! go on meanwhile, but the pinned files keep their space. A node with a database of its own writes a
-//! temporary snapshot instead of pinning files (ADR 112).
+//! continue meanwhile, but the pinned files keep their space. A node with a database of its own
+//! writes a temporary snapshot instead of pinning files (ADR 9).
 
 use quorate_raft::ready;
 use quorate_raft::types::{EntryId, Index};
@@ -30,7 +30,8 @@ struct Export {
     /// When the snapshot was pinned.
     pinned_tick: u64,
     /// Without another request for a chunk, all transfers count as over at this tick. Only a leader
-    /// learns that a peer has the snapshot, and `SnapshotInUse` goes on until that peer has caught up.
+    /// learns that a peer has the snapshot, and `SnapshotInUse` repeats until that peer has caught
+    /// up.
     fetched_until: u64,
 }
 
@@ -40,7 +41,7 @@ impl Exports {
         self.wanted.get_or_insert(through);
     }
 
-    /// Whoever still needs a snapshot asks again.
+    /// Handles a failed export. A peer that still needs a snapshot asks again.
     pub(crate) fn on_failed(&mut self, not_before: u64) {
         self.wanted = None;
         self.pending = None;

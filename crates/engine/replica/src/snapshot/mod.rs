@@ -4,7 +4,7 @@
 //! - `policy`: when to take a snapshot and how far to compact the log.
 //! - `transfer`: both ends of a chunked transfer.
 //! - `catch_up`: how all nodes keep the log that follows a snapshot in transfer.
-//! - `checkpoint`, `export`: what takes the place of snapshots if the state is on disk (ADR 44).
+//! - `checkpoint`, `export`: what takes the place of snapshots if the state is on disk (ADR 9).
 
 pub(crate) mod catch_up;
 pub(crate) mod checkpoint;

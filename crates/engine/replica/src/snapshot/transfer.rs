@@ -1,4 +1,4 @@
-//! Both ends of a snapshot transfer (ADR 14).
+//! Both ends of a snapshot transfer (ADR 9).
 //!
 //! The fetching node requests a window of chunks at a time, so it sets the pace and never receives
 //! more than it can store. The serving node keeps the snapshot, and the log after it, while

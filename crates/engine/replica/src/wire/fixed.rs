@@ -10,7 +10,7 @@ use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use crate::input::Ticket;
 use crate::state_machine::DecodeError;
 
-/// The largest extensible value that is decoded, in bytes. It fits the largest status of a node.
+/// The largest extensible value that is decoded, in bytes. The largest node status fits in it.
 const MAX_EXTENSIBLE_BYTES: usize = 512 << 10;
 
 /// A type that can be encoded into, and decoded from, a message between nodes.
@@ -88,7 +88,7 @@ impl Reader {
 }
 
 /// Implements [`Wire`] from one table, so that the encoder and the decoder cannot disagree (ADR
-/// 35). Fields are encoded in the order of the table. The compiler rejects a table that lacks a
+/// 12). Fields are encoded in the order of the table. The compiler rejects a table that lacks a
 /// field or a variant.
 ///
 /// An `extensible` struct or enum is preceded by its length, so that a later release can append

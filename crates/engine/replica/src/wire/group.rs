@@ -1,4 +1,4 @@
-//! The body of a [`Group`](crate::request::CommandKind::Group) envelope, and its reply (ADR 47).
+//! The body of a [`Group`](crate::request::CommandKind::Group) envelope, and its reply (ADR 8).
 //!
 //! In the fixed-layout encoding, the body is a sequence of (optional request id, command), and the
 //! reply is a sequence of results, one for each command. Neither starts with a count.

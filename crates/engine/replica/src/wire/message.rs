@@ -71,7 +71,8 @@ pub enum PeerMessage {
         /// The last entry of the snapshot.
         last: EntryId,
     },
-    /// To all peers: withdraws `SnapshotInUse`, because the sender has caught up or cannot go on.
+    /// To all peers: withdraws `SnapshotInUse`, because the sender has caught up or cannot
+    /// continue.
     SnapshotReleased {
         /// The last entry of the snapshot.
         last: EntryId,

@@ -1,4 +1,4 @@
-//! Validates messages from peers (ADR 23). The replica drops an invalid message, and the runtime
+//! Validates messages from peers (ADR 22). The replica drops an invalid message, and the runtime
 //! closes the connection it came on. `quorate_raft` validates Raft's own messages.
 
 use quorate_raft::types::NodeId;

@@ -100,7 +100,7 @@ fn an_unsent_request_is_retried() {
     driver.turn(vec![ask(1, Some(3))]);
     let sent = requests(&mut driver);
     driver.turn(vec![Input::AdminUnsent { ticket: sent[0].1 }]);
-    assert_eq!(requests(&mut driver), [], "not at once");
+    assert_eq!(requests(&mut driver), [], "not immediately");
     driver.tick(100);
     assert_eq!(requests(&mut driver), sent);
     driver.tick(800);
@@ -146,8 +146,8 @@ fn a_transfer_fails_if_another_node_wins() {
 fn a_transfer_returns_the_new_leader() {
     let mut driver = leader_of_three();
     driver.turn(vec![ask(1, Some(2))]);
-    let is_word = |(_, message): &&(NodeId, PeerMessage)| matches!(message, PeerMessage::Raft(envelope) if matches!(envelope.message, Message::TimeoutNow { .. }));
-    assert_eq!(driver.sent.iter().filter(is_word).count(), 1);
+    let is_timeout_now = |(_, message): &&(NodeId, PeerMessage)| matches!(message, PeerMessage::Raft(envelope) if matches!(envelope.message, Message::TimeoutNow { .. }));
+    assert_eq!(driver.sent.iter().filter(is_timeout_now).count(), 1);
     let last = EntryId::new(1, 2);
     driver.turn(vec![raft(
         PEER,

@@ -134,7 +134,7 @@ fn log_is_kept_until_the_peer_has_restored_the_snapshot_and_caught_up() {
 
 /// Regression test: each attempt of the peer renewed its pin on the same snapshot.
 #[test]
-fn log_is_not_kept_for_a_peer_without_room() {
+fn log_is_not_kept_for_a_peer_without_disk_space() {
     let mut leader = Leader::new();
     let last = leader.export();
     let message = PeerMessage::SnapshotChunkRequest { last, chunk: 0 };

@@ -74,7 +74,7 @@ fn only_the_response_to_a_pending_request_serves_a_read() {
 /// After a transfer, the old leader refuses read requests. The new leader is asked as soon as it is
 /// known, without a pause.
 #[test]
-fn a_read_that_an_old_leader_refused_goes_to_the_next_one_at_once() {
+fn a_read_that_an_old_leader_refused_goes_to_the_next_one_immediately() {
     let mut driver = SingleNode::follower(|_| {});
     let questions = |driver: &mut SingleNode| -> Vec<(NodeId, Ticket)> {
         let question = |(to, message)| {
@@ -106,8 +106,8 @@ fn reads_are_bounded_and_time_out() {
     driver.tick(999);
     assert_eq!(driver.reads, []);
     driver.tick(1);
-    let nobody = Err(ReadError::NoLeader { leader: None });
-    assert_eq!(driver.reads, [(Ticket(1), nobody.clone()), (Ticket(2), nobody)]);
+    let no_leader = Err(ReadError::NoLeader { leader: None });
+    assert_eq!(driver.reads, [(Ticket(1), no_leader.clone()), (Ticket(2), no_leader)]);
     let mut driver = SingleNode::follower(|config| config.forward_retry_ticks = 10_000);
     driver.turn(vec![Input::Read { ticket: Ticket(1) }]);
     // The leader sends heartbeats, but does not respond to the read request.

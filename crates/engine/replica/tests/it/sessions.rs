@@ -202,6 +202,8 @@ fn requests_of_a_session_may_come_in_any_order() {
     );
 }
 
+/// Regression test: a client received `applied: no`, and another copy of its proposal was applied
+/// later.
 #[test]
 fn acknowledged_requests_expire_and_are_never_reapplied() {
     assert_eq!(ProposeError::RequestIdExpired.applied(), WasApplied::Unknown);
@@ -429,7 +431,7 @@ fn wall_clock_jumps_do_not_affect_key_eviction() {
     for (key, at_ms) in [("b", 10_000), ("c", 50_000), ("d", 90_000), ("e", 130_000)] {
         assert!(
             run.ask_by(year_ms, at_ms, &Key(key, 1)).is_ok(),
-            "{key}: log time stands still, keys go on"
+            "{key}: keys are accepted while log time is frozen"
         );
     }
     assert_eq!(run.applier.state().sum, 5);
@@ -501,6 +503,8 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// Regression test: one principal overflowed the table of keys, and the first attempts of all
 /// others were rejected as expired.
+///
+/// Threat: one principal evicts the others' idempotency keys.
 #[test]
 fn a_principal_that_floods_the_table_of_keys_harms_only_itself() {
     let limits = SessionLimits { max_keys_len: 100, ..SessionLimits::default() };
@@ -547,6 +551,7 @@ fn a_principal_that_has_lost_its_share_gets_no_request_applied_twice() {
     );
 }
 
+/// Threat: one principal evicts the others' sessions.
 #[test]
 fn a_principal_that_floods_the_table_of_sessions_harms_only_itself() {
     let limits = SessionLimits {
@@ -579,7 +584,7 @@ fn a_principal_that_floods_the_table_of_sessions_harms_only_itself() {
 
 #[test]
 fn principals_that_heed_their_delays_lose_no_key_too_early() {
-    // Both tables have room for 360 keys, and so can keep ten new ones a second.
+    // Both tables have capacity for 360 keys, and so can keep ten new ones a second.
     for limits in [
         SessionLimits { max_keys_len: 360, ..SessionLimits::default() },
         SessionLimits { max_keys_bytes: 360 * 120, ..SessionLimits::default() },

@@ -64,6 +64,10 @@ fn a_changed_state_is_saved_after_an_interval_for_each_64_mib() {
 
 /// Only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later.
 /// The larger the last snapshot is, the more the log must grow before the next snapshot.
+///
+/// Known bug (openraft #1829): a snapshot that becomes due while another snapshot is being taken is
+/// forgotten.
+/// Known bug (etcd #18055): two snapshots in quick succession cause a panic.
 #[test]
 fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     let mut driver = SingleNode::leader(often);
@@ -89,7 +93,7 @@ fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     assert_eq!(asked(&mut driver), ["TakeSnapshot { term: t1 }"]);
     driver.turn(vec![Input::SnapshotFailed]);
     propose_some(&mut driver, 500, 30);
-    assert_eq!(asked(&mut driver), Vec::<String>::new(), "after a failure it rests for a while");
+    assert_eq!(asked(&mut driver), Vec::<String>::new(), "it backs off after a failure");
     driver.tick(10);
     assert_eq!(asked(&mut driver), ["TakeSnapshot { term: t1 }"]);
     let done = taken(&driver, size);
@@ -199,6 +203,10 @@ fn kept(driver: &mut SingleNode) -> Vec<u64> {
 /// Neither the offer of a newer snapshot nor a leader change interrupts a snapshot transfer. Only
 /// lost chunks are requested again, and at most `snapshot_window_len` chunks are in memory. After
 /// the installation, the node continues from the snapshot's last index.
+///
+/// Known bug (async-raft eed681d): a snapshot is installed while entries are applied.
+/// Known bug (openraft #1761): callers wait for entries that a snapshot has replaced.
+/// Known bug (hashicorp/raft #697): snapshots follow each other and the follower never catches up.
 #[test]
 fn a_fetch_runs_to_completion_and_replaces_the_log() {
     let mut driver = SingleNode::follower(often);
@@ -372,7 +380,7 @@ fn peers_are_served_at_a_bounded_rate() {
 
 /// Drains the sent messages. Returns the peers that were asked to keep the log, and those that were
 /// released from that.
-fn told(driver: &mut SingleNode) -> (Vec<u64>, Vec<u64>) {
+fn notified_peers(driver: &mut SingleNode) -> (Vec<u64>, Vec<u64>) {
     let (mut keeping, mut released) = (Vec::new(), Vec::new());
     for (to, message) in driver.sent.drain(..) {
         match message {
@@ -429,13 +437,17 @@ fn all_peers_are_asked_to_keep_the_log_until_the_node_has_caught_up() {
     driver.apply();
     let last = EntryId::new(1, 50);
     driver.turn(vec![raft(PEER, 1, Message::SnapshotOffer { last, base: last.index })]);
-    assert_eq!(told(&mut driver), (vec![2, 3], vec![]));
+    assert_eq!(notified_peers(&mut driver), (vec![2, 3], vec![]));
     driver.turn(vec![Input::Connected { peer: NodeId::new(4), start: 1 }]);
-    assert_eq!(told(&mut driver), (vec![4], vec![]), "the old log does not know this member");
+    assert_eq!(
+        notified_peers(&mut driver),
+        (vec![4], vec![]),
+        "the old log does not know this member"
+    );
 
     driver.turn(vec![chunk(PEER, last, 0), stored(last, 1, 1)]);
     driver.tick(10);
-    assert_eq!(told(&mut driver), (vec![2, 3, 4], vec![]), "it restores the state");
+    assert_eq!(notified_peers(&mut driver), (vec![2, 3, 4], vec![]), "it restores the state");
     driver.turn(vec![Input::Applied {
         through: last.index,
         forwarded: vec![],
@@ -448,12 +460,12 @@ fn all_peers_are_asked_to_keep_the_log_until_the_node_has_caught_up() {
     append(&mut driver, 60, 70);
     driver.turn(vec![raft(PEER, 1, heartbeat(60, 2))]);
     driver.tick(10);
-    assert_eq!(told(&mut driver), (vec![2, 3, 4], vec![]), "it is still behind");
+    assert_eq!(notified_peers(&mut driver), (vec![2, 3, 4], vec![]), "it is still behind");
 
     append(&mut driver, 70, 70);
     driver.tick(10);
     driver.tick(10);
-    assert_eq!(told(&mut driver), (vec![], vec![2, 3, 4]));
+    assert_eq!(notified_peers(&mut driver), (vec![], vec![2, 3, 4]));
 }
 
 #[test]
@@ -485,9 +497,9 @@ fn a_snapshot_that_does_not_fit_is_released_and_discarded_once_it_is_not_needed(
     let mut driver = SingleNode::follower(|_| {});
     let last = EntryId::new(1, 50);
     driver.turn(vec![raft(PEER, 1, Message::SnapshotOffer { last, base: last.index })]);
-    told(&mut driver);
+    notified_peers(&mut driver);
     driver.turn(vec![Input::ChunkDiskFull]);
-    assert_eq!(told(&mut driver), (vec![], vec![2, 3]));
+    assert_eq!(notified_peers(&mut driver), (vec![], vec![2, 3]));
     assert!(driver.snapshots.is_empty(), "the next attempt can use the stored chunks");
     append(&mut driver, 50, 50);
     assert_eq!(asked(&mut driver), ["DiscardSnapshot"]);

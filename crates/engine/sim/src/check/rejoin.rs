@@ -1,4 +1,4 @@
-//! Checks the rules for empty disks (ADR 69). The nodes never hold two cluster ids at once. A
+//! Checks the rules for empty disks (ADR 4). The nodes never hold two cluster ids at once. A
 //! member that has lost its disk does not vote until it holds an entry that was created after the
 //! loss and committed without it.
 

@@ -1,4 +1,4 @@
-//! Checks that the stores of all nodes have the same entries at a maintenance entry (ADR 83). Repair
+//! Checks that the stores of all nodes have the same entries at a maintenance entry (ADR 9). Repair
 //! by key range and the hashes of `quorate storage verify` depend on that.
 
 use std::collections::BTreeMap;

@@ -1,8 +1,7 @@
 //! The state directory of a simulated disk. It is wiped, copied and rolled back together with the
 //! files, and shares their faults.
-//!
-//! In most runs it is a model, in which a commit is atomic and durable at once. In the others, each
-//! state machine has the real store, on a simulated file system of its own (ADR 105).
+//! In most runs it is a model, in which a commit is atomic and durable immediately. In the others,
+//! each state machine has the real store, on a simulated file system of its own (ADR 10).
 
 use std::io::{self, ErrorKind};
 use std::path::Path;

@@ -12,9 +12,9 @@ pub enum Class {
     Outage,
     /// The leader's host has a power failure.
     PowerLossOfLeader,
-    /// All nodes lose power at once.
+    /// All nodes lose power simultaneously.
     PowerLossOfAll,
-    /// All processes die at once.
+    /// All processes die simultaneously.
     KillOfAll,
     /// One process dies again and again, each time soon after its start.
     CrashLoop,

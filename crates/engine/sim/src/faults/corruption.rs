@@ -1,6 +1,6 @@
-//! Damages logs and snapshots on any number of nodes at once, by flipped bits, lost sectors and
-//! misdirected writes. Some node always keeps an intact copy of the damaged data, so all nodes must
-//! recover. `quorate-verify damage` also tests the loss of all copies.
+//! Damages logs and snapshots on any number of nodes simultaneously, by flipped bits, lost sectors
+//! and misdirected writes. Some node always keeps an intact copy of the damaged data, so all nodes
+//! must recover. `quorate-verify damage` also tests the loss of all copies.
 
 use std::collections::BTreeMap;
 

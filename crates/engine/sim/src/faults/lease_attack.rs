@@ -1,6 +1,6 @@
 //! A lease attack tests the end of a lease (thesis 6.4.1). A leader with a lease is isolated. The
 //! other nodes elect a new leader as early as possible and commit a write, while the old leader
-//! gets read requests. If its lease outlasts the voters' promises by a millisecond, it serves a
+//! receives read requests. If its lease outlasts the voters' promises by a millisecond, it serves a
 //! stale read.
 //!
 //! Each attack adds some conditions that could make a lease too long or a promise too short. They
@@ -39,8 +39,8 @@ enum Condition {
     /// When the leader is isolated, its process and its ticks also pause, for at least as long as a
     /// voter's lease promise lasts.
     Pause,
-    /// Just before the leader is isolated, a voter that supports its lease crashes and restarts at
-    /// once.
+    /// Just before the leader is isolated, a voter that supports its lease crashes and restarts
+    /// immediately.
     Restart,
     /// The leader starts a leadership transfer that times out. Its `TimeoutNow` is delayed, and
     /// reaches the successor when the leader is isolated.

@@ -1,4 +1,4 @@
-//! What operators and the runtime's background threads ask of nodes whose state is on disk (ADR 83).
+//! What operators and the runtime's background threads ask of nodes whose state is on disk (ADR 9).
 //! These are no faults, but they accompany faults, so that the two meet.
 
 use std::collections::BTreeMap;

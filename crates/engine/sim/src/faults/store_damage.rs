@@ -1,4 +1,4 @@
-//! Damages the stores of any number of nodes, even of all (ADR 70).
+//! Damages the stores of any number of nodes, even of all (ADR 10).
 //!
 //! If no intact store is left, the cluster may stall until an operator puts the damaged files back.
 //! It must then recover, which it can only if no node has given up its store meanwhile.

@@ -1,4 +1,4 @@
-//! Wall clocks that jump: one alone, or all at once as with a bad time server.
+//! Wall clocks that jump: one alone, or all together as with a bad time server.
 
 use std::collections::BTreeMap;
 

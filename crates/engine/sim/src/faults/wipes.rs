@@ -4,7 +4,7 @@
 //! In most runs a majority keeps its disks, and the cluster must recover. In reckless runs any disk
 //! may be wiped, also during membership changes. Then the cluster may stop permanently, but all
 //! safety rules still hold. In particular, a cluster that has grown may lose all its initial
-//! members at once, and they must not form another one.
+//! members simultaneously, and they must not form another one.
 
 use std::collections::BTreeMap;
 

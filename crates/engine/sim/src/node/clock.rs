@@ -1,5 +1,5 @@
 //! A node's clock, and the ticks that it gives to the running node. As in production, an idle node
-//! sleeps until its next deadline or input. Then it gets all elapsed ticks at once, before the
+//! sleeps until its next deadline or input. Then it gets all elapsed ticks in one batch, before the
 //! input.
 
 use crate::world::env::Env;

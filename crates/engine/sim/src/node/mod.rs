@@ -272,12 +272,12 @@ impl SimNode {
         }
         // Record the start numbers from the handshake. Skip a node with a full or failing disk,
         // which may have failed to store its number.
-        for (disk, process_identity, start) in [
+        for (disk, seen_by_peers, start) in [
             (&self.disk, &mut self.start_seen_by_peers, running.start_id().number),
             (&other.disk, &mut other.start_seen_by_peers, called.start_id().number),
         ] {
             if !disk.has_faults() {
-                *process_identity = start.max(*process_identity);
+                *seen_by_peers = start.max(*seen_by_peers);
             }
         }
         true

@@ -2,7 +2,7 @@
 //!
 //! A run has a few thousand entries, so it never fills a cache or a queue of production size. With
 //! a limit of 1, the code for "full" runs all the time. Limits that must not affect any result are
-//! drawn anew for each start of each node; the comparison of the nodes then shows if one does.
+//! drawn again for each start of each node; the comparison of the nodes then shows if one does.
 
 use quorate_replica::config::ReplicaConfig;
 use quorate_store::{LsmStore, LsmTuning};

@@ -1,10 +1,10 @@
-//! Sends a client's write as part of a group: several commands in one log entry (ADR 47).
+//! Sends a client's write as part of a group: several commands in one log entry (ADR 8).
 //!
 //! The group holds the write between two *markers*, which are appends without a request id to a
 //! list of their own. The markers show whether the commands were applied in order, and once. A
 //! short write is in the group twice, as in a batch that repeats a line.
 //!
-//! Any command may fill the entry, which must leave out exactly the commands after it (ADR 71). A
+//! Any command may fill the entry, which must leave out exactly the commands after it (ADR 8). A
 //! client treats a write that was left out like any other that was not accepted.
 
 use std::collections::BTreeSet;

@@ -21,7 +21,7 @@ fn find(table: &Table) -> io::Result<Vec<Slice>> {
     table.range(FROM, TO).map(|entry| entry.map(|(key, _)| key)).collect()
 }
 
-/// Moves the token to the place for a state with this fingerprint.
+/// Moves the token to the position for a state with this fingerprint.
 pub(super) fn advance(table: &mut Table, fingerprint: u64) {
     for key in find(table).expect("no fault hits these keys") {
         table.delete(key);
@@ -41,7 +41,7 @@ pub(super) fn restore(table: &mut Table, fingerprint: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks that the token is in the place for a state with this fingerprint, and nowhere else.
+/// Checks that the token is at the position for a state with this fingerprint, and nowhere else.
 pub(super) fn check(table: &Table, fingerprint: u64) {
     let found = find(table).expect("no fault hits these keys");
     assert_eq!(found, [key(fingerprint)], "a range of a table has exactly its keys");

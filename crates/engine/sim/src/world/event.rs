@@ -90,9 +90,9 @@ pub enum Event {
     /// A second process of a node starts on an earlier copy of the node's disk, while the first
     /// process keeps running.
     StartDuplicate(NodeId),
-    /// The process of a node dies, and is started again at once.
+    /// The process of a node dies, and is started again immediately.
     CrashAndRestart(NodeId),
-    /// A node campaigns at once, even if it has just heard a leader.
+    /// A node campaigns immediately, even if it has just heard a leader.
     ForceCampaign {
         /// The node that campaigns.
         by: NodeId,

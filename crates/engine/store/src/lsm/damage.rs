@@ -1,4 +1,4 @@
-//! Remembers damage (ADR 70).
+//! Remembers damage (ADR 10).
 //!
 //! Damage fails only the operation that meets it. The store remembers the file, so that it can
 //! report the damage for as long as it uses that file, also after a restart.

@@ -23,7 +23,7 @@ use crate::{Changes, Slice};
 /// Files have this share of the store's size, so that a compaction needs little free space.
 const FILES_PER_STORE: u64 = 64;
 const MAX_FILE_BYTES: u64 = 32 << 20;
-/// Space that is set aside for committing and compacting deletions after the disk has filled up.
+/// Space that is reserved for committing and compacting deletions after the disk has filled up.
 const RESERVE_FILE: &str = "reserve";
 /// The size of that space, in files.
 const RESERVE_FILES: u64 = 4;

@@ -370,7 +370,7 @@ pub(super) fn entry_bytes(key: &[u8], value: Option<&[u8]>) -> u64 {
     ENTRY_OVERHEAD_BYTES + (key.len() + value.map_or(0, <[u8]>::len)) as u64
 }
 
-/// Reads a whole file, and compares its checksum. It opens the file anew, to notice if it is gone.
+/// Reads a whole file, and compares its checksum. It reopens the file, to notice if it is gone.
 pub(super) fn verify(disk: &AnyDisk, meta: &FileMeta) -> io::Result<()> {
     let file = disk.open_read_only(&table_name(meta.id))?;
     let mut buffer = vec![0; BUFFER_BYTES];

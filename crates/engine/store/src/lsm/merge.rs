@@ -1,7 +1,7 @@
 //! Merges runs into one sequence, in which each key has its newest value.
 //!
-//! A block is read only once the merge cannot go on without it. Damage therefore hides as little as
-//! possible, and a compaction can move a file that it has not opened.
+//! A block is read only once the merge cannot proceed without it. Damage therefore hides as little
+//! as possible, and a compaction can move a file that it has not opened.
 
 use std::io;
 use std::sync::Arc;

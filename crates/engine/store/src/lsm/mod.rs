@@ -1,5 +1,5 @@
-//! A log-structured merge tree (ADR 82). It has no thread and no clock, and does all I/O through a
-//! [`Disk`], so the simulator can run it (ADR 105).
+//! A log-structured merge tree (ADR 10). It has no thread and no clock, and does all I/O through a
+//! [`Disk`], so the simulator can run it (ADR 10).
 //!
 //! A commit writes a *run* of sorted files, and then a new manifest that names them. There is no
 //! journal and no memtable, because the Raft log and the table play those roles.
@@ -54,7 +54,7 @@ use crate::{Changes, Reader, Records, Slice, Store};
 /// inputs as it goes, so it needs free space only for a few files, of at most 32 MiB each.
 ///
 /// A read that meets damage fails, and the store logs the name of the file. Other reads and commits
-/// go on, but what is older than that file is not compacted until it has been repaired.
+/// continue, but data older than that file is not compacted until it has been repaired.
 ///
 /// # Examples
 ///

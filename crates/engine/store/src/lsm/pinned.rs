@@ -1,4 +1,4 @@
-//! A pinned checkpoint: its files for peers and backups, and the repair of damaged ones (ADR 83).
+//! A pinned checkpoint: its files for peers and backups, and the repair of damaged ones (ADR 9).
 
 use std::io;
 use std::path::PathBuf;

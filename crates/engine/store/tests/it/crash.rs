@@ -195,7 +195,7 @@ fn check_restart(disk: &SimDisk, expected: &Expected, at: &str) {
         }
     }
 
-    // What a start has shown is durable, and the merges go on from there.
+    // The state that was visible after a start is durable, and the merges resume from it.
     let (_, found) = recover(disk, expected, at);
     disk.crash_losing_all();
     let expected = Expected { before: found.clone(), after: found, damaged: None };

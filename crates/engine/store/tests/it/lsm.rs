@@ -216,7 +216,7 @@ fn deleted_values_are_reclaimed_when_no_view_needs_them() {
 
 /// There is too little garbage here for the store to remove it by itself.
 #[test]
-fn compact_frees_the_space_at_once_and_leaves_deleted_data_in_no_file() {
+fn compact_frees_the_space_immediately_and_leaves_deleted_data_in_no_file() {
     let directory = fast_directory();
     let store = open(directory.path());
     let mut model = Model::new();
@@ -380,7 +380,7 @@ fn damage_fails_only_its_reads_and_is_remembered_until_it_is_gone() {
 
 /// Commits must not wait for the runs that damage keeps from being merged.
 #[test]
-fn commits_go_on_after_a_compaction_has_met_damage() {
+fn commits_continue_after_a_compaction_has_met_damage() {
     let directory = fast_directory();
     let mut model = Model::new();
     let store = open(directory.path());

@@ -79,8 +79,10 @@ fn mismatches<T>(
     let outcomes = cases.iter().map(|(dir, expected)| {
         (open(dir).map_or_else(|error| error.to_string(), |_| "accepted".to_owned()), expected)
     });
-    let invalid = outcomes.filter(|(outcome, expected)| !outcome.contains(**expected));
-    invalid.map(|(outcome, expected)| format!("expected {expected:?}, got {outcome:?}")).collect()
+    let unexpected = outcomes.filter(|(outcome, expected)| !outcome.contains(**expected));
+    unexpected
+        .map(|(outcome, expected)| format!("expected {expected:?}, got {outcome:?}"))
+        .collect()
 }
 
 #[test]

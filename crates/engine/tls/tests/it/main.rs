@@ -71,6 +71,8 @@ async fn refusal(node: &Tls, caller: &ClientTls) -> String {
     }
 }
 
+/// Threat: an attacker without a valid certificate connects to the peer port.
+/// Threat (etcd audit, finding 17): certificate verification is disabled in places.
 #[tokio::test]
 async fn a_node_refuses_wrong_certificates() {
     let ours = Issuer::new("orders");
@@ -101,8 +103,8 @@ async fn a_node_refuses_wrong_certificates() {
         (caller(&ours, Holder::Client("alice".into()), valid_for(DAY)), "accepted client alice"),
     ];
     for (caller, words) in cases {
-        let said = refusal(&node, &caller).await;
-        assert!(said.contains(words), "{words:?} is missing: {said}");
+        let message = refusal(&node, &caller).await;
+        assert!(message.contains(words), "{words:?} is missing: {message}");
     }
 }
 
@@ -167,6 +169,8 @@ async fn a_node_does_not_start_with_a_certificate_that_others_refuse() {
 
 /// New certificates are used for new connections. An open connection ends if its certificate would
 /// be refused now.
+///
+/// Threat (etcd audit, finding 5): a peer is authenticated once and then trusted forever.
 #[tokio::test]
 async fn certificates_are_replaced_while_connections_are_open() {
     let old = Issuer::new("orders");

@@ -1,6 +1,6 @@
 //! The delay between connection attempts: exponential backoff with full jitter, so that nodes that
-//! lost the same peer do not all return at once. A lost connection first gets a few quick attempts,
-//! to tell a reset from a crash.
+//! lost the same peer do not all return at the same time. A lost connection first gets a few quick
+//! attempts, to tell a reset from a crash.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ impl ReconnectBackoff {
     }
 
     /// Starts over with quick attempts after a connection that `lasted` this long, unless the peer
-    /// keeps closing its connections at once. Then the backoff continues to grow.
+    /// keeps closing its connections immediately. Then the backoff continues to grow.
     pub(crate) fn on_connection_lost(&mut self, lasted: Duration) {
         self.credit = self.credit.saturating_add(lasted).min(MAX_CREDIT);
         self.quick_ms = &[];
@@ -69,7 +69,7 @@ mod tests {
     use super::{QUICK_MS, ReconnectBackoff};
 
     #[test]
-    fn a_lost_connection_is_retried_at_once_unless_the_peer_keeps_closing_it() {
+    fn a_lost_connection_is_retried_immediately_unless_the_peer_keeps_closing_it() {
         let mut backoff = ReconnectBackoff::new(50, 1_000, 42);
         let mut wait_after = |lasted_ms| {
             backoff.on_connection_lost(Duration::from_millis(lasted_ms));

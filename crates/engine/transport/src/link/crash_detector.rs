@@ -1,4 +1,4 @@
-//! Infers from failed connection attempts that a peer's process has probably died (ADR 38).
+//! Infers from failed connection attempts that a peer's process has probably died (ADR 3).
 
 use std::io::ErrorKind;
 

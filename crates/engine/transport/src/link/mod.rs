@@ -388,7 +388,7 @@ impl Worker {
         self.shared.unknown_to_peer.store(false, Ordering::Relaxed);
         self.shared.rejected.store(false, Ordering::Relaxed);
         // `connected` is set before the event is sent, so that the receiver of the event can send
-        // at once.
+        // immediately.
         self.shared.connected.store(true, Ordering::Release);
         tracing::info!("connected");
         // If the inbox is closed, the node is stopping, and `stop` ends this task.
@@ -599,6 +599,6 @@ const NO_CLUSTER: &str = "the peer is up; waiting for the cluster to bootstrap";
 /// The delay between two bootstrap probes.
 const BOOTSTRAP_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many frames the task takes from the queue at once. Their bytes are bounded by the limit of
-/// the queue.
+/// How many frames the task takes from the queue in one batch. Their bytes are bounded by the limit
+/// of the queue.
 const MAX_FRAMES_PER_WAKE_UP: usize = 1_024;

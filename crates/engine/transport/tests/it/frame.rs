@@ -89,11 +89,12 @@ fn each_truncation_is_detected() {
         assert_eq!(
             end.is_ok(),
             ends.contains(&cut),
-            "cut at {cut}: only an end between two frames is one in order"
+            "cut at {cut}: only an end between two frames is clean"
         );
     }
 }
 
+/// Threat: an attacker on the peer port exhausts a node's memory.
 #[test]
 fn an_oversized_length_allocates_nothing() {
     let at_limit = Frame { kind: 1, body: Bytes::from(vec![5; MAX_BODY_BYTES]) };

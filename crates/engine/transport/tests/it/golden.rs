@@ -87,18 +87,18 @@ fn the_encoding_matches_the_golden_file() {
         let rejection = HandshakeRejection { code, text: String::new(), known_start };
         messages.push(("rejected", HandshakeResponse::Rejected(rejection).encode()));
     }
-    let mut said = String::new();
+    let mut actual = String::new();
     for (name, bytes) in messages {
         let hex = hex::encode(bytes);
-        writeln!(said, "{name}: {hex}").expect("a string takes all");
+        writeln!(actual, "{name}: {hex}").expect("writing to a string cannot fail");
     }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/wire.txt");
     if std::env::var_os("QUORATE_GOLDEN_UPDATE").is_some() {
-        std::fs::write(&path, &said).expect("the file can be written");
+        std::fs::write(&path, &actual).expect("the file can be written");
     }
     let recorded = std::fs::read_to_string(&path).expect("the recorded bytes are there");
     assert_eq!(
-        said, recorded,
+        actual, recorded,
         "the wire format has changed: raise its version, or take the change back"
     );
 }

@@ -80,7 +80,7 @@ impl Subscriber for Lines {
 /// A peer connects to a node many times, and closes each connection right after the handshake. The
 /// node must not fill its diagnostic log. An earlier version logged 16 lines a second in this case.
 #[tokio::test]
-async fn a_peer_that_closes_each_connection_at_once_does_not_fill_the_log() {
+async fn a_peer_that_closes_each_connection_immediately_does_not_fill_the_log() {
     let lines = Arc::new(AtomicUsize::new(0));
     let _log = tracing::subscriber::set_default(Lines(Arc::clone(&lines)));
     let two = Node::new(identity(2), config());
@@ -301,7 +301,7 @@ async fn a_silent_caller_is_closed() {
     let mut silent = TcpStream::connect(listener.local_addr()).await.expect("the listener is up");
     let mut byte = [0u8];
     let started = tokio::time::Instant::now();
-    assert_eq!(soon(silent.read(&mut byte)).await.expect("closed in order"), 0);
+    assert_eq!(soon(silent.read(&mut byte)).await.expect("closed cleanly"), 0);
     assert!(started.elapsed().as_millis() >= 3_000, "not before its time");
     until(|| (listener.status().handshakes_failed == 1).then_some(())).await;
     two.stopped().await;
@@ -343,6 +343,8 @@ async fn non_members_get_few_connections_and_displace_no_member() {
 
 /// Regression test: a joining node knows no members yet and treats each caller as a member. So
 /// callers with many different ids could use unbounded memory.
+///
+/// Threat: an attacker on the peer port exhausts a node's memory.
 #[tokio::test]
 async fn all_connections_together_are_bounded() {
     let two = Node::new(identity(2), TransportConfig { max_connections: 2, ..config() });

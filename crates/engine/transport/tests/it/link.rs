@@ -18,8 +18,8 @@ async fn each_address_of_a_host_name_is_tried() {
     one.up().await;
     assert_eq!(link.try_send(frame(1, "x")), Ok(()));
     assert_eq!(two.frames().await.1, [frame(1, "x")]);
-    let nobody = one.link(3, "an address without a port");
-    assert!(!failed_with(&nobody, "resolving the address").await.rejected);
+    let unresolvable = one.link(3, "an address without a port");
+    assert!(!failed_with(&unresolvable, "resolving the address").await.rejected);
     one.stopped().await;
     two.stopped().await;
 }
@@ -271,8 +271,10 @@ async fn a_link_ends_with_its_handle_and_with_its_node() {
 
 /// A peer that hangs must not delay messages to other peers. For this reason, the link to each peer
 /// has its own task and queue.
+///
+/// Known bug (openraft #1810): one hanging peer blocks a membership change.
 #[tokio::test]
-async fn a_peer_that_hangs_holds_up_no_other() {
+async fn a_peer_that_hangs_blocks_no_other() {
     // The hanging connection must outlast the test, even on a slow host.
     let long_timeouts = TransportConfig { unacknowledged_timeout_ms: 600_000, ..config() };
     let mut one = Node::new(identity(1), long_timeouts);
@@ -295,6 +297,8 @@ async fn a_peer_that_hangs_holds_up_no_other() {
 /// When the inbox is full, a link to a peer must wait to report an event, such as a lost
 /// connection. No event may be lost. The wait cannot deadlock, because the reader of the inbox
 /// never waits for a link.
+///
+/// Known bug (d-engine #413): control messages wait behind requests in one bounded queue, forever.
 #[tokio::test]
 async fn an_event_waits_for_a_full_inbox() {
     let mut one = Node::new(identity(1), config());
@@ -334,8 +338,9 @@ async fn dialling_an_http_port_gives_a_clear_error() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());
     let (mut stream, _) = listener.accept().await.expect("the link comes");
-    let said = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-    tokio::io::AsyncWriteExt::write_all(&mut stream, said).await.expect("the link reads");
+    let http_response =
+        b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+    tokio::io::AsyncWriteExt::write_all(&mut stream, http_response).await.expect("the link reads");
     failed_with(&link, "use the node's peer port, not its API port").await;
     one.stopped().await;
 }

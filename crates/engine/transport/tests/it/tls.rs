@@ -40,6 +40,7 @@ async fn frames_arrive_over_an_encrypted_link() {
     }
 }
 
+/// Threat: an attacker impersonates a node.
 #[tokio::test]
 async fn a_node_with_the_certificate_of_another_one_is_refused_in_both_directions() {
     let [one, _, three] = nodes();

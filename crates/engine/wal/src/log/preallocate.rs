@@ -86,5 +86,5 @@ impl<F> NextFile<F> {
 }
 
 pub(crate) const PREALLOCATED_FILE: &str = "wal/next.tmp";
-/// How many zeros are written and synced at once, in bytes.
+/// How many zeros are written and synced in one step, in bytes.
 const STEP_BYTES: usize = 256 << 10;

@@ -60,7 +60,7 @@ pub struct LogOptions {
     pub storage: StateStorage,
 }
 
-/// Where the state machine keeps its state (ADR 44).
+/// Where the state machine keeps its state (ADR 9).
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum StateStorage {
     /// In memory, so only a full snapshot can restore it.

@@ -1,4 +1,4 @@
-//! Attachments: the files of a state machine's storage that belong to a snapshot (ADR 83).
+//! Attachments: the files of a state machine's storage that belong to a snapshot (ADR 9).
 //!
 //! The data of a snapshot begins with the list of its attachments:
 //!

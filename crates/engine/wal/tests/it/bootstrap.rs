@@ -47,7 +47,7 @@ fn survivor(snapshot: bool) -> SimDisk {
     disk
 }
 
-fn look(disk: &SimDisk) -> Result<(Log<Overlay<SimDisk>>, Stored), LogError> {
+fn open_read_only(disk: &SimDisk) -> Result<(Log<Overlay<SimDisk>>, Stored), LogError> {
     Log::open(DataDir::open(Overlay::new(disk.clone()))?, LogOptions::new(CLUSTER, None))
 }
 
@@ -98,13 +98,15 @@ fn entries<D: Disk>(log: &Log<D>) -> Vec<Entry> {
     entries
 }
 
+/// Regression test: no node could join a cluster that `quorate recover` had made from a long log or
+/// a snapshot.
 #[test]
 fn new_log_has_the_old_entries_and_then_the_new_membership() {
     for snapshot in [false, true] {
         let old = survivor(snapshot);
         let before: Vec<_> =
             old.names().iter().map(|name| (name.clone(), old.contents(name))).collect();
-        let (source, mut stored) = look(&old).unwrap();
+        let (source, mut stored) = open_read_only(&old).unwrap();
         assert!(stored.last.index.0 >= 60, "what was acknowledged is there");
         // Simulate a hostile member that raised the term of the old cluster to a huge value. The
         // new cluster must not inherit that term.
@@ -158,7 +160,7 @@ fn new_log_has_the_old_entries_and_then_the_new_membership() {
 fn crash_leaves_a_complete_or_unusable_directory() {
     for snapshot in [false, true] {
         let old = survivor(snapshot);
-        let (source, stored) = look(&old).unwrap();
+        let (source, stored) = open_read_only(&old).unwrap();
         let plan = plan(&stored);
         let disk = SimDisk::new(Rng::new(1));
         bootstrap_from_log(&source, &stored, &disk, &plan).unwrap();
@@ -195,16 +197,16 @@ fn crash_leaves_a_complete_or_unusable_directory() {
 #[test]
 fn a_disk_that_fails_or_is_full_makes_no_cluster() {
     let old = survivor(true);
-    let (source, stored) = look(&old).unwrap();
+    let (source, stored) = open_read_only(&old).unwrap();
     for fault in [Fault::WriteError, Fault::SyncError, Fault::ShortWrite, Fault::Full] {
         for skipped in 0..3 {
             let disk = SimDisk::new(Rng::new(skipped));
             disk.inject(fault, skipped);
             let written = bootstrap_from_log(&source, &stored, &disk, &plan(&stored));
-            let troubled = written.is_err();
-            assert!(troubled || fault == Fault::Full, "{fault:?} {skipped}");
+            let has_failed = written.is_err();
+            assert!(has_failed || fault == Fault::Full, "{fault:?} {skipped}");
             disk.heal();
-            assert_eq!(owner_of(&disk).unwrap().is_none(), troubled, "{fault:?} {skipped}");
+            assert_eq!(owner_of(&disk).unwrap().is_none(), has_failed, "{fault:?} {skipped}");
         }
     }
 }
@@ -212,7 +214,7 @@ fn a_disk_that_fails_or_is_full_makes_no_cluster() {
 #[test]
 fn damage_in_the_source_is_detected() {
     let old = survivor(true);
-    let (source, stored) = look(&old).unwrap();
+    let (source, stored) = open_read_only(&old).unwrap();
     let name = old.names().into_iter().find(|name| name.ends_with(".taken")).unwrap();
     let mut bytes = old.contents(&name).unwrap();
     let last = bytes.len() - 5;
@@ -237,7 +239,7 @@ fn tombstone_prevents_startup() {
     assert!(matches!(refused, LogError::Tombstoned { by: NEW }), "{refused}");
     assert!(refused.to_string().contains("--join"), "{refused}");
     drop(dir);
-    assert!(look(&disk).is_ok(), "what it holds can still be seen");
+    assert!(open_read_only(&disk).is_ok(), "what it holds can still be seen");
 }
 
 /// An `Overlay` is an in-memory copy-on-write layer over a disk. It must behave like a normal disk,

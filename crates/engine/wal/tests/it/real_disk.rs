@@ -39,6 +39,7 @@ fn data_directory_that_is_a_file_is_reported() {
     assert!(matches!(RealDisk::open(file.path()), Err(LogError::NotADirectory)));
 }
 
+/// Threat: another user of the host reads a node's files.
 #[test]
 fn a_directory_belongs_to_one_process_at_a_time_and_to_its_owner_only() {
     let dir = tempfile::tempdir().unwrap();

@@ -124,7 +124,7 @@ fn at_the_watermark_an_operator_deletes_and_the_cluster_recovers() {
     let endpoints = &small.cluster.endpoints();
     let mut id = 0;
     let mut has_warned = false;
-    // A refusal while a compaction needs room ends by itself. The test waits for a lasting one.
+    // A refusal while a compaction needs disk space is transient. Wait for a persistent one.
     let mut refusals = 0;
     while refusals < 30 {
         let (status, response) = create_large_document(cluster.api(0), id);
@@ -147,7 +147,7 @@ fn at_the_watermark_an_operator_deletes_and_the_cluster_recovers() {
     wait_for_doctor(cluster, "the disks are almost full, so the cluster rejects");
     assert_eq!(cluster.metric(0, "quorate_watermark_reached").unwrap(), 1);
 
-    // What exists goes on, and so do backups.
+    // Existing instances still accept events, and backups still work.
     run(endpoints, &["propose", "doc/document-0", "touch"]);
     assert!(cluster.cli(&["backup", "create", "--file", "-"]).unwrap().status.success());
 

@@ -13,8 +13,8 @@ use crate::disks::support::{
 };
 use crate::workload::load::{Load, connect_with};
 
-/// Small log files, so that a node creates new ones often. Without a watermark, the load goes on until
-/// a disk is really full.
+/// Small log files, so that a node creates new ones often. Without a watermark, the load continues
+/// until a disk is really full.
 const SETTINGS: &str = r#"
 [storage]
 reserved_space = "0"

@@ -20,6 +20,7 @@ fn peak_memory_mib(cluster: &Cluster) -> u64 {
     (peak_kib(0) + peak_kib(1)) / 1024
 }
 
+/// Threat: a compromised node exhausts the other nodes' memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hostile_member_cannot_exhaust_the_memory_of_the_others() {
     let mut cluster = Cluster::start(3).unwrap();

@@ -104,7 +104,7 @@ fn kill_at(
     match moment {
         Moment::Transfer => {
             cluster.kill(victim).unwrap();
-            // A node that has lost its store needs a snapshot at once.
+            // A node that has lost its store needs a snapshot immediately.
             fs::remove_dir_all(cluster.data_dir(victim).join("state")).unwrap();
             cluster.start_node(victim).unwrap();
         }

@@ -54,7 +54,7 @@ struct Glewlwyd {
 }
 
 impl Glewlwyd {
-    /// Starts a provider that has the person `ann`.
+    /// Starts a provider that has the user `ann`.
     fn start(dir: &Path) -> Glewlwyd {
         let (address, usr) = (free_address().unwrap(), installed("glewlwyd/usr"));
         let ((host, port), usr) = (address.split_once(':').unwrap(), usr.display());
@@ -120,7 +120,7 @@ impl Glewlwyd {
         });
         self.call("admin", "POST", "/api/client", &client);
         self.call("ann", "PUT", "/api/auth/grant/quorate", &json!({ "scope": "openid" }));
-        // The provider's sign-in page adds this parameter once the person has consented.
+        // The provider's sign-in page adds this parameter once the user has consented.
         let path = format!("{}&g_continue", split_url(url).1);
         let response = self.call("ann", "GET", &path, &Value::Null);
         let (address, path) = split_url(header(&response, "Location"));

@@ -2,7 +2,7 @@
 //!
 //! `testing/e2e/data/release` has what that release left behind after [`start_work`]: the data directory of
 //! a node that was killed, a backup file, a continuous backup, and its responses to [`QUERIES`]. To
-//! record them anew, which is a step of each minor release, set `E2E_RECORD_RELEASE=1`.
+//! record them again, which is a step of each minor release, set `E2E_RECORD_RELEASE=1`.
 //! While no release is published, they are from a recent build, and follow each change of a format.
 
 use std::collections::BTreeMap;
@@ -108,7 +108,7 @@ fn start_work(cluster: &Cluster, dir: &Path) {
     .unwrap();
 }
 
-/// Checks that the work of [`start_work`] goes on, and that nothing is applied twice.
+/// Checks that the work of [`start_work`] continues, and that nothing is applied twice.
 fn finish_work(cluster: &Cluster) {
     run(cluster, "propose order/unpaid rate");
     run(cluster, "propose order/unpaid pay");

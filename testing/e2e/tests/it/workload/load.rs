@@ -90,7 +90,7 @@ impl Load {
         let acknowledged = || self.stats.count.load(Ordering::Relaxed);
         let start = Instant::now();
         let target = acknowledged() + PROGRESS;
-        // The clients go on beyond the target, so that the next fault hits requests in flight.
+        // The clients continue beyond the target, so that the next fault hits requests in flight.
         self.stats.wanted.store(target + PROGRESS, Ordering::Relaxed);
         while acknowledged() < target {
             assert!(start.elapsed() < TIMEOUT, "the clients make no progress");

@@ -90,15 +90,15 @@ fn read_stale(address: &str, id: String) -> Option<StaleRead> {
 /// Compares each stale read with the complete history of its instance, which `client` reads.
 pub(crate) async fn check(client: &Client, stale_reads: &[StaleRead]) {
     let mut histories: BTreeMap<&str, Vec<(u64, InstanceState)>> = BTreeMap::new();
-    for read_stale in stale_reads {
-        if !histories.contains_key(read_stale.id.as_str()) {
-            let (changes, _) = changes(client, &read_stale.id).await;
+    for read in stale_reads {
+        if !histories.contains_key(read.id.as_str()) {
+            let (changes, _) = changes(client, &read.id).await;
             histories.insert(
-                &read_stale.id,
+                &read.id,
                 changes.iter().map(|change| (change.index, change.instance_state)).collect(),
             );
         }
-        let StaleRead { endpoint, id, applied, observed } = read_stale;
+        let StaleRead { endpoint, id, applied, observed } = read;
         assert_eq!(
             state_at(&histories[id.as_str()], *applied),
             Some(*observed),

@@ -156,7 +156,7 @@ impl Model {
         Ok(text::ABANDONED.to_owned())
     }
 
-    /// The reports and the cancellations that nothing holds up.
+    /// The reports and the cancellations that are not blocked.
     pub(in crate::model) fn ready_children(&self) -> impl Iterator<Item = (&'static str, Work)> {
         let reports = self.reports.iter().filter(|(_, it)| !self.is_held_up(it.child, it.parent));
         let cancellations = self.runs.iter().flat_map(|(number, run)| {
@@ -232,7 +232,7 @@ impl Model {
             if rerun || self.item_mut(id).child.is_none() {
                 self.start_child(id);
             } else if self.item_mut(id).effect == Effect::Completed {
-                // The output that the child has left still does not fit.
+                // The output that the child has left is still incompatible.
                 self.raise_on_item(id, Effect::Completed, error_code::OUTPUT_INVALID);
             }
             return;

@@ -90,7 +90,7 @@ impl Model {
         self.blocked.remove(&Work::Item(id));
     }
 
-    /// The first task is cancelled at once, and the other items when the registry gets to them.
+    /// The first task is cancelled immediately, and the other items when the registry gets to them.
     pub(super) fn cancel_run(&mut self, number: u64) {
         let had_unstarted_items = self.has_unstarted_items(number);
         self.run_mut(number).is_cancelled = true;

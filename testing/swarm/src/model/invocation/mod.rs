@@ -106,7 +106,7 @@ struct Item {
     output: Option<u64>,
     /// Whether it is an incident.
     has_failed: bool,
-    /// Whether its last attempt has left an output that does not fit.
+    /// Whether its last attempt has left an incompatible output.
     has_kept_output: bool,
     is_cancelled: bool,
     /// Whether its child has yet to receive its cancellation.
@@ -127,7 +127,7 @@ impl Ending {
         Ending { effect, result: Err(code.to_owned()) }
     }
 
-    /// Work that was done. `output` is `None` if it does not fit.
+    /// Work that was done. `output` is `None` if it is incompatible.
     pub(super) fn completion(output: Option<u64>) -> Ending {
         Ending {
             effect: Effect::Completed,

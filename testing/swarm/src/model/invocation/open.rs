@@ -37,7 +37,7 @@ pub(super) fn keeps_name(chart: &Chart, name: &str) -> bool {
 }
 
 impl Model {
-    /// Returns the runs that go on after a macrostep that has `entered` these states, and the
+    /// Returns the runs that continue after a macrostep that has `entered` these states, and the
     /// invocations that need a new run.
     pub(super) fn match_runs(
         &self,

@@ -34,7 +34,7 @@ impl Model {
                     self.end_item(id, Effect::Completed, Some(value));
                 }
             }
-            // All versions declare the same output, so the one that was kept still does not fit.
+            // All versions declare the same output, so the one that was kept is still incompatible.
             (RepairAction::Retry { rerun: false }, Some(_)) if item.effect == Effect::Completed => {
                 if item.has_kept_output {
                     self.raise_on_item(id, item.effect, error_code::OUTPUT_INVALID);

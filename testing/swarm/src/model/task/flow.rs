@@ -74,7 +74,7 @@ impl Queue {
         }
     }
 
-    /// Whether the starts for which `counts` holds leave no room for another one of `key`.
+    /// Whether the starts for which `counts` holds leave no capacity for another one of `key`.
     fn is_throttled(&self, key: &str, now_ms: u64, counts: impl Fn(&&Start) -> bool) -> bool {
         let Some(rate) = self.limits().rate else { return false };
         let recent = self.starts.iter().rev().take_while(|it| now_ms < it.time_ms + rate.per_ms);
@@ -184,7 +184,7 @@ impl Model {
     }
 
     /// The most tasks that a poll for one key may start if it has reports, judged before those. It
-    /// must leave a place under a shared limit to the workers of other keys.
+    /// must leave a slot under a shared limit to the workers of other keys.
     pub(super) fn allowances(&self, queues: &[QueueName]) -> Allowances {
         let allowance = |name: &QueueName| {
             let FlowLimits { max_running, rate, .. } = self.tasks.queues[name].limits();
@@ -343,7 +343,7 @@ impl Model {
     }
 
     /// Checks what the registry tells the polls that wait. They sleep until it has something
-    /// `startable`, so it must say so, or ask for another wake entry at once.
+    /// `startable`, so it must say so, or ask for another wake entry immediately.
     pub(in crate::model) fn check_startable(&mut self, startable: &[QueueName]) {
         for name in self.queues().collect::<Vec<_>>() {
             if startable.contains(&name) {

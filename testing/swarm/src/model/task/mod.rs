@@ -198,7 +198,8 @@ impl Model {
             error: task.error.clone(),
             progress: task.progress.clone(),
         };
-        // A purge hides the data of a task at once, even if background work has yet to remove it.
+        // A purge hides the data of a task immediately, even if background work has yet to remove
+        // it.
         let visible = |task: &Task| {
             if !self.is_purged(task.instance) {
                 return summary(task);

@@ -27,7 +27,7 @@ pub enum Event {
     /// of the write is not durable.
     CrashInInstall,
     /// The node applies its committed, persisted entries and takes a snapshot. The snapshot is
-    /// durable at once.
+    /// durable immediately.
     Snapshot,
     /// A node compacts its log up to its snapshot.
     Compact,

@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) struct CompactionWorker {
     pub(in crate::runtime) storage: Arc<dyn Storage>,
-    /// Gets a message after each checkpoint.
+    /// Receives a message after each checkpoint.
     pub(in crate::runtime) checkpoints: Receiver<()>,
 }
 

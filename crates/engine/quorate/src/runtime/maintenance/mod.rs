@@ -1,4 +1,4 @@
-//! The threads that look after the disk, and after the storage of a state machine on disk (ADR 83).
+//! The threads that look after the disk, and after the storage of a state machine on disk (ADR 9).
 //!
 //! - `compaction`: merges the files of the storage.
 //! - `space`: measures the free space.

@@ -2,7 +2,7 @@
 //!
 //! A damaged node proposes a maintenance entry. It then reads the key ranges of its damaged files at
 //! that entry: from its own storage where it can, and from any peer where it cannot. So all nodes
-//! may be damaged at once, as long as each record has one good copy.
+//! may be damaged at the same time, as long as each record has one good copy.
 
 use std::io;
 use std::sync::Arc;

@@ -72,7 +72,7 @@ impl SpaceWorker {
         }
     }
 
-    /// Returns the file system with the least room above its reserve.
+    /// Returns the file system with the least free space above its reserve.
     fn measure(&self) -> Option<Space> {
         let paths = [self.data_dir.clone(), self.data_dir.join(STATE_DIR)];
         let spaces = paths.iter().filter_map(|path| Space::of(path).ok());

@@ -1,7 +1,7 @@
-//! The checkpoints and snapshots of a state machine with a database of its own (ADR 112).
+//! The checkpoints and snapshots of a state machine with a database of its own (ADR 9).
 //!
-//! The applier's thread commits. A snapshot is captured directly after a commit, and only if somebody
-//! is waiting for one. The export thread then writes it to a file without a name.
+//! The applier's thread commits. A snapshot is captured directly after a commit, and only if one
+//! has been requested. The export thread then writes it to a file without a name.
 
 use std::io;
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ impl Recipient {
         match self {
             Recipient::Peers => inbox.report(Input::SnapshotFailed),
             Recipient::Backup(permit, reply) => {
-                // The caller may try again at once.
+                // The caller may try again immediately.
                 drop(permit);
                 let _ = reply.send(Err(error));
             }
@@ -185,7 +185,7 @@ impl ExportWorker {
     }
 }
 
-/// Ends a snapshot that nobody waits for any more, or that would fill the disk. A full disk can stop a
+/// Aborts a snapshot that is no longer needed, or that would fill the disk. A full disk can stop a
 /// node with a database, and one peer may ask all nodes for a snapshot.
 struct Guarded<'a> {
     out: &'a mut dyn io::Write,

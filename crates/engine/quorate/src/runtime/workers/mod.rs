@@ -127,7 +127,7 @@ impl Jobs {
     }
 }
 
-/// Queues a job that the replica does not limit. It must leave room for those that it does.
+/// Queues a job that the replica does not limit. It must leave capacity for the limited jobs.
 pub(super) fn offer<T>(queue: &mpsc::Sender<T>, job: T) {
     if queue.capacity() > queue.max_capacity() / 2 {
         let _ = queue.try_send(job);
@@ -222,7 +222,7 @@ impl WorkerContext {
         let (checkpoint_jobs, checkpoint_queue) = mpsc::channel(1);
         let (preallocate, preallocate_queue) = mpsc::channel(1);
         let (segments, preallocated) = mpsc::channel(1);
-        // This has room for one job of each kind.
+        // The queue has capacity for one job of each kind.
         let (snapshot_jobs, snapshot_queue) = mpsc::channel(2);
         let (export_jobs, export_queue) = mpsc::channel(MAX_EXPORT_QUEUE_LEN);
         let is_on_disk = state != StateStorage::InMemory;

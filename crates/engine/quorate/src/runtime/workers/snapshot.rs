@@ -202,7 +202,7 @@ impl CheckpointWorker {
         }
         if let Ok(pinned) = self.storage.pin() {
             self.shared.add_pin(index, Arc::clone(&pinned));
-            // If the thread is that far behind, whoever wants the result asks again.
+            // Drop the job if the queue is full. The requester will retry.
             let _ = self.repairs.try_send(RepairJob { maintenance, index, pinned });
         }
     }

@@ -1,5 +1,5 @@
 //! Nodes with empty data directories: the first start of a cluster, and members that return without
-//! their disks (ADR 69).
+//! their disks (ADR 4).
 
 use std::time::Duration;
 

@@ -73,7 +73,8 @@ async fn a_rollout_that_changes_the_digest_stops_one_node_and_can_be_rolled_back
     let refused = cluster.builder(n(1)).unwrap().start(Words::of(Release::OtherDigest)).await;
     assert!(matches!(refused, Err(StartError::Data { source: LogError::Diverged, .. })));
 
-    // The rollout goes on, and a supervisor restarts the first node. That must not outvote the third.
+    // The rollout continues, and a supervisor restarts the first node. That must not outvote the
+    // third.
     shutdown(&nodes[1]).await;
     let second = run(&mut cluster, 2, Release::Doubling).await;
     let first = run(&mut cluster, 1, Release::Doubling).await;

@@ -25,6 +25,8 @@ use crate::support::{
 
 /// Regression test: a single hostile message could stop every node, or make elections impossible
 /// forever.
+///
+/// Threat (etcd audit, finding 6): a compromised node crashes the others with its messages.
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_member_cannot_stop_the_others() {
     let seconds = env_number("QUORATE_HOSTILE_SECONDS", 3);
@@ -37,7 +39,7 @@ async fn hostile_member_cannot_stop_the_others() {
     }
     stop(&nodes.pop().expect("there are three")).await;
     let mut hostile = Attacker::new(&addresses(&cluster), steal_identity(&cluster.data_dir(n(3))));
-    let look = |id: NodeId| {
+    let term_and_last = |id: NodeId| {
         let node = nodes.iter().find(|node| node.id() == id).expect("the node runs");
         (node.status().term.0, node.status().last_index.0)
     };
@@ -53,7 +55,7 @@ async fn hostile_member_cannot_stop_the_others() {
             "invalid messages are not counted"
         );
         sent += hostile
-            .send_until(look, &mut entropy, Instant::now() + Duration::from_millis(500))
+            .send_until(term_and_last, &mut entropy, Instant::now() + Duration::from_millis(500))
             .await;
     }
     hostile.end().await;
@@ -85,6 +87,8 @@ async fn hostile_member_cannot_stop_the_others() {
 ///
 /// Here node 3 claims to be node 2: it sends node 1 the hash that node 2 uses for node 3. Node 1
 /// must refuse the connection. Otherwise node 3 could also vote as node 2, and form a quorum alone.
+///
+/// Threat: a compromised node impersonates another member to vote twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_cannot_impersonate_another() {
     let mut cluster = new_cluster(3);

@@ -108,7 +108,8 @@ async fn node_at_the_address_of_a_removed_member_gets_a_new_id() {
     settled(&successor, 2, true).await;
 }
 
-/// The places in the list are no longer the ids, and no member can tell the node so at its start.
+/// The positions in the list are no longer the ids, and no member can tell the node so at its
+/// start.
 #[tokio::test]
 async fn node_that_has_guessed_its_id_wrongly_stops_and_joins_at_its_next_start() {
     let [a, b] = [(); 2].map(|()| Host::new());

@@ -71,6 +71,8 @@ async fn cluster_grows_to_three_and_shrinks_to_a_different_node() {
 
 /// A node has lost its disk and is replaced by a node with a new id. If the old node starts again
 /// with an empty data directory, the members refuse it.
+///
+/// Known bug (openraft #2002): a node returns with an empty log and a membership of only one node.
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_node_cannot_come_back() {
     let mut cluster = new_cluster(3);

@@ -50,6 +50,10 @@ async fn a_new_command_is_refused_until_a_call_raises_the_level() {
 /// `apply` must behave the same on all members during an upgrade. The cluster keeps its feature
 /// level, and a downgrade stays possible, until every member reports a higher level. Then the level
 /// rises automatically, and an older binary stops before it applies a newer command.
+///
+/// Known bug (Xline #526, #529): a new member is stopped immediately, or runs another version.
+/// Known bug (etcd #11689): the result of apply depends on the binary: members differ during an
+/// upgrade.
 #[tokio::test(flavor = "multi_thread")]
 async fn feature_level_rises_once_all_members_support_it() {
     let mut cluster = new_cluster(3);

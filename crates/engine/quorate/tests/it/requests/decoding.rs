@@ -1,4 +1,4 @@
-//! Commands and replies that do not decode (ADR 93).
+//! Commands and replies that do not decode (ADR 11).
 
 use std::io;
 use std::marker::PhantomData;

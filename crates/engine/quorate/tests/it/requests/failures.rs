@@ -10,6 +10,11 @@ use crate::support::{
 };
 
 /// A panic in the state machine stops the node, and all waiting callers receive an error.
+///
+/// Known bug (openraft dd29c2e, 1d5cc70): the state machine panics, the core continues, and callers
+/// hang.
+/// Known bug (NuRaft #426, #554, #617, #629, #657): callers that wait for a commit get no response
+/// when the engine stops.
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_in_apply_stops_the_node_and_fails_all_callers() {
     let mut cluster = new_cluster(1);
@@ -104,8 +109,8 @@ async fn excess_reads_are_rejected_without_stopping_the_node() {
     let slow = node.clone();
     let (begin, begun) = tokio::sync::oneshot::channel::<()>();
     let slow = tokio::spawn(async move {
-        let held_up = move |_: &Words| begin.send(()).is_ok() && released.recv().is_err();
-        slow.read(held_up).await
+        let blocking_read = move |_: &Words| begin.send(()).is_ok() && released.recv().is_err();
+        slow.read(blocking_read).await
     });
     // Wait until the slow read blocks the applier thread, so that all following reads queue up
     // behind it.

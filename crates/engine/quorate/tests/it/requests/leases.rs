@@ -15,7 +15,7 @@ fn confirmed(node: &Node<Words>, method: &str) -> u64 {
     line.expect("the counter is there").parse().expect("a number")
 }
 
-/// Reads on followers also use the lease: the leader serves their read requests at once.
+/// Reads on followers also use the lease: the leader serves their read requests immediately.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_on_every_node_use_the_lease() {
     let mut cluster = new_cluster(3);

@@ -65,8 +65,8 @@ async fn commands_are_accepted_up_to_the_configured_size() {
     );
 }
 
-/// While the inbox is at its byte limit, new proposals are refused at once. Refused proposals do
-/// not count against the limit.
+/// While the inbox is at its byte limit, new proposals are refused immediately. Refused proposals
+/// do not count against the limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_inbox_rejects_new_proposals_and_keeps_accepted_ones() {
     let mut cluster = new_cluster(1);

@@ -391,7 +391,9 @@ async fn commands_wait_while_too_many_changes_are_unsaved() {
     shutdown(&node).await;
 }
 
-/// Regression test: a full disk lifted the limit for as long as a caller was waiting.
+/// Regression test: a full disk disabled the limit for as long as a caller was waiting.
+///
+/// Threat: a client exhausts the nodes' memory with commands that make large changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
     let cluster = new_cluster(1);
@@ -405,7 +407,7 @@ async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
     probe.fail_writes(Some(ErrorKind::StorageFull));
     drop(gate);
     for pending in waiting {
-        let error = bounded(pending).await.expect_err("there is no room for its changes");
+        let error = bounded(pending).await.expect_err("the limit on unsaved changes is reached");
         assert_eq!(error.applied(), WasApplied::Unknown);
         assert!(node.status().disk_full);
     }
@@ -432,7 +434,7 @@ async fn lagging_node_gets_a_snapshot_that_is_pinned_on_demand_under_load() {
     let probe = Arc::default();
     let late = start(&cluster, late.id(), Count::with(&probe)).await;
     until(is_pinned).await;
-    // Far more than the log that is normally kept. This also needs checkpoints to go on.
+    // Far more than the log that is normally kept. This also needs checkpoints to continue.
     propose(running[0], 1_000).await;
     total += 1_000;
     drop(gates);
@@ -477,7 +479,7 @@ async fn a_change_of_the_leader_during_a_transfer_costs_no_second_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_room_for_a_snapshot_reports_a_full_disk_and_pins_no_log() {
+async fn a_node_without_disk_space_for_a_snapshot_reports_a_full_disk_and_pins_no_log() {
     let cluster = new_cluster(3);
     let mut nodes = start_all(&cluster).await;
     let (late, _) = nodes.pop().expect("three nodes");

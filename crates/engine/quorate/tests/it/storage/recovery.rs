@@ -189,7 +189,7 @@ async fn recovered_term_follows_the_last_entry() {
         let dir = DataDir::open(RealDisk::open(directory).expect("the directory exists"))
             .expect("the node is stopped");
         let (mut log, _) =
-            Log::open(dir, LogOptions::new(give_up, None)).expect("the node was stopped in order");
+            Log::open(dir, LogOptions::new(give_up, None)).expect("the node was stopped cleanly");
         let hard_state = Some(HardState { term: Term(1 << 62), vote: None, rolled_back: false });
         let content = WriteRequest {
             number: WriteNumber(1),

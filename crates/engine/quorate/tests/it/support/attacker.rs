@@ -1,7 +1,7 @@
 //! An attacker with the identity of a member or of an unknown node: its messages, and its links to
 //! the nodes.
 //!
-//! The attacker sends no forgeries that Raft cannot detect (docs/adr/0023): false votes, false
+//! The attacker sends no forgeries that Raft cannot detect (ADR 22): false votes, false
 //! acknowledgements, and false claims of a leader or a voter about its own log.
 
 use std::path::Path;
@@ -120,12 +120,12 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
         8 if yes => PeerMessage::SnapshotGone { last },
         8 => PeerMessage::SnapshotInUse { last },
         9 => {
-            let mark = |place: u64| StateChecksum {
+            let checksum = |place: u64| StateChecksum {
                 index: Index((near / 64 + place) * 64),
                 replies: entropy.next(),
                 digest: Some(VersionedHash { version: 1, hash: place }),
             };
-            PeerMessage::StateChecksums { checksums: (0..3).map(mark).collect() }
+            PeerMessage::StateChecksums { checksums: (0..3).map(checksum).collect() }
         }
         10 => {
             let address = "127.0.0.1:1".to_owned();
@@ -183,13 +183,13 @@ fn raft_message(entropy: &mut Entropy, target: Target) -> Message {
         0 => Message::PreVoteRequest { last, two_voters: false },
         1 => Message::PreVoteResponse { granted: yes },
         2 => {
-            let grounds = [
+            let reasons = [
                 CampaignReason::ElectionTimeout,
                 CampaignReason::Operator,
                 CampaignReason::Transfer { round: number >> 2 },
             ];
-            let ground = grounds[usize::try_from(entropy.below(3)).expect("it is small")];
-            Message::VoteRequest { last, reason: ground, two_voters: false }
+            let reason = reasons[usize::try_from(entropy.below(3)).expect("it is small")];
+            Message::VoteRequest { last, reason, two_voters: false }
         }
         3 => Message::VoteResponse { granted: yes, wall_ms: number, steady_ms: number },
         4 => Message::VoteCatchUp { prev: last, entries },
@@ -207,11 +207,11 @@ fn raft_message(entropy: &mut Entropy, target: Target) -> Message {
             steady_ms: number,
         },
         10 => {
-            let standing = PeerHealth::default();
+            let health = PeerHealth::default();
             let features = Level::MAX;
             Message::HeartbeatResponse {
                 round,
-                health: standing,
+                health,
                 wall_ms: number,
                 features,
                 promise_us: number,
@@ -381,11 +381,11 @@ impl Attacker {
     }
 
     /// Sends random messages to all other nodes until the deadline `end`, and returns the number
-    /// sent. The callback `look` returns a node's term and last log index, which are used to make
-    /// the messages plausible.
+    /// sent. The callback `term_and_last` returns a node's term and last log index, which are used
+    /// to make the messages plausible.
     pub(crate) async fn send_until(
         &mut self,
-        look: impl Fn(NodeId) -> (u64, u64),
+        term_and_last: impl Fn(NodeId) -> (u64, u64),
         entropy: &mut Entropy,
         end: Instant,
     ) -> u64 {
@@ -393,7 +393,7 @@ impl Attacker {
         while Instant::now() < end {
             while self.inbox.try_recv().is_ok() {}
             for (to, links) in &self.links {
-                let (term, last) = look(*to);
+                let (term, last) = term_and_last(*to);
                 let target = Target { to: *to, term, last };
                 for _ in 0..20 {
                     let class = usize::from(entropy.below(10) == 0);

@@ -179,8 +179,8 @@ fn s4_2_2_candidate_stops_when_catch_up_removes_it() {
         cluster.step(4, input);
         let term = cluster.raft(4).term();
         let prev = cluster.raft(4).last();
-        let last_acked = cluster.node(2).disk.entries.iter();
-        let entries = last_acked.filter(|entry| entry.id.index > prev.index).cloned().collect();
+        let log = cluster.node(2).disk.entries.iter();
+        let entries = log.filter(|entry| entry.id.index > prev.index).cloned().collect();
         cluster.ask(2, 4, 1, Message::VoteCatchUp { prev, entries });
         // Nodes 2 and 3 granted their pre-votes earlier, but their responses are delayed. They
         // arrive now, after the `VoteCatchUp` message.

@@ -95,7 +95,7 @@ fn s4_2_2_removed_leader_yields_and_stops_heartbeats() {
     }
     cluster.step(1, Input::Change { ticket: 5, change: Change::Remove { node: id(1) } });
     while cluster.raft(1).membership().is_joint() || cluster.raft(1).membership().is_voter(id(1)) {
-        assert!(cluster.deliver_one(), "the change goes on as long as messages do");
+        assert!(cluster.deliver_one(), "the change proceeds while messages arrive");
     }
     let mut late = Vec::new();
     loop {
@@ -231,7 +231,7 @@ fn s3_10_priority_does_not_override_health() {
     load(&mut cluster, 300, &[3], 8);
     assert_eq!((cluster.leaders(), cluster.raft(1).term()), (vec![1], Term(1)));
     cluster.tick(60);
-    assert_eq!(cluster.leaders(), [3], "its disk has rested");
+    assert_eq!(cluster.leaders(), [3], "its cooldown has ended");
 }
 
 /// The leadership does not move during a membership change, which the leader has to complete
@@ -305,7 +305,7 @@ fn s6_2_cooldown_grows_after_repeated_faults() {
     let mut cluster = with_priorities([100, 50, 50]);
     cluster.elect(1);
     cluster.tick(4);
-    let mut in_cooldown = Vec::new();
+    let mut cooldown_ticks = Vec::new();
     for _ in 0..4 {
         load(&mut cluster, 60, &[1], 5);
         assert_ne!(cluster.leaders(), [1]);
@@ -315,9 +315,9 @@ fn s6_2_cooldown_grows_after_repeated_faults() {
             ticks += 1;
             assert!(ticks < 2_000, "it comes back in the end");
         }
-        in_cooldown.push(ticks);
+        cooldown_ticks.push(ticks);
     }
-    assert!(in_cooldown.windows(2).all(|pair| pair[0] < pair[1]), "{in_cooldown:?}");
+    assert!(cooldown_ticks.windows(2).all(|pair| pair[0] < pair[1]), "{cooldown_ticks:?}");
 }
 
 /// A sole voter has no competitor, so neither jitter nor its priority delays its election.

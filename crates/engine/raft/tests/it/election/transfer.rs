@@ -138,8 +138,8 @@ fn successor_reports_that_it_may_not_vote() {
     let mut cluster = led_by_one();
     cluster.step(2, Input::RollbackDetected);
     let responses = cluster.ask(1, 2, 1, Message::TimeoutNow { round: 90 });
-    let says_so = |message: &Message| matches!(message, Message::HeartbeatResponse { health, .. } if !health.may_vote);
-    assert!(responses.iter().any(|response| says_so(&response.message)), "{responses:?}");
+    let cannot_vote = |message: &Message| matches!(message, Message::HeartbeatResponse { health, .. } if !health.may_vote);
+    assert!(responses.iter().any(|response| cannot_vote(&response.message)), "{responses:?}");
 }
 
 #[test]

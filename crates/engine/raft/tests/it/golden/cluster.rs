@@ -155,7 +155,7 @@ impl Cluster {
 
     /// Sets how many ticks a restarted node waits at most for its peers before it votes. Takes
     /// effect at each node's next start.
-    pub(super) fn greet_for(&mut self, ticks: u64) {
+    pub(super) fn set_startup_grace(&mut self, ticks: u64) {
         self.nodes.values_mut().for_each(|node| node.config.startup_grace_ticks = ticks);
     }
 
@@ -278,8 +278,8 @@ impl Cluster {
         if ready.snapshot_wanted {
             self.note(id, "should take a snapshot".into());
         }
-        for fact in &ready.events {
-            self.note(id, describe_fact(fact));
+        for event in &ready.events {
+            self.note(id, describe_event(event));
         }
         match ready.accepted.as_slice() {
             [] => {}
@@ -541,8 +541,8 @@ fn is_empty(ready: &Ready, applied: Index) -> bool {
         && ready.events.is_empty()
 }
 
-fn describe_fact(fact: &RaftEvent) -> String {
-    match fact {
+fn describe_event(event: &RaftEvent) -> String {
+    match event {
         RaftEvent::LeaderSuspected { leader } => format!("suspects {leader}"),
         RaftEvent::PreVoteStarted(term) => format!("requests pre-votes for {term}"),
         RaftEvent::ElectionStarted(term) => format!("requests votes in {term}"),

@@ -148,7 +148,7 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
     let mut config = Config { election_timeout_ticks: 10, heartbeat_ticks: 2, ..plain };
     let mut leader = None;
     let mut drift = None;
-    let mut greeting = 0;
+    let mut startup_grace = 0;
     for option in options {
         let (name, value) = option.split_once('=').ok_or("expected name=value")?;
         let value = number(value)?;
@@ -163,7 +163,7 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
             "uncommitted-bytes" => config.max_uncommitted_bytes = size,
             "reads" => config.max_reads_len = size,
             "drift" => drift = Some(value),
-            "startup-grace" => greeting = value,
+            "startup-grace" => startup_grace = value,
             "without" => cluster.without_lease = NodeId::checked(value),
             "catch-up" => config.vote_catch_up = value == 1,
             "segment-bytes" => cluster.segment_bytes = value,
@@ -195,7 +195,7 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
         }
         cluster.forget_notes();
     }
-    cluster.greet_for(greeting);
+    cluster.set_startup_grace(startup_grace);
     Ok(())
 }
 

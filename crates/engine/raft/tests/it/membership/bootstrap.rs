@@ -27,7 +27,7 @@ impl Nodes {
         Nodes([1, 2, 3].map(|node| Nodes::empty(node, node.into())))
     }
 
-    /// Nodes that nobody has asked to initialize a cluster.
+    /// Nodes that have not been asked to initialize a cluster.
     fn waiting() -> Nodes {
         Nodes([1, 2, 3].map(|node| Bootstrap::new(config(node, node.into()))))
     }

@@ -92,7 +92,7 @@ fn s4_2_1_new_node_catches_up_and_is_promoted() {
     }
     cluster.settle();
     assert_eq!(change(&mut cluster, 1, add(4)), done(Some(4)));
-    assert_eq!(voters(&cluster, 1), [1, 2, 3], "nobody is there yet, so nobody is promoted");
+    assert_eq!(voters(&cluster, 1), [1, 2, 3], "an absent learner is not promoted");
     cluster.join(4);
     cluster.tick(30);
     for number in 1..=4 {
@@ -170,7 +170,7 @@ fn s4_2_2_removed_leader_commits_its_removal_and_transfers() {
     assert_eq!(cluster.raft(leaders[0]).term(), before.next(), "no election timeout has passed");
     assert_eq!(voters(&cluster, leaders[0]), [2, 3]);
     cluster.tick(100);
-    assert_eq!(cluster.leaders(), leaders, "who was removed disturbs nobody");
+    assert_eq!(cluster.leaders(), leaders, "a removed node does not disrupt the cluster");
 }
 
 /// A cluster of two voters still commits entries after one voter is removed, whether that voter is

@@ -71,20 +71,22 @@ fn a_quorum_is_a_majority_of_each_set_and_two_quorums_share_a_voter() {
 fn vote_is_decided_when_no_response_can_change_it() {
     for_each_membership(|membership, _, _, count| {
         for_each_response(count, |responses| {
-            let said = |node| {
+            let vote_of = |node| {
                 responses
                     .get(position(node))
                     .map_or(Some(true), |value| [None, Some(true), Some(false)][*value])
             };
             let wins = |rest: bool| {
-                has_quorum(membership, |node| position(node) < count && said(node).unwrap_or(rest))
+                has_quorum(membership, |node| {
+                    position(node) < count && vote_of(node).unwrap_or(rest)
+                })
             };
             let expected = match (wins(false), wins(true)) {
                 (true, _) => VoteResult::Won,
                 (false, true) => VoteResult::Pending,
                 (false, false) => VoteResult::Lost,
             };
-            assert_eq!(vote_result(membership, said), expected, "{membership:?} {responses:?}");
+            assert_eq!(vote_result(membership, vote_of), expected, "{membership:?} {responses:?}");
         });
     });
 }
@@ -94,17 +96,17 @@ fn the_commit_index_is_the_highest_that_a_majority_of_each_set_holds() {
     for_each_membership(|membership, voters, leaving, count| {
         for_each_response(count, |responses| {
             let middle = |set: &[usize]| {
-                let mut last_acked: Vec<usize> =
+                let mut matched: Vec<usize> =
                     set.iter().map(|position| responses[*position]).collect();
-                last_acked.sort_unstable();
-                last_acked.get((set.len().max(1) - 1) / 2).copied()
+                matched.sort_unstable();
+                matched.get((set.len().max(1) - 1) / 2).copied()
             };
             let expected =
                 middle(voters).expect("there are voters").min(middle(leaving).unwrap_or(9));
-            let last_acked =
+            let matched =
                 |node| Index(responses.get(position(node)).map_or(9, |index| *index as u64));
             assert_eq!(
-                reached(membership, last_acked),
+                reached(membership, matched),
                 Index(expected as u64),
                 "{membership:?} {responses:?}"
             );

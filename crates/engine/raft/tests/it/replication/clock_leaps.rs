@@ -1,4 +1,4 @@
-//! Log time while the wall clocks of all nodes leap (ADR 72).
+//! Log time while the wall clocks of all nodes leap (ADR 7).
 
 use std::collections::BTreeMap;
 

@@ -89,11 +89,11 @@ fn ack_of_unsent_entries_is_dropped() {
 #[test]
 fn a_late_request_never_shortens_the_log() {
     let mut cluster = settled_leader();
-    let last_acked = cluster.node(3).disk.entries.clone();
+    let original_log = cluster.node(3).disk.entries.clone();
     for (prev, count) in [(1, 0), (1, 1), (2, 3), (5, 5), (10, 0)] {
-        let entries = last_acked[prev..prev + count].to_vec();
+        let entries = original_log[prev..prev + count].to_vec();
         let request =
-            Message::AppendRequest { prev: last_acked[prev - 1].id, entries, commit: Index(1) };
+            Message::AppendRequest { prev: original_log[prev - 1].id, entries, commit: Index(1) };
         let responses = cluster.ask(1, 3, 1, request);
         let matched = Index((prev + count) as u64);
         assert_eq!(
@@ -101,7 +101,7 @@ fn a_late_request_never_shortens_the_log() {
             Message::AppendResponse { matched },
             "no more than the request covered"
         );
-        assert_eq!(cluster.node(3).disk.entries, last_acked);
+        assert_eq!(cluster.node(3).disk.entries, original_log);
         assert_eq!(cluster.raft(3).commit_index(), Index(10));
     }
 }
@@ -377,8 +377,13 @@ fn leader_steps_down_if_a_fetch_hangs() {
     assert_eq!(cluster.node(1).fetches.len(), 1, "it was asked for once and never completed");
 }
 
-/// Entries read from disk are sent only if the peer still needs them next. Compare openraft #1795;
-/// raft-rs #465.
+/// Entries read from disk are sent only if the peer still needs them next.
+///
+/// Known bug (openraft #1795): a failed read looks like the end of the log, which corrupts a
+/// follower.
+/// Known bug (openraft's notes on log streams): the log is truncated between two reads of one
+/// range.
+/// Known bug (raft-rs #465, #462): entries that were read in an earlier term or role are sent.
 #[test]
 fn fetched_entries_are_checked_against_the_current_log() {
     let fetched = |entries: Vec<Entry>| Input::Fetched { peer: id(3), entries };

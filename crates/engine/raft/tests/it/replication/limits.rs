@@ -122,13 +122,13 @@ fn the_window_in_memory_is_bounded() {
     }
     cluster.tick(20);
     assert_eq!(cluster.raft(1).commit_index(), Index(102));
-    let last_acked = cluster.raft(3).status();
+    let status = cluster.raft(3).status();
     assert!(
-        last_acked.window_bytes > limit && last_acked.window_bytes <= 2 * limit + 2_200,
+        status.window_bytes > limit && status.window_bytes <= 2 * limit + 2_200,
         "{} bytes",
-        last_acked.window_bytes
+        status.window_bytes
     );
-    assert!(last_acked.last.index < Index(102));
+    assert!(status.last.index < Index(102));
     cluster.slow_appliers.clear();
     cluster.apply(3);
     cluster.tick(200);

@@ -86,7 +86,11 @@ fn timestamp_is_the_leaders_clock_clamped_to_the_quorum_time() {
 fn timestamp_ignores_the_wall_clock_until_a_quorum_reports() {
     let mut cluster = led(3);
     let before = cluster.node(1).written.entries.last().expect("a leader has a no-op").timestamp_ms;
-    assert_eq!(time_of_entry(&mut cluster, NOON_MS + YEAR_MS), before, "nobody has shown anything");
+    assert_eq!(
+        time_of_entry(&mut cluster, NOON_MS + YEAR_MS),
+        before,
+        "no peer has reported its clock"
+    );
     cluster.ask(2, 1, 1, Message::VoteResponse { granted: true, wall_ms: 0, steady_ms: 0 });
     show(&mut cluster, 2, 0, 0);
     assert_eq!(time_of_entry(&mut cluster, NOON_MS + YEAR_MS), before, "0 shows nothing");

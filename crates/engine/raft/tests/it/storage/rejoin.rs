@@ -1,5 +1,5 @@
 //! A member that returns with an empty disk neither votes nor counts until it holds a new entry
-//! that was committed without it (ADR 37).
+//! that was committed without it (ADR 4).
 
 use quorate_raft::entry::HardState;
 use quorate_raft::message::{Envelope, Message};
@@ -74,8 +74,9 @@ fn a_wiped_voter_does_not_help_the_leader_that_it_has_deposed() {
     assert_eq!(cluster.raft(1).commit_index(), committed);
 }
 
+/// Regression test: two wiped nodes formed a new, empty cluster beside the node with the data.
 #[test]
-fn two_wiped_voters_elect_nobody() {
+fn two_wiped_voters_elect_no_leader() {
     let mut cluster = led(3);
     wipe(&mut cluster, 1);
     wipe(&mut cluster, 2);

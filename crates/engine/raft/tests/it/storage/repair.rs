@@ -169,7 +169,7 @@ fn nothing_after_a_damaged_entry_is_acked_or_applied() {
         snapshot: EntryId::ZERO,
     };
     cluster.ask(2, 3, 1, give(2, b"xx"));
-    assert!(cluster.node(3).writes.is_empty(), "what stands under another term is another entry");
+    assert!(cluster.node(3).writes.is_empty(), "an entry of another term is not a repair");
     cluster.ask(2, 3, 1, give(1, b"x"));
     assert_eq!(cluster.node(3).writes.len(), 1);
     assert_eq!(cluster.node(3).apply_through, Index(2));
@@ -258,7 +258,7 @@ fn lost_snapshot_report_counts_as_an_ack() {
     while cluster.raft(1).role() != Role::Leader {
         assert!(cluster.deliver_one());
     }
-    let rolled_back = |term, index| Message::RepairRequest {
+    let lost_snapshot_report = |term, index| Message::RepairRequest {
         wanted: Vec::new(),
         lost_snapshot: Some(EntryId::new(term, index)),
     };
@@ -267,11 +267,11 @@ fn lost_snapshot_report_counts_as_an_ack() {
         cluster.step(1, Input::Received(Envelope { from: id(3), to: id(1), term, message }));
         cluster.raft(1).commit_index()
     };
-    let before = ask(rolled_back(2, 4));
-    assert!(before < Index(4), "another entry stands there: {before}");
-    assert_eq!(ask(rolled_back(1, 9)), before, "nothing stands there yet");
-    assert_eq!(ask(rolled_back(1, 4)), Index(4));
-    assert_eq!(ask(rolled_back(1, 3)), Index(4), "what is committed stays so");
+    let before = ask(lost_snapshot_report(2, 4));
+    assert!(before < Index(4), "the leader's entry has another term: {before}");
+    assert_eq!(ask(lost_snapshot_report(1, 9)), before, "the leader has no entry at that index");
+    assert_eq!(ask(lost_snapshot_report(1, 4)), Index(4));
+    assert_eq!(ask(lost_snapshot_report(1, 3)), Index(4), "the commit index never decreases");
     assert!(
         cluster
             .node(1)
@@ -284,7 +284,7 @@ fn lost_snapshot_report_counts_as_an_ack() {
 /// and wrongly counted the acknowledgement of another node that ran on an older copy of its data.
 #[test]
 fn lost_snapshot_report_does_not_commit_with_a_rolled_back_node() {
-    let commit = |loss_number| {
+    let commit = |reported_id| {
         let mut cluster = Cluster::from_terms(&[&[1; 4][..]; 5]);
         cluster.step(1, Input::Campaign);
         while cluster.raft(1).role() != Role::Leader {
@@ -293,7 +293,7 @@ fn lost_snapshot_report_does_not_commit_with_a_rolled_back_node() {
         let term = cluster.raft(1).term().0;
         let mut response = crate::support::cluster::heartbeat_response(0, 0);
         if let Message::HeartbeatResponse { rollback_id, .. } = &mut response {
-            *rollback_id = loss_number;
+            *rollback_id = reported_id;
         }
         cluster.ask(2, 1, term, response);
         cluster.ask(2, 1, term, Message::AppendResponse { matched: Index(4) });
@@ -308,6 +308,8 @@ fn lost_snapshot_report_does_not_commit_with_a_rolled_back_node() {
 /// Repair requests must not use up the bandwidth that replication needs. If a node with damaged
 /// entries gets no responses, it sends its requests less and less often. Each request goes to one
 /// peer and asks for a limited number of entries.
+///
+/// Known bug (TigerBeetle's source comments): repair uses the bandwidth that commits need.
 #[test]
 fn repair_requests_back_off() {
     let mut cluster = three(&[1; 600]);
@@ -319,14 +321,14 @@ fn repair_requests_back_off() {
         cluster.step(3, Input::Tick { elapsed: 1, wall_ms: 0 });
         for sent in cluster.sent() {
             if let Message::RepairRequest { wanted, .. } = sent.message {
-                assert!(wanted.len() <= 256, "a question is bounded");
+                assert!(wanted.len() <= 256, "the size of a request is bounded");
                 questions += 1;
                 late += usize::from(tick >= 2_000);
             }
         }
     }
-    assert!(questions > 20, "it goes on: {questions}");
-    assert!(late <= 2 * 2_000 / 80 + 2, "two questions in eight election timeouts at most: {late}");
+    assert!(questions > 20, "requests continue: {questions}");
+    assert!(late <= 2 * 2_000 / 80 + 2, "two requests in eight election timeouts at most: {late}");
 }
 
 /// A node serves repair requests with at most one disk read at a time, even if several peers ask.
@@ -352,7 +354,7 @@ fn repair_responses_and_disk_reads_are_bounded() {
         let wanted = wanted.iter().map(|(term, index)| EntryId::new(*term, *index)).collect();
         let message = Message::RepairRequest { wanted, lost_snapshot: None };
         raft.step(Input::Received(Envelope { from: id(from), to: id(1), term: Term(9), message }));
-        assert_eq!(raft.term(), Term(1), "the term of a question means nothing");
+        assert_eq!(raft.term(), Term(1), "the term of a repair request is ignored");
         raft.ready()
     };
     let given = |ready: &Ready| match &ready.messages[..] {

@@ -88,7 +88,7 @@ fn rolled_back_voter_confirms_no_reads() {
 /// caught up. The voter refuses to vote, so the two running nodes cannot elect a leader. The old
 /// leader restarts and is elected again, and no committed entry is lost.
 #[test]
-fn without_the_leader_a_restored_voter_elects_nobody() {
+fn without_the_leader_a_restored_voter_elects_no_leader() {
     let mut cluster = restored();
     let last = cluster.raft(1).last();
     cluster.slow_disks.insert(id(2));
@@ -281,7 +281,7 @@ fn a_new_leader_gives_a_restored_voter_all_entries_before_it_counts() {
     cluster.step(1, Input::Tick { elapsed: 2, wall_ms: 0 });
     let through = cluster.raft(1).last();
     let announced = Some(Rollback { id: 9, rejoin_at: through });
-    let announces = |sent: Envelope| matches!(sent.message, Message::Heartbeat { rollback: rollback_id, .. } if rollback_id == announced);
+    let announces = |sent: Envelope| matches!(sent.message, Message::Heartbeat { rollback, .. } if rollback == announced);
     assert!(cluster.sent().into_iter().any(announces));
 }
 
@@ -394,13 +394,13 @@ fn rejoin_needs_the_matching_rollback_id() {
     cluster.tick(5);
     cluster.step(2, Input::RollbackDetected);
     let last = cluster.raft(2).last();
-    let heartbeat = |rollback_id| Message::Heartbeat {
+    let heartbeat = |rollback| Message::Heartbeat {
         commit: Index(0),
         round: 90,
         requests_lease: false,
         last_acked: EntryId::ZERO,
         mac: 0,
-        rollback: rollback_id,
+        rollback,
         steady_ms: 0,
     };
     let reported = |cluster: &mut Cluster| {
@@ -412,7 +412,7 @@ fn rejoin_needs_the_matching_rollback_id() {
     };
     let number = reported(&mut cluster);
     cluster.ask(1, 2, 1, heartbeat(Some(Rollback { id: number + 1, rejoin_at: last })));
-    assert!(cluster.raft(2).is_rolled_back(), "another loss");
+    assert!(cluster.raft(2).is_rolled_back(), "the rollback id differs");
     let later = EntryId { term: last.term, index: last.index.next() };
     cluster.ask(1, 2, 1, heartbeat(Some(Rollback { id: number, rejoin_at: later })));
     assert!(cluster.raft(2).is_rolled_back(), "an entry is missing");

@@ -236,7 +236,7 @@ fn s3_4_a_split_vote_ends_in_a_later_term() {
 /// A follower ignores a second node that claims to lead the same term. Such a claim means a broken
 /// election or a forged message. Following both leaders could mix two different logs.
 ///
-/// Compare NuRaft #531.
+/// Known bug (NuRaft #531): two leaders of one term are seen and ignored.
 #[test]
 fn s3_4_a_second_leader_of_a_term_is_not_followed() {
     let mut cluster = Cluster::new(3);
@@ -304,7 +304,7 @@ fn s3_5_append_needs_a_matching_previous_entry() {
         let request = Message::AppendRequest { prev, entries, commit: Index(0) };
         let responses = cluster.ask(1, 2, 6, request);
         let response = if let Message::AppendRejected { prev, hint } = responses[0].message {
-            assert_eq!(prev.0, prev_index, "the refusal names the question");
+            assert_eq!(prev.0, prev_index, "the rejection identifies the request");
             Err((hint.term.0, hint.index.0))
         } else if let Message::AppendResponse { matched } = responses[0].message {
             Ok(matched.0)
@@ -486,7 +486,7 @@ fn s3_7_a_follower_that_was_down_is_brought_up_to_date() {
         cluster.propose(1, b"a");
     }
     cluster.settle();
-    assert_eq!(cluster.raft(1).commit_index(), Index(22), "two of three go on");
+    assert_eq!(cluster.raft(1).commit_index(), Index(22), "two of three make progress");
     cluster.restart(3);
     cluster.tick(4);
     assert_eq!(cluster.raft(3).status().applied, Index(22));

@@ -24,7 +24,7 @@ fn s6_2_leader_without_a_quorum_steps_down() {
     assert!(cluster.node(1).events.contains(&RaftEvent::SteppedDown { term: Term(1), reason }));
     cluster.tick(60);
     let leaders = cluster.leaders();
-    assert!(leaders == [2] || leaders == [3], "those who hear each other go on: {leaders:?}");
+    assert!(leaders == [2] || leaders == [3], "the connected nodes make progress: {leaders:?}");
 }
 
 /// A leader whose disk hangs gives up leadership, because it can serve no client. In a cluster of
@@ -35,7 +35,7 @@ fn s6_2_leader_with_a_hanging_disk_steps_down_if_the_others_are_a_quorum() {
     cluster.elect(1);
     cluster.settle();
     cluster.tick(200);
-    assert_eq!(cluster.leaders(), [1], "an idle disk is no disk that stands");
+    assert_eq!(cluster.leaders(), [1], "an idle disk is not stalled");
     cluster.slow_disks.insert(id(1));
     cluster.propose(1, b"a");
     cluster.settle();
@@ -338,7 +338,7 @@ fn s10_2_1_a_leader_sends_before_its_own_disk_is_done_and_followers_alone_can_co
     cluster.elect(1);
     cluster.slow_disks = [id(1)].into();
     cluster.propose(1, b"a");
-    assert_eq!(cluster.network.len(), 2, "both followers are notified at once");
+    assert_eq!(cluster.network.len(), 2, "both followers are notified immediately");
     cluster.settle();
     let status = cluster.raft(1).status();
     assert_eq!((status.commit, status.persisted), (Index(3), Index(2)));

@@ -1,4 +1,4 @@
-//! The part of the applier that lets nodes compare their results (ADR 111).
+//! The part of the applier that lets nodes compare their results (ADR 11).
 
 use std::panic::resume_unwind;
 
@@ -26,7 +26,7 @@ impl<S: StateMachine> Applier<S> {
 
     /// Gives a node that a quorum has outvoted another try, as after a rollback. If it again
     /// contradicts the quorum's `digest` at `index`, [`apply`](Self::apply) unwinds with a
-    /// [`Divergence`]. Until that entry it takes no checksums, so it cannot outvote anybody.
+    /// [`Divergence`]. Until that entry it takes no checksums, so it cannot outvote another node.
     pub fn expect_digest(&mut self, index: Index, digest: VersionedHash) {
         self.expected_digest = Some((index, digest));
     }

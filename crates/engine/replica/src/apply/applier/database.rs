@@ -1,6 +1,6 @@
-//! The part of the applier for a state machine with a [`Database`] (ADR 112).
+//! The part of the applier for a state machine with a [`Database`] (ADR 9).
 //!
-//! Its checkpoints are those of ADR 44, but both steps run between two entries: the runtime makes
+//! Its checkpoints are those of ADR 9, but both steps run between two entries: the runtime makes
 //! the file durable, and then the database commits the id of that file as its record.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

@@ -486,7 +486,7 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Applies the commands of a group in order, until their entry is full (ADR 71). Each inherits
+    /// Applies the commands of a group in order, until their entry is full (ADR 8). Each inherits
     /// the fields of `shared`.
     fn apply_group(
         &mut self,

@@ -1,5 +1,5 @@
 //! The part of the applier for a state machine on disk: opening its storage, and checkpoints
-//! (ADR 44).
+//! (ADR 9).
 
 use std::path::Path;
 use std::sync::Arc;

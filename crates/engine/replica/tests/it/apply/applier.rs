@@ -179,10 +179,10 @@ fn the_state_machine_sees_only_request_ids_from_callers() {
         .zip(1..)
         .map(|(command, index)| entry(1, index, 0, Payload::Command(command.encode().unwrap())));
     applier.apply(ApplyBatch { entries: entries.collect(), waiters: vec![] });
-    let highest_seen: Vec<_> =
+    let request_ids: Vec<_> =
         applier.state().seen.iter().map(|context| context.request_id.clone()).collect();
     assert_eq!(
-        highest_seen,
+        request_ids,
         [Some(RequestId::Key(Bytes::from_static(b"k1"))), None, Some(given), None]
     );
     assert_eq!(applier.state().seen[0].actor.as_deref(), Some("ann"));

@@ -49,7 +49,7 @@ fn apply_commands(driver: &mut SingleNode, voters: u64, first_ticket: u64, len: 
 }
 
 /// The checksums that were sent to node 2 since the last call, one list for each message.
-fn sent_marks(driver: &mut SingleNode) -> Vec<Vec<StateChecksum>> {
+fn sent_checksums(driver: &mut SingleNode) -> Vec<Vec<StateChecksum>> {
     let checksums =
         std::mem::take(&mut driver.sent).into_iter().filter_map(|(to, message)| match message {
             PeerMessage::StateChecksums { checksums } if to == NodeId::new(2) => Some(checksums),
@@ -60,11 +60,11 @@ fn sent_marks(driver: &mut SingleNode) -> Vec<Vec<StateChecksum>> {
 
 /// Returns the leader of a cluster with `voters` voters, and the first two checksums that it has
 /// sent to node 2.
-fn leader_with_two_marks(voters: u64) -> (SingleNode, Vec<StateChecksum>) {
+fn leader_with_two_checksums(voters: u64) -> (SingleNode, Vec<StateChecksum>) {
     let mut driver = SingleNode::leader_of(voters, |_| {});
     apply_commands(&mut driver, voters, 0, 2 * CHECKSUM_INTERVAL);
     driver.tick(1);
-    let checksums = sent_marks(&mut driver).concat();
+    let checksums = sent_checksums(&mut driver).concat();
     assert_eq!(checksums.iter().map(|checksum| checksum.index.0).collect::<Vec<_>>(), [64, 128]);
     assert_ne!(checksums[0].replies, checksums[1].replies);
     (driver, checksums)
@@ -73,7 +73,7 @@ fn leader_with_two_marks(voters: u64) -> (SingleNode, Vec<StateChecksum>) {
 #[test]
 fn checksums_are_sent_at_most_once_per_tick_and_none_is_lost() {
     let indices = |driver: &mut SingleNode| -> Vec<Vec<u64>> {
-        sent_marks(driver)
+        sent_checksums(driver)
             .iter()
             .map(|checksums| checksums.iter().map(|checksum| checksum.index.0).collect())
             .collect()
@@ -94,7 +94,7 @@ fn checksums_are_sent_at_most_once_per_tick_and_none_is_lost() {
 
 #[test]
 fn checksums_that_match_or_cannot_be_compared_report_nothing() {
-    let (mut driver, own) = leader_with_two_marks(3);
+    let (mut driver, own) = leader_with_two_checksums(3);
     driver.turn(vec![
         heard(2, own[0]),
         heard(3, own[1]),
@@ -106,7 +106,7 @@ fn checksums_that_match_or_cannot_be_compared_report_nothing() {
 
 #[test]
 fn a_node_is_outvoted_once_a_quorum_confirms_another_digest() {
-    let (mut driver, own) = leader_with_two_marks(5);
+    let (mut driver, own) = leader_with_two_checksums(5);
     driver.turn(vec![heard(2, other(64)), heard(3, own[0]), heard(4, other(64))]);
     assert_eq!(requested(&mut driver), None);
     driver.turn(vec![heard(5, other(64))]);
@@ -117,8 +117,8 @@ fn a_node_is_outvoted_once_a_quorum_confirms_another_digest() {
 }
 
 #[test]
-fn a_stopped_node_outvotes_nobody() {
-    let (mut driver, own) = leader_with_two_marks(3);
+fn a_stopped_node_outvotes_no_peer() {
+    let (mut driver, own) = leader_with_two_checksums(3);
     let round_ticks = driver.replica.raft().election_timeout_ticks();
     driver.turn(vec![heard(2, other(64)), heard(3, other(64))]);
     let (first, _) = requested(&mut driver).unwrap();
@@ -139,7 +139,7 @@ fn a_stopped_node_outvotes_nobody() {
 #[test]
 fn without_digests_of_one_version_a_mismatch_is_only_reported_once_per_index() {
     for digest in [None, Some(VersionedHash { version: 2, ..OTHER })] {
-        let (mut driver, _) = leader_with_two_marks(3);
+        let (mut driver, _) = leader_with_two_checksums(3);
         for index in [64, 128] {
             let checksum = StateChecksum { digest, ..other(index) };
             driver.turn(vec![heard(2, checksum), heard(3, checksum)]);
@@ -155,7 +155,7 @@ fn without_digests_of_one_version_a_mismatch_is_only_reported_once_per_index() {
 /// not evict them.
 #[test]
 fn a_lagging_node_is_compared_once_it_reaches_the_index() {
-    let (mut driver, _) = leader_with_two_marks(3);
+    let (mut driver, _) = leader_with_two_checksums(3);
     for peer in [2, 3] {
         driver.turn(vec![heard(peer, other(192)), heard(peer, other(64 * 2_000_000))]);
         driver.turn((10..4_000).map(|n| heard(peer, other(64 * n))).collect());
@@ -170,11 +170,11 @@ fn a_lagging_node_is_compared_once_it_reaches_the_index() {
 /// state until the next checksum.
 #[test]
 fn a_peer_with_a_different_checksum_is_notified_once() {
-    let (mut driver, checksums) = leader_with_two_marks(3);
+    let (mut driver, checksums) = leader_with_two_checksums(3);
     driver.turn(vec![heard(2, checksums[0])]);
-    assert!(sent_marks(&mut driver).is_empty());
+    assert!(sent_checksums(&mut driver).is_empty());
     for expected in [vec![checksums[1]], Vec::new()] {
         driver.turn(vec![heard(2, other(128))]);
-        assert_eq!(sent_marks(&mut driver).concat(), expected);
+        assert_eq!(sent_checksums(&mut driver).concat(), expected);
     }
 }

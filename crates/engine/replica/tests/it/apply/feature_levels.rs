@@ -96,7 +96,11 @@ fn after(max_level: Level, commands: &[CommandEnvelope]) -> (Applier<Release>, A
 /// Decodes the feature level from the reply to each command. `None` for a response without a level.
 fn levels(applied: &ApplyResult) -> Vec<Option<u64>> {
     let level = |reply: &Bytes| reply[..].try_into().map(u64::from_le_bytes).ok();
-    applied.responses.iter().map(|respond| respond.outcome.as_ref().ok().and_then(level)).collect()
+    applied
+        .responses
+        .iter()
+        .map(|response| response.outcome.as_ref().ok().and_then(level))
+        .collect()
 }
 
 #[test]
@@ -106,8 +110,8 @@ fn a_command_sees_the_feature_level_at_its_index() {
     let (applier, applied) = after(level(9, 9), &commands);
     assert_eq!(levels(&applied), [Some(1), None, Some(2), None, Some(2), None, Some(3)]);
     assert_eq!((applier.level(), applied.too_new), (level(2, 3), None), "neither part decreases");
-    let Input::Applied { level: highest_seen, .. } = applied.report else { panic!("a report") };
-    assert_eq!(highest_seen, level(2, 3));
+    let Input::Applied { level: reported, .. } = applied.report else { panic!("a report") };
+    assert_eq!(reported, level(2, 3));
 }
 
 #[test]
@@ -117,7 +121,7 @@ fn an_invalid_feature_level_is_rejected() {
     assert_eq!(applier.level(), Level::FIRST);
     let malformed =
         |outcome: &Result<Bytes, _>| matches!(outcome, Err(ProposeError::InvalidCommand(_)));
-    assert!(applied.responses.iter().all(|respond| malformed(&respond.outcome)));
+    assert!(applied.responses.iter().all(|response| malformed(&response.outcome)));
 }
 
 /// The applier must stop at a feature level that it does not understand, or members could apply a

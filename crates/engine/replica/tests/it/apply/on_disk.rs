@@ -178,7 +178,7 @@ fn a_checkpoint_writes_only_the_idempotency_keys_that_have_changed() {
 }
 
 #[test]
-fn erased_data_leaves_retries_at_once_and_the_storage_at_a_compaction() {
+fn erased_data_leaves_retries_immediately_and_the_storage_at_a_compaction() {
     for erase in ERASE {
         let mut node = Node::new();
         let body = [SECRET, "other"].map(|body| encode_command(None, body.as_bytes()).unwrap());

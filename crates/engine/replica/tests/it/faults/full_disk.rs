@@ -1,4 +1,4 @@
-//! A node with a full disk refuses proposals at once, and accepts them again when there is disk
+//! A node with a full disk refuses proposals immediately, and accepts them again when there is disk
 //! space.
 
 use quorate_raft::config::Config;
@@ -73,8 +73,8 @@ fn refusals(effects: &[Effect]) -> Vec<(Ticket, ProposeError)> {
     effects.iter().filter_map(refusal).collect()
 }
 
-fn says(effects: &[Effect], fact: &RaftEvent) -> bool {
-    effects.iter().any(|effect| matches!(effect, Effect::RaftEvent(said) if said == fact))
+fn has_event(effects: &[Effect], expected: &RaftEvent) -> bool {
+    effects.iter().any(|effect| matches!(effect, Effect::RaftEvent(event) if event == expected))
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_full_disk_rejects_proposals_until_space_is_freed() {
     let mut node = Node::new();
     let from = node.take_entry();
     let effects = node.turn(vec![Input::DiskFull { from }]);
-    assert!(says(&effects, &RaftEvent::WritesPaused));
+    assert!(has_event(&effects, &RaftEvent::WritesPaused));
     let again = writes(&effects).next().expect("term and vote are written alone");
     assert!(
         again.after_disk_full && again.hard_state.is_some() && again.entries.is_empty(),
@@ -99,7 +99,7 @@ fn a_full_disk_rejects_proposals_until_space_is_freed() {
         writes(&effects).next().expect("after a heartbeat interval the disk is tried again");
     assert_eq!((trial.entries.len(), trial.after_disk_full), (1, false));
     let effects = node.turn(vec![Input::Persisted(trial.number)]);
-    assert!(says(&effects, &RaftEvent::WritesResumed));
+    assert!(has_event(&effects, &RaftEvent::WritesResumed));
     let effects = node.turn(vec![propose(2, key(), 2, false)]);
     assert_eq!(refusals(&effects), []);
     let forwards = |effect: &Effect| {
@@ -121,7 +121,7 @@ fn a_full_disk_does_not_compact_up_to_an_uninstalled_snapshot() {
     let installs = |write: &Write| write.install.as_ref().is_some_and(|meta| meta.last == last);
     assert!(writes(&effects).any(installs), "the write that installs it is issued");
     let effects = node.turn(vec![Input::DiskFull { from }]);
-    assert!(says(&effects, &RaftEvent::WritesPaused));
+    assert!(has_event(&effects, &RaftEvent::WritesPaused));
     assert!(!effects.iter().any(|effect| matches!(effect, Effect::Compact { .. })), "{effects:?}");
 }
 
@@ -143,8 +143,8 @@ fn proposals_that_wait_for_a_leader_are_refused_when_the_disk_becomes_full() {
     assert_eq!(refusals(&effects), [(Ticket(1), ProposeError::DiskFull)]);
 }
 
-/// A node with a full disk cannot store new entries. The node refuses a read at once if the read
-/// index is beyond the last entry on its disk. Otherwise the node serves the read.
+/// A node with a full disk cannot store new entries. The node refuses a read immediately if the
+/// read index is beyond the last entry on its disk. Otherwise the node serves the read.
 #[test]
 fn a_read_that_needs_entries_dropped_by_a_full_disk_fails_fast() {
     let mut node = Node::new();
@@ -168,7 +168,7 @@ fn a_read_that_needs_entries_dropped_by_a_full_disk_fails_fast() {
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Read { ticket: Ticket(2), .. })));
 
     // Now the node knows no leader, and it cannot become the leader because its disk is full. So it
-    // cannot get a read index, and it refuses the read at once.
+    // cannot get a read index, and it refuses the read immediately.
     let effects = node.turn(vec![
         raft(PEER, 2, Message::VoteResponse { granted: false, wall_ms: 0, steady_ms: 0 }),
         Input::Read { ticket: Ticket(3) },

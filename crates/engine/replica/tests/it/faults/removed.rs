@@ -1,5 +1,5 @@
 //! Tests of a node that was removed from the cluster. No leader will ever respond to this node, so
-//! calls to it must fail at once, not after a timeout.
+//! calls to it must fail immediately, not after a timeout.
 
 use quorate_raft::config::Config;
 use quorate_raft::entry::Membership;
@@ -20,7 +20,7 @@ use crate::support::single_node::{ME, key, propose};
 fn turn(replica: &mut Replica, inputs: Vec<Input>) -> Vec<String> {
     replica.begin_turn(Now { monotonic_us: 1_000, wall_ms: 1 });
     inputs.into_iter().for_each(|input| replica.step(input));
-    let highest_seen = |effect: Effect| match effect {
+    let describe = |effect: Effect| match effect {
         Effect::Respond { ticket, response: ProposalResponse { outcome: Err(error), .. } } => {
             Some(format!("{} {error:?}", ticket.0))
         }
@@ -28,13 +28,13 @@ fn turn(replica: &mut Replica, inputs: Vec<Input>) -> Vec<String> {
         Effect::RespondAdmin { ticket, result } => Some(format!("{} {result:?}", ticket.0)),
         _ => None,
     };
-    replica.drain().into_iter().filter_map(highest_seen).collect()
+    replica.drain().into_iter().filter_map(describe).collect()
 }
 
-/// When a node learns that it was removed, it refuses waiting callers and later ones at once. If
-/// the removal was never committed and is taken back, callers wait for a leader again.
+/// When a node learns that it was removed, it refuses waiting callers and later ones immediately.
+/// If the removal was never committed and is taken back, callers wait for a leader again.
 #[test]
-fn a_removed_node_refuses_its_callers_at_once() {
+fn a_removed_node_refuses_its_callers_immediately() {
     let stored = Stored::bootstrap(Membership::from_voters((1..=3).map(NodeId::new)));
     let raft = Raft::new(Config::new(ME), stored);
     let mut replica = Replica::new(ReplicaConfig::new(77, 1), raft);
@@ -51,12 +51,12 @@ fn a_removed_node_refuses_its_callers_at_once() {
         (first..).zip(errors).map(|(ticket, error)| format!("{ticket} {error}")).collect::<Vec<_>>()
     };
     assert!(turn(&mut replica, ask(1)).is_empty(), "a member waits for a leader");
-    let mut highest_seen = turn(&mut replica, vec![Input::RejectedAsNonMember(true)]);
-    highest_seen.sort();
-    assert_eq!(highest_seen, refused(1));
-    let mut highest_seen = turn(&mut replica, ask(4));
-    highest_seen.sort();
-    assert_eq!(highest_seen, refused(4));
+    let mut responses = turn(&mut replica, vec![Input::RejectedAsNonMember(true)]);
+    responses.sort();
+    assert_eq!(responses, refused(1));
+    let mut responses = turn(&mut replica, ask(4));
+    responses.sort();
+    assert_eq!(responses, refused(4));
     assert!(turn(&mut replica, vec![Input::RejectedAsNonMember(false)]).is_empty());
     assert!(turn(&mut replica, ask(7)).is_empty(), "it is a member after all");
     assert_eq!(ProposeError::Removed.applied(), WasApplied::No);

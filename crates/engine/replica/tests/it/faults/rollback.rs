@@ -58,9 +58,9 @@ fn a_node_that_catches_up_between_two_rejections_raises_its_start_number() {
 
     for round in 2..50 {
         driver.tick(100);
-        let loss = driver.sent.drain(..).rev().find_map(|(_, message)| match message {
+        let rollback_id = driver.sent.drain(..).rev().find_map(|(_, message)| match message {
             PeerMessage::Raft(sent) => match sent.message {
-                Message::HeartbeatResponse { rollback_id: loss, .. } if loss != 0 => Some(loss),
+                Message::HeartbeatResponse { rollback_id: id, .. } if id != 0 => Some(id),
                 _ => None,
             },
             _ => None,
@@ -75,7 +75,7 @@ fn a_node_that_catches_up_between_two_rejections_raises_its_start_number() {
                 requests_lease: false,
                 last_acked: EntryId::ZERO,
                 mac: 0,
-                rollback: loss.map(|number| Rollback { id: number, rejoin_at: through }),
+                rollback: rollback_id.map(|number| Rollback { id: number, rejoin_at: through }),
                 steady_ms: 0,
             },
         )]);

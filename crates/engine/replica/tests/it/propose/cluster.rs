@@ -39,6 +39,10 @@ fn without_faults_every_request_succeeds() {
 }
 
 /// Lost messages are sent again, and duplicate messages change nothing.
+///
+/// Known bug (omnipaxos #136): a forwarded proposal that is lost is neither retried nor failed.
+/// Known bug (openraft #2095, fluree/db #1839): a proposal that is already in the log is forwarded
+/// and applied twice.
 #[test]
 fn lost_and_duplicated_messages_preserve_exactly_once() {
     let faults =
@@ -47,6 +51,9 @@ fn lost_and_duplicated_messages_preserve_exactly_once() {
 }
 
 /// Proposals and reads stay linearizable when a leader is isolated and loses its leadership.
+///
+/// Known bug (tikv #16069, #20000): a read uses the index of an earlier leader, or its response is
+/// lost or reordered.
 #[test]
 fn leader_changes_preserve_exactly_once_and_linearizability() {
     let faults = Faults {
@@ -63,6 +70,10 @@ fn leader_changes_preserve_exactly_once_and_linearizability() {
 
 /// Proposals and reads stay linearizable when nodes crash and restart from their disks, with an
 /// empty state machine.
+///
+/// Known bug (openraft #881, #1246): an in-memory state machine has an older state after a restart.
+/// Known bug (sorock, dragonboat #60): the list of applied requests is kept outside of the
+/// replicated state, or expires by a wall clock.
 #[test]
 fn restarts_preserve_exactly_once_and_linearizability() {
     let faults = Faults {
@@ -162,7 +173,7 @@ fn open_session(session: u128) -> Input {
 
 /// Whether `message` is a `ForwardResponses` with a response that matches `is_wanted`.
 fn responses(message: &PeerMessage, is_wanted: fn(&ForwardResponse) -> bool) -> bool {
-    matches!(message, PeerMessage::ForwardResponses { responses } if responses.iter().any(|(_, respond)| is_wanted(respond)))
+    matches!(message, PeerMessage::ForwardResponses { responses } if responses.iter().any(|(_, response)| is_wanted(response)))
 }
 
 /// A follower forwards a proposal or a read to the leader. If the request or its response is lost,
@@ -172,9 +183,9 @@ fn lost_forwards_and_responses_are_retransmitted() {
     for lose in [
         (|message| matches!(message, PeerMessage::Forward { .. })) as fn(&PeerMessage) -> bool,
         |message| matches!(message, PeerMessage::ForwardRead { .. }),
-        |message| responses(message, |respond| matches!(respond, ForwardResponse::Proposal(_))),
+        |message| responses(message, |response| matches!(response, ForwardResponse::Proposal(_))),
         |message| {
-            responses(message, |respond| matches!(respond, ForwardResponse::ReadIndex { .. }))
+            responses(message, |response| matches!(response, ForwardResponse::ReadIndex { .. }))
         },
     ] {
         let mut cluster = Cluster::new(4, Faults::none());
@@ -188,13 +199,13 @@ fn lost_forwards_and_responses_are_retransmitted() {
         cluster.clients.propose(&mut cluster.nodes[follower], false);
         cluster.clients.read(&mut cluster.nodes[follower]);
         cluster.run(100, 0);
-        let response = |cluster: &Cluster| {
+        let completed = |cluster: &Cluster| {
             cluster.clients.counted("proposals succeeded") + cluster.clients.counted("reads served")
         };
-        assert_eq!(response(&cluster), 2, "one of both was lost");
+        assert_eq!(completed(&cluster), 2, "one of both was lost");
         cluster.faults.lose = |_| false;
         cluster.run(200, 0);
-        assert_eq!(response(&cluster), 3, "both complete long before their timeout");
+        assert_eq!(completed(&cluster), 3, "both complete long before their timeout");
         cluster.settle();
     }
 }
@@ -234,8 +245,8 @@ fn proposals_whose_entries_were_overwritten_are_retried() {
     }
 }
 
-/// A leader crashes with proposals of its peers. The peers send them to the next leader at once,
-/// not after a timeout.
+/// A leader crashes with proposals of its peers. The peers send them to the next leader
+/// immediately, not after a timeout.
 #[test]
 fn forwarded_proposals_follow_the_leadership() {
     let mut cluster = Cluster::new(9, Faults { proposal_timeout_ticks: 5_000, ..Faults::none() });

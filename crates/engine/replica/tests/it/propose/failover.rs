@@ -28,7 +28,7 @@ fn check(inputs: Vec<Input>, resent_to: Option<NodeId>) {
 }
 
 #[test]
-fn requests_go_to_the_successor_of_a_dead_leader_at_once() {
+fn requests_go_to_the_successor_of_a_dead_leader_immediately() {
     check(
         vec![Input::ConnectionRefused { peer: PEER }, raft(OTHER, 2, heartbeat(0, 1))],
         Some(OTHER),

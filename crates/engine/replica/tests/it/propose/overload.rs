@@ -1,5 +1,5 @@
-//! Overload, at the leader and at a node that forwards proposals to it: callers get `Overloaded` at
-//! once.
+//! Overload, at the leader and at a node that forwards proposals to it: callers get `Overloaded`
+//! immediately.
 
 use quorate_raft::config::Config;
 use quorate_raft::entry::Membership;
@@ -46,10 +46,10 @@ fn an_overloaded_leader_rejects_local_proposals_immediately() {
         "{refused:?}"
     );
     assert_eq!(ProposeError::Overloaded.applied(), WasApplied::No);
-    assert_eq!(refused.len() + pending_len, 20, "those that got a place in the log wait for it");
+    assert_eq!(refused.len() + pending_len, 20, "appended proposals stay pending");
 }
 
-/// After the leader has responded `Overloaded`, a follower refuses new proposals at once for a
+/// After the leader has responded `Overloaded`, a follower refuses new proposals immediately for a
 /// short time, instead of filling its queue with them.
 #[test]
 fn a_follower_rejects_new_proposals_while_the_leader_is_overloaded() {
@@ -82,7 +82,7 @@ fn retries_to_an_overloaded_leader_back_off_exponentially() {
         assert_eq!(driver.forwarded().len(), 1, "twice as many at most");
     }
     assert_eq!(driver.outcomes(), []);
-    // When the follower learns of a new leader, it forwards the refused proposal again at once,
+    // When the follower learns of a new leader, it forwards the refused proposal again immediately,
     // without the usual pause.
     driver.turn(vec![respond(PEER, ticket, ForwardResponse::Overloaded)]);
     let heartbeat = heartbeat(0, 1);

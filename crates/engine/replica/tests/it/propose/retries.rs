@@ -64,8 +64,12 @@ fn pending_proposals_are_bounded_by_count_and_bytes() {
         driver.tick(999);
         assert_eq!(driver.outcomes(), []);
         driver.tick(1);
-        let nobody = |n| (n, Err(ProposeError::NoLeader { leader: None }));
-        assert_eq!(driver.outcomes(), [nobody(1), nobody(2), nobody(3)], "none of them ever left");
+        let no_leader = |n| (n, Err(ProposeError::NoLeader { leader: None }));
+        assert_eq!(
+            driver.outcomes(),
+            [no_leader(1), no_leader(2), no_leader(3)],
+            "none of them ever left"
+        );
         let status = driver.replica.status();
         assert_eq!((status.pending_len, status.pending_bytes), (0, 0));
         assert_eq!((status.metrics.rejected_overloaded, status.metrics.rejected_no_leader), (2, 3));
@@ -111,11 +115,11 @@ fn a_proposal_is_resent_unchanged_until_it_completes() {
         "a missing response is retried like a rejection"
     );
     // The same node leads in a later term. It may have lost the proposal, so the proposal is sent
-    // again at once.
+    // again immediately.
     driver.turn(vec![raft(PEER, 2, heartbeat(0, 1))]);
     assert_eq!(driver.forwarded(), std::slice::from_ref(&first));
-    // A new leader gets the proposal at once. A late refusal from the earlier leader changes
-    // nothing.
+    // A new leader receives the proposal immediately. A late refusal from the earlier leader
+    // changes nothing.
     let other = NodeId::new(3);
     driver.turn(vec![raft(other, 3, heartbeat(0, 1))]);
     assert_eq!(driver.forwarded(), [(other, first.1, first.2.clone())]);
@@ -178,10 +182,10 @@ fn a_caller_can_set_a_shorter_timeout() {
     driver.tick(299);
     assert_eq!(driver.outcomes(), []);
     driver.tick(1);
-    let nobody = |n| (n, Err(ProposeError::NoLeader { leader: None }));
-    assert_eq!(driver.outcomes(), [nobody(2), nobody(3)]);
+    let no_leader = |n| (n, Err(ProposeError::NoLeader { leader: None }));
+    assert_eq!(driver.outcomes(), [no_leader(2), no_leader(3)]);
     driver.tick(700);
-    assert_eq!(driver.outcomes(), [nobody(1)], "the others are still waiting");
+    assert_eq!(driver.outcomes(), [no_leader(1)], "the others are still waiting");
 
     let mut driver = SingleNode::follower(|config| config.forward_retry_ticks = 10_000);
     driver.turn(vec![impatient(1, 5), impatient(2, 6)]);
@@ -283,7 +287,7 @@ fn forwarding_peers_are_notified_when_leadership_is_lost() {
     assert_eq!(driver.replica.status().forwarded_len, 0);
 }
 
-/// Regression test: a reply that did not fit a frame was dropped, and the peer retried until its
+/// Regression test: a reply that did not fit in a frame was dropped, and the peer retried until its
 /// timeout, although the outcome was known.
 #[test]
 fn an_oversized_reply_is_reported_as_applied() {
@@ -291,14 +295,14 @@ fn an_oversized_reply_is_reported_as_applied() {
     let proposals = vec![(Ticket(8), envelope(key(), 5).encode().unwrap(), false)];
     driver.turn(vec![Input::Received { from: PEER, message: PeerMessage::Forward { proposals } }]);
     driver.apply();
-    let highest_seen = driver.sent.drain(..).find_map(|(_, message)| match message {
+    let response = driver.sent.drain(..).find_map(|(_, message)| match message {
         PeerMessage::ForwardResponses { mut responses } => responses.pop(),
         _ => None,
     });
     let Some((Ticket(8), ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), .. }))) =
-        highest_seen
+        response
     else {
-        panic!("{highest_seen:?}");
+        panic!("{response:?}");
     };
     assert_eq!(error.applied(), WasApplied::Yes);
     assert!(

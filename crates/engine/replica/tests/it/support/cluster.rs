@@ -435,9 +435,9 @@ impl Cluster {
             match node.applies.pop_front().unwrap().1 {
                 Work::Apply(batch) => {
                     let applied = node.applier.apply(batch);
-                    for respond in applied.responses {
-                        let ticket = respond.ticket;
-                        self.clients.on_response(ticket, respond.finish(now_ms * 1_000).outcome);
+                    for response in applied.responses {
+                        let ticket = response.ticket;
+                        self.clients.on_response(ticket, response.finish(now_ms * 1_000).outcome);
                     }
                     node.inputs.push(applied.report);
                 }

@@ -160,8 +160,8 @@ impl SingleNode {
     /// All other voters acknowledge the log of this leader.
     pub(crate) fn acknowledge_all(&mut self, voters: u64) {
         let matched = self.replica.raft().last().index;
-        let respond = |peer| raft(NodeId::new(peer), 1, Message::AppendResponse { matched });
-        self.turn((2..=voters).map(respond).collect());
+        let ack = |peer| raft(NodeId::new(peer), 1, Message::AppendResponse { matched });
+        self.turn((2..=voters).map(ack).collect());
     }
 
     /// One of three voters, with node 2 as its leader in term 1.
@@ -238,8 +238,8 @@ impl SingleNode {
         for batch in std::mem::take(&mut self.batches) {
             let applied = self.applier.apply(batch);
             reports.push(applied.report);
-            for respond in applied.responses {
-                self.responses.push((respond.ticket, respond.finish(self.now_us)));
+            for response in applied.responses {
+                self.responses.push((response.ticket, response.finish(self.now_us)));
             }
         }
         self.turn(reports);
@@ -304,10 +304,10 @@ pub(crate) fn raft(from: NodeId, term: u64, message: Message) -> Input {
     Input::Received { from, message: PeerMessage::Raft(envelope) }
 }
 
-pub(crate) fn respond(from: NodeId, ticket: Ticket, respond: ForwardResponse) -> Input {
+pub(crate) fn respond(from: NodeId, ticket: Ticket, response: ForwardResponse) -> Input {
     Input::Received {
         from,
-        message: PeerMessage::ForwardResponses { responses: vec![(ticket, respond)] },
+        message: PeerMessage::ForwardResponses { responses: vec![(ticket, response)] },
     }
 }
 

@@ -355,7 +355,7 @@ fn unknown_envelope_fields_are_skipped_and_misordered_ones_rejected() {
     let body_at = bytes.len() - known.body.len() - 1;
     let with = |field: &[u8]| Bytes::from([&bytes[..body_at], field, &bytes[body_at..]].concat());
     assert_eq!(CommandEnvelope::decode(&with(&[200, 2, 0, 1, 2])).as_ref(), Ok(known));
-    assert!(CommandEnvelope::decode(&with(&[3, 1, 0, b'x'])).is_err(), "a field that stands again");
+    assert!(CommandEnvelope::decode(&with(&[3, 1, 0, b'x'])).is_err(), "a duplicate field");
     assert!(CommandEnvelope::decode(&with(&[200, 255, 255, 1])).is_err(), "a field beyond the end");
 }
 

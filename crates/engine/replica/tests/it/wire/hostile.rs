@@ -19,12 +19,12 @@ use crate::support::single_node::{
 
 fn refused(driver: &mut SingleNode, message: &PeerMessage) {
     let last = driver.replica.raft().last();
-    let highest_seen = driver.ignored.len();
+    let ignored_before = driver.ignored.len();
     driver.sent.clear();
     driver.turn(vec![Input::Received { from: PEER, message: message.clone() }]);
     assert_eq!(driver.replica.raft().last(), last, "{message:?}");
     assert_eq!(driver.sent, [], "{message:?}");
-    assert_eq!(driver.ignored.len(), highest_seen + 1, "{message:?}");
+    assert_eq!(driver.ignored.len(), ignored_before + 1, "{message:?}");
 }
 
 /// Regression test: a peer could forward a command that raised the feature level higher than any

@@ -63,7 +63,7 @@ impl Process {
             .is_some_and(|stall| env.is_faulty() && env.now_us < stall.deaf_until_us)
     }
 
-    /// How much longer a stalled checkpoint waits, in microseconds. `None`: it goes on now.
+    /// How much longer a stalled checkpoint waits, in microseconds. `None`: it proceeds now.
     fn stalled_us(&mut self, env: &mut Env) -> Option<u64> {
         let stall = self.snapshots.stall.take()?;
         if !env.is_faulty() || env.now_us >= stall.deaf_until_us + MAX_INSTALL_WAIT_US {

@@ -1,4 +1,4 @@
-//! How a simulated node meets damage to its store (ADR 70). `faults/store_damage.rs` injects it.
+//! How a simulated node meets damage to its store (ADR 10). `faults/store_damage.rs` injects it.
 
 use quorate_wal::StateStorage;
 

@@ -1,4 +1,4 @@
-//! A simulated node whose state is in a user's database (ADR 112). The power may fail directly before
+//! A simulated node whose state is in a user's database (ADR 9). The power may fail directly before
 //! and after each commit.
 
 use std::io;

@@ -1,4 +1,4 @@
-//! What a node does with pinned checkpoints (ADR 83): it serves them to peers as snapshots, and
+//! What a node does with pinned checkpoints (ADR 9): it serves them to peers as snapshots, and
 //! verifies and repairs its store at maintenance entries.
 
 use quorate_raft::types::{EntryId, Index};

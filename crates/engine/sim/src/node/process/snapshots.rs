@@ -150,8 +150,8 @@ impl Process {
         env.checks.on_state(self.pid.node, state.last().index, state.fingerprint())
     }
 
-    /// The applier takes a snapshot of its state and continues at once. A separate event writes the
-    /// snapshot.
+    /// The applier takes a snapshot of its state and continues immediately. A separate event writes
+    /// the snapshot.
     pub(crate) fn take_snapshot(&mut self, env: &mut Env, term: Term) -> Result<(), Violation> {
         assert!(self.snapshots.taken.is_none(), "one snapshot is taken at a time");
         let (meta, write) = self.applier.snapshot(term);

@@ -1,4 +1,4 @@
-//! The bytes of a table file, as `docs/internals/store-format.md` specifies them (ADR 105). Nothing
+//! The bytes of a table file, as `docs/internals/store-format.md` specifies them (ADR 10). Nothing
 //! here does I/O, and no input makes it panic.
 //!
 //! ```text

@@ -18,6 +18,10 @@ fn sim() -> SimDisk {
 
 /// After a failed sync, the kernel may mark unwritten pages as clean, and a retry would falsely
 /// succeed. So the log must never retry.
+///
+/// Known bug (rostam #94): a failed fsync is retried, and the success of the retry is trusted.
+/// Known bug (PostgreSQL 2018, ATC 2020): after a failed fsync the page cache marks the unwritten
+/// pages as clean.
 #[test]
 fn a_failed_sync_or_write_poisons_the_log_for_good() {
     for fault in [Fault::SyncError, Fault::WriteError] {
@@ -38,6 +42,9 @@ fn a_failed_sync_or_write_poisons_the_log_for_good() {
 
 /// The switch to a new segment needs several fsyncs. If any of them fails, the log refuses all
 /// further calls.
+///
+/// Known bug (raft-log aa6b279, raft-engine #219): a sync goes to the previous file.
+/// Known bug (etcd #10219): a segment is closed before it is synced.
 #[test]
 fn a_failed_sync_within_a_rotation_poisons_the_log() {
     let mut poisoned = 0;
@@ -170,6 +177,8 @@ fn recovery_keeps_the_newest_entries_that_fit_and_at_least_one() {
 
 /// A reader thread gets the entries of its `ReadPlan` even while the writer truncates and replaces
 /// these entries. Each read names its file offset, so the two threads share no file cursor.
+///
+/// Known bug (raft-log 707a9a2): two readers share one position in a file.
 #[test]
 fn read_plan_works_while_the_log_is_written() {
     let dir = tempfile::tempdir().unwrap();
@@ -211,6 +220,9 @@ fn reads_verify_checksums() {
 
 /// If a peer loses its data directory and creates a new one, the peer has a new incarnation. This
 /// node refuses that peer with the error `OtherIncarnation`.
+///
+/// Known bug (TigerBeetle #2996): a node with a new disk disowns entries that it acknowledged
+/// before.
 #[test]
 fn wrong_node_cluster_or_incarnation_is_refused() {
     let disk = sim();

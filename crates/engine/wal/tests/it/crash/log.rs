@@ -1,6 +1,16 @@
 //! Simulates a power failure after each change and each sync of the disk, and compares the reopened
 //! log with a model. The log must hold all synced writes. It must hold no partial write, and no
 //! data that was never written.
+//!
+//! Known bug (raft-log 757542b, raft-engine 0.4.0): a torn or zeroed tail prevents a start, or an
+//! old record counts as new.
+//! Known bug (tsoracle #260, #279): a truncation of the log is not synced, although the vote is
+//! synced.
+//! Known bug (spur #635, ClickHouse #113654): a file is truncated before it is rewritten, and a
+//! crash in between prevents a start.
+//! Known bug (etcd #14098, #14140, #14143): file names and bytes that were never synced are lost.
+//! Known bug (ClickHouse #24073, NuRaft #212): the log or a snapshot is unreadable after a hard
+//! stop.
 
 use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::stored::Stored;
@@ -126,6 +136,7 @@ fn run(seed: u64, stop_after: Option<u64>) -> (SimDisk, Model) {
     workload.run(Model::new(), seed, stop_after)
 }
 
+/// Threat (etcd audit, finding 13): reading a newly created log causes a panic.
 #[test]
 fn a_crash_at_every_change_and_sync_leaves_a_state_that_was_written() {
     let mut points = 0;

@@ -2,8 +2,16 @@
 //! takes and installs snapshots. The tests simulate a power failure after each disk change and each
 //! sync, and then reopen the log.
 //!
-//! The log and the snapshot must still fit together. The newest finished snapshot and the durable
+//! The log and the snapshot must still be consistent. The newest finished snapshot and the durable
 //! entries after it must survive.
+//!
+//! Known bug (d-engine #253, #308, #436): chunks of two transfers are mixed, or success is reported
+//! too early.
+//! Known bug (Xline #285): the metadata of a snapshot is written, but its data is not.
+//! Known bug (etcd #14685, #11613, #20659): a crash during the installation of a snapshot breaks
+//! the state.
+//! Known bug (rqlite #1581, #1627, #2458, #2537, #2540): the state cannot be opened after a crash
+//! during a snapshot.
 
 use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::snapshot::SnapshotMeta;

@@ -1,6 +1,12 @@
 //! Tests that damage is never hidden: after its bytes were changed, a log either refuses to open or
 //! has exactly its old content. The tests produce each case of damage in
 //! docs/internals/log-format.md.
+//!
+//! Known bug (etcd #6191, #10518, #11220, #11488, #16596): after a power loss a member does not
+//! start, and operators delete data by hand.
+//! Known bug (TigerBeetle #2506, #2677, #2711): recovery accepts a misdirected write as correct.
+//! Known bug (TigerBeetle #2681): bytes that must be zero are not checked, and repair spreads the
+//! wrong bytes.
 
 use quorate_raft::entry::Entry;
 use quorate_raft::stored::Stored;
@@ -16,7 +22,7 @@ use crate::support::fixtures::{
 
 /// Builds an intact, durable log of three segments. Its writes include a truncation, several votes,
 /// and an entry whose payload is all zeros.
-fn sound() -> (SimDisk, Stored) {
+fn intact_log() -> (SimDisk, Stored) {
     let disk = SimDisk::new(Rng::new(1));
     let dir = DataDir::open(disk.clone()).unwrap();
     let wanted = Owner { cluster: CLUSTER, node: quorate_raft::types::NodeId::new(1) };
@@ -49,7 +55,7 @@ fn segment(number: u64) -> String {
 
 /// Builds an intact log, applies `change` to its file `name`, and opens the log.
 fn changed(name: &str, change: impl FnOnce(&mut Vec<u8>)) -> Result<Stored, LogError> {
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     let mut bytes = disk.contents(name).unwrap();
     change(&mut bytes);
     disk.overwrite(name, &bytes);
@@ -83,15 +89,16 @@ fn last_batch(disk: &SimDisk) -> (usize, usize) {
     (*starts.last().unwrap(), used * SECTOR)
 }
 
+/// Threat (etcd audit, finding 7): a large length field in a log file crashes a node.
 #[test]
 fn a_flipped_bit_anywhere_is_found_or_changes_nothing() {
-    let (disk, stored) = sound();
+    let (disk, stored) = intact_log();
     let mut found = 0;
     for name in disk.names() {
-        let sound_bytes = disk.contents(&name).unwrap();
-        for at in 0..sound_bytes.len() {
+        let intact_bytes = disk.contents(&name).unwrap();
+        for at in 0..intact_bytes.len() {
             let disk = disk.fork(Rng::new(1));
-            let mut bytes = sound_bytes.clone();
+            let mut bytes = intact_bytes.clone();
             bytes[at] ^= 1 << (at * 7 % 8);
             disk.overwrite(&name, &bytes);
             if let Some(opened) = open_all(&disk) {
@@ -128,7 +135,7 @@ fn open_all(disk: &SimDisk) -> Option<Stored> {
 /// keeps all earlier batches. See cases T1, T2 and T3 in `docs/internals/log-format.md`.
 #[test]
 fn torn_tail_is_truncated() {
-    let (disk, stored) = sound();
+    let (disk, stored) = intact_log();
     let (start, footer) = last_batch(&disk);
     let zero =
         |from: usize, len: usize| changed(&segment(3), |bytes| bytes[from..from + len].fill(0));
@@ -146,7 +153,7 @@ fn torn_tail_is_truncated() {
 /// log reports damage. See cases D1, D2 and R1 in `docs/internals/log-format.md`.
 #[test]
 fn damaged_last_batch_is_not_mistaken_for_a_torn_tail() {
-    let (start, footer) = last_batch(&sound().0);
+    let (start, footer) = last_batch(&intact_log().0);
     let flip = |at: usize| changed(&segment(3), |bytes| bytes[at] ^= 0x10);
     check_damage(flip(start + 50), &segment(3), start as u64, "checksum");
     check_damage(flip(footer + 50), &segment(3), footer as u64, "footer");
@@ -158,7 +165,7 @@ fn damaged_last_batch_is_not_mistaken_for_a_torn_tail() {
 /// reports damage, not a torn tail.
 #[test]
 fn missing_sectors_that_were_durable_are_damage() {
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     let (start, _) = last_batch(&disk);
     assert!(start > SECTOR, "the last segment has a batch before the last one");
     let hole = changed(&segment(3), |bytes| bytes[SECTOR..start].fill(0));
@@ -168,7 +175,7 @@ fn missing_sectors_that_were_durable_are_damage() {
 /// Case D12: the disk wrote the last batch to a wrong offset of the segment.
 #[test]
 fn a_misplaced_batch_is_damage() {
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     let (start, footer) = last_batch(&disk);
     let moved = changed(&segment(3), |bytes| {
         let batch = bytes[start..footer + SECTOR].to_vec();
@@ -186,23 +193,23 @@ fn a_misplaced_batch_is_damage() {
 fn missing_swapped_empty_or_older_segment_is_damage() {
     let reopened = |disk: &SimDisk| open(disk, SEGMENT_BYTES).map(|(_, stored)| stored);
     for (gone, words) in [(1, "missing"), (2, "missing")] {
-        let (disk, _) = sound();
+        let (disk, _) = intact_log();
         disk.delete(&segment(gone));
         check_damage(reopened(&disk), &segment(gone), 0, words);
     }
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     disk.delete(&segment(3));
     assert!(
         matches!(reopened(&disk), Err(LogError::Corrupt { reason, .. }) if reason.contains("continues in"))
     );
 
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     for number in 1..=3 {
         disk.delete(&segment(number));
     }
     check_damage(reopened(&disk), &segment(1), 0, "log was lost");
 
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     let (two, three) = (disk.contents(&segment(2)).unwrap(), disk.contents(&segment(3)).unwrap());
     disk.overwrite(&segment(2), &three);
     disk.overwrite(&segment(3), &two);
@@ -231,7 +238,7 @@ fn missing_swapped_empty_or_older_segment_is_damage() {
         matches!(after_seal, Err(LogError::Corrupt { reason, .. }) if reason.contains("after the segment's seal"))
     );
 
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     disk.delete("LOG");
     disk.delete("PEERS");
     check_damage(reopened(&disk), "LOG", 0, "the log is not new");
@@ -240,9 +247,11 @@ fn missing_swapped_empty_or_older_segment_is_damage() {
 /// A node that has connected to peers and then lost its log must not start with a new, empty log.
 /// The node still has its identity, so its peers would accept it, and it could vote twice in the
 /// same term.
+///
+/// Known bug (openraft's FAQ): a wiped voter comes back under its id and a commit is lost.
 #[test]
 fn lost_log_is_not_recreated_once_peers_are_known() {
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     for name in ["LOG".to_owned(), segment(3), segment(2), segment(1)] {
         disk.delete(&name);
         check_damage(
@@ -258,7 +267,7 @@ fn lost_log_is_not_recreated_once_peers_are_known() {
 /// one.
 #[test]
 fn log_without_a_node_file_is_refused() {
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     for name in ["NODE".to_owned(), "LOG".to_owned(), "PEERS".to_owned(), segment(3), segment(2)] {
         disk.delete(&name);
         let dir = DataDir::open(disk.clone()).unwrap();
@@ -286,7 +295,7 @@ fn a_segment_of_another_history_is_damage_and_one_of_another_cluster_is_named() 
         }
         disk
     };
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     disk.overwrite(&segment(2), &other_history().contents(&segment(2)).unwrap());
     check_damage(
         open(&disk, SEGMENT_BYTES).map(|(_, stored)| stored),
@@ -295,7 +304,7 @@ fn a_segment_of_another_history_is_damage_and_one_of_another_cluster_is_named() 
         "does not continue",
     );
 
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     let cluster = ClusterId([9; 16]);
     let other =
         LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(cluster, Some(members())) };
@@ -352,7 +361,7 @@ fn lost_sync_is_detected_if_later_batches_exist() {
 /// A refused start changes nothing on the disk: the next startup is refused with the same message.
 #[test]
 fn a_refused_log_is_left_as_it_was_and_inspect_finds_the_same() {
-    let (disk, _) = sound();
+    let (disk, _) = intact_log();
     let (start, _) = last_batch(&disk);
     let mut bytes = disk.contents(&segment(3)).unwrap();
     bytes[start + 60] ^= 1;

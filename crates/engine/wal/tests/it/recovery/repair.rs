@@ -18,7 +18,7 @@ use crate::support::oracle::{INCARNATION, Outcome, Truth};
 
 /// A log of three segments with a truncation, votes, a membership and a payload of zeros; closed
 /// cleanly if `closed`.
-fn sound(closed: bool) -> (SimDisk, Truth) {
+fn intact_log(closed: bool) -> (SimDisk, Truth) {
     let disk = SimDisk::new(Rng::new(1));
     let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
     let dir = DataDir::open(disk.clone()).unwrap();
@@ -115,7 +115,7 @@ fn an_entry_whose_record_is_damaged_is_listed_and_all_others_are_served() {
             ("hard state t3", vec![]),
         ] {
             for within in [0, 5, 9, 45] {
-                let (disk, truth) = sound(closed);
+                let (disk, truth) = intact_log(closed);
                 let (file, at) = place(&disk, words);
                 flip(&disk, &[(file, at + within)]);
                 check(&disk, &truth, &lost);
@@ -126,7 +126,7 @@ fn an_entry_whose_record_is_damaged_is_listed_and_all_others_are_served() {
 
 #[test]
 fn a_batch_with_its_start_or_its_footer_damaged_loses_nothing() {
-    let (disk, truth) = sound(false);
+    let (disk, truth) = intact_log(false);
     let batches: Vec<(String, usize, usize)> = places(&disk)
         .into_iter()
         .filter_map(|(file, at, what)| {
@@ -154,7 +154,7 @@ fn a_batch_with_its_start_or_its_footer_damaged_loses_nothing() {
 
 #[test]
 fn sectors_of_a_durable_batch_that_were_zeroed_are_damage_and_no_torn_tail() {
-    let (disk, truth) = sound(true);
+    let (disk, truth) = intact_log(true);
     let (file, start) = place(&disk, "batch 8");
     for sector in 0..3 {
         let disk = disk.fork(Rng::new(1));
@@ -176,7 +176,7 @@ fn sectors_of_a_durable_batch_that_were_zeroed_are_damage_and_no_torn_tail() {
 
 #[test]
 fn data_after_a_cleanly_closed_log_is_ignored() {
-    let (disk, _) = sound(false);
+    let (disk, _) = intact_log(false);
     let bytes = disk.contents(&segment(3)).unwrap();
     let end = (bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1).next_multiple_of(SECTOR);
     // Without a clean shutdown, a stray byte directly after the last batch could be the rest of a
@@ -188,7 +188,7 @@ fn data_after_a_cleanly_closed_log_is_ignored() {
         (bytes.len() - 7, true, Outcome::Intact),
         (bytes.len() - 7, false, Outcome::Intact),
     ] {
-        let (disk, truth) = sound(closed);
+        let (disk, truth) = intact_log(closed);
         let mut bytes = disk.contents(&segment(3)).unwrap();
         bytes[at] = 9;
         disk.overwrite(&segment(3), &bytes);
@@ -230,7 +230,7 @@ fn misdirected_write_is_never_lost_silently() {
 
 #[test]
 fn last_write_misdirected_to_another_segment_is_detected() {
-    let (disk, truth) = sound(false);
+    let (disk, truth) = intact_log(false);
     let (last_file, start) = place(&disk, "batch 8");
     let (file, at) = place(&disk, "command 2:9");
     let mut from = disk.contents(&last_file).unwrap();
@@ -253,7 +253,7 @@ fn last_write_misdirected_to_another_segment_is_detected() {
 
 #[test]
 fn a_repaired_entry_is_served_and_stays_repaired_and_its_record_may_be_damaged_again() {
-    let (disk, truth) = sound(false);
+    let (disk, truth) = intact_log(false);
     flip(&disk, &[place(&disk, "command 2:6"), place(&disk, "command 3:12")]);
     let (mut log, stored) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
     assert_eq!(stored.damaged, [EntryId::new(2, 6), EntryId::new(3, 12)]);
@@ -286,10 +286,12 @@ fn a_repaired_entry_is_served_and_stays_repaired_and_its_record_may_be_damaged_a
 /// Only a later batch or `CLOSED` proves that the damaged batch was durable. Both proofs can
 /// disappear: a restart removes the later batch if that batch is torn, and the first write after a
 /// restart removes CLOSED.
+///
+/// Regression test: the second start removed acknowledged entries.
 #[test]
 fn a_damaged_batch_stays_damaged_when_the_proof_that_it_was_durable_is_gone() {
     for closed in [false, true] {
-        let (disk, truth) = sound(closed);
+        let (disk, truth) = intact_log(closed);
         let mut lost = vec!["batch 8"];
         if !closed {
             let (mut log, _) = open(&disk, SEGMENT_BYTES).unwrap();
@@ -327,7 +329,7 @@ fn a_damaged_batch_stays_damaged_when_the_proof_that_it_was_durable_is_gone() {
 
 #[test]
 fn truncation_removes_damaged_entries() {
-    let (disk, truth) = sound(false);
+    let (disk, truth) = intact_log(false);
     flip(&disk, &[place(&disk, "command 2:6"), place(&disk, "command 3:12")]);
     let (mut log, _) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
     let newer = commands(5, 12..=13);
@@ -343,7 +345,7 @@ fn truncation_removes_damaged_entries() {
 #[test]
 #[should_panic(expected = "a repaired entry is in the log")]
 fn repair_with_another_term_panics() {
-    let (disk, _) = sound(false);
+    let (disk, _) = intact_log(false);
     flip(&disk, &[place(&disk, "command 2:6")]);
     let (mut log, _) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
     let content = WriteRequest {
@@ -433,7 +435,7 @@ fn older_snapshot_replaces_a_damaged_one() {
     assert_eq!(stored.base, base);
     assert!(log.warnings()[0].contains("chunk"), "{:?}", log.warnings());
     // A log that was never compacted needs no snapshot.
-    let (disk, truth) = sound(false);
+    let (disk, truth) = intact_log(false);
     take(&disk, EntryId::new(2, 8), 400).unwrap();
     flip(&disk, &[("snapshot/0000000000000008-0000000000000002.taken".to_owned(), 530)]);
     check(&disk, &truth, &[]);
@@ -441,7 +443,7 @@ fn older_snapshot_replaces_a_damaged_one() {
 
 #[test]
 fn damage_covered_by_a_snapshot_needs_no_repair() {
-    let (disk, truth) = sound(false);
+    let (disk, truth) = intact_log(false);
     take(&disk, EntryId::new(2, 8), 400).unwrap();
     flip(
         &disk,
@@ -495,7 +497,7 @@ fn a_crash_at_every_change_and_sync_of_a_repair_keeps_what_was_repaired() {
             let disk = stopped.fork(Rng::new(stop_after * 100 + way));
             crash(&disk, way);
             let (log, stored) = open_damaged(&disk, SEGMENT_BYTES).unwrap();
-            let (_, truth) = sound(false);
+            let (_, truth) = intact_log(false);
             assert!(stored.damaged.iter().all(|id| DAMAGED.contains(&(id.term.0, id.index.0))));
             assert!(
                 DAMAGED[..synced].iter().all(|(term, index)| {
@@ -520,7 +522,7 @@ const DAMAGED: [(u64, u64); 4] = [(1, 3), (2, 9), (3, 11), (3, 14)];
 /// Repairs a damaged log and closes it. The disk fails after `stop_after` operations, if given.
 /// Returns the disk and the number of repaired entries that were synced.
 fn repairing(stop_after: Option<u64>) -> (SimDisk, usize) {
-    let (disk, truth) = sound(true);
+    let (disk, truth) = intact_log(true);
     let places: Vec<_> = DAMAGED
         .iter()
         .map(|(term, index)| place(&disk, &format!("command {term}:{index},")))

@@ -1,5 +1,5 @@
 //! Snapshot files: a snapshot is read in chunks and as a stream; chunks from a peer are checked,
-//! resumed and never mixed; and a snapshot that does not fit the log is reported (D16 to D18 of
+//! resumed and never mixed; and a snapshot that does not match the log is reported (R5, R6, D18 of
 //! docs/internals/log-format.md).
 
 use std::io::Read;
@@ -97,6 +97,8 @@ fn a_flipped_bit_in_a_snapshot_is_found() {
 
 /// A node receives a snapshot in chunks. It ignores a chunk that is out of order, repeated, damaged
 /// or part of another snapshot. After a restart, the node needs only the missing chunks.
+///
+/// Known bug (omnipaxos #58): a peer asks for entries that are already compacted.
 #[test]
 fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
     let disk = sim();

@@ -18,7 +18,7 @@ pub(crate) fn other_clients() -> Vec<&'static str> {
     names.unwrap_or("python-sync,python-asyncio,typescript".into()).leak().split(',').collect()
 }
 
-/// Runs `check` for all items at once. Each thread has the name of its item, so that a failure
+/// Runs `check` for all items concurrently. Each thread has the name of its item, so that a failure
 /// names the client.
 pub(crate) fn each<T: AsRef<str> + Sync, R: Send>(
     items: &[T],

@@ -37,7 +37,7 @@ impl Gate {
         Gate::start(client, move |request, stream| proxy::pass(&address, request, stream))
     }
 
-    /// `serve` gets all requests except those that the gate itself has asked for.
+    /// `serve` receives all requests except those that the gate itself has asked for.
     pub(crate) fn start(
         client: &'static str,
         serve: impl Fn(&Request, &mut TcpStream) -> io::Result<()> + Send + Sync + 'static,
